@@ -17,8 +17,8 @@ use crate::types::{Mono, NodeId, Partition};
 
 /// The interval at which passes over the marked lanes start, in milliseconds.
 const PASS_EVERY_MS: u64 = 250;
-/// Sessions with one peer at a time. A slow peer must leave room for the others.
-const SESSIONS_PER_PEER: usize = 4;
+/// One peer gets this part of the sessions. A slow peer must leave room for the others.
+const SESSIONS_DIVISOR: usize = 4;
 /// A node's pause between two sessions if either end is slow. Late votes keep renewing the marks, so at
 /// full speed this node would read its registers without end.
 const SLOW_PAUSE_MS: u64 = 5_000;
@@ -186,7 +186,8 @@ impl Peer {
         if is_slow && cx.env.now.mono < self.last_session.after_millis(pause_ms) {
             return;
         }
-        let limit = if self.is_failing || is_slow { 1 } else { SESSIONS_PER_PEER };
+        let share = schedule.width.sessions() / SESSIONS_DIVISOR;
+        let limit = if self.is_failing || is_slow { 1 } else { share };
         while cx.env.conditions.confirmed
             && may_answer(node, cx)
             && schedule.queue.catch_ups_with(node) < limit

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   interval, peer is back ─┐                                 ┌ session  leads an exchange
-//!   rebuild, transfer ──────┴─▶ schedule ─▶ at most 16 at once ┤ serve    answers the leader
+//!   rebuild, transfer ──────┴─▶ schedule ─▶ 16 to 128 at once  ┤ serve    answers the leader
 //!                                                             └ batch    makes a page durable
 //! ```
 //!
@@ -31,8 +31,9 @@ mod serve;
 mod session;
 mod trees;
 mod walk;
+mod width;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -48,6 +49,7 @@ use self::schedule::Schedule;
 use self::serve::{Responder, SERVED_MAX};
 use self::session::{End, Session, Step};
 pub use self::trees::{DIRTY_PREFIX, MerkleTrees};
+use self::width::{SESSIONS_MAX, SESSIONS_MIN, Width};
 use super::continuation::{
     BatchId, Goal, Purpose, Reading, Sender, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
@@ -57,8 +59,6 @@ use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{NodeId, Partition};
 
-/// Sessions that one worker leads at a time. Each may hold a page from each side in memory.
-const SESSIONS_MAX: usize = 16;
 /// The timeout of one request, in microseconds: enough to read or commit a page on a slow disk.
 pub const CALL_TIMEOUT: u64 = 5_000_000;
 
@@ -163,10 +163,10 @@ impl AntiEntropy {
 
     /// Starts waiting exchanges while there is room.
     pub fn start_sessions(&mut self, trees: &MerkleTrees, cx: &mut Context) {
-        while self.sessions.len() < SESSIONS_MAX
-            && let Some((goal, node)) =
-                self.schedule.queue.begin(|goal| self.sessions.values().any(|it| it.goal() == goal))
-        {
+        while self.has_room() {
+            let running: BTreeSet<Goal> = self.sessions.values().map(Session::goal).collect();
+            let next = self.schedule.queue.begin(|goal| running.contains(&goal));
+            let Some((goal, node)) = next else { break };
             if !schedule::may_answer(node, cx) {
                 // Thousands of exchanges may wait for this peer, and each would hold a session
                 // until it timed out. Their owners request them again.
@@ -182,6 +182,19 @@ impl AntiEntropy {
                 self.run(id, step, cx);
             }
         }
+        if self.sessions.is_empty() {
+            self.schedule.width = Width::default();
+        }
+    }
+
+    /// Extra sessions start only while the local disk keeps up, and the peers would not refuse them.
+    fn has_room(&self) -> bool {
+        let peers = || self.sessions.values().map(Session::peer).collect::<BTreeSet<_>>().len();
+        let running = self.sessions.len();
+        running < SESSIONS_MIN
+            || (running < self.schedule.width.sessions()
+                && self.batches.len() < SESSIONS_MIN
+                && running < SERVED_MAX * peers())
     }
 
     pub fn on_session_timer(&mut self, id: SessionId, cx: &mut Context) {
@@ -198,7 +211,9 @@ impl AntiEntropy {
         cx: &mut Context,
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
+        let (before, is_busy) = (cx.env.stats.sync_bytes, matches!(answer, SyncAnswer::NotNow));
         let step = session.on_reply(answer, trees, &mut self.schedule, &mut self.limit, cx);
+        self.schedule.width.on_answer(cx.env.stats.sync_bytes - before, is_busy);
         self.run(id, step, cx);
     }
 
@@ -260,6 +275,14 @@ impl AntiEntropy {
 
     /// Carries out a session's next step.
     fn run(&mut self, id: SessionId, step: Step, cx: &mut Context) {
+        let next = (!matches!(step, Step::Pause(_))).then_some(cx.env.now.mono);
+        if let Some(session) = self.sessions.get_mut(&id)
+            && let Some(began) = std::mem::replace(&mut session.step_began, next)
+        {
+            let ends_partition =
+                matches!(step, Step::Ask(_, SyncAsk::Leaves) | Step::End(End::Repaired));
+            self.schedule.width.on_step(began, session.peer(), ends_partition, cx);
+        }
         match step {
             Step::Wait => {}
             Step::Pause(until) => cx.env.arm(until, Timer::Sync(id)),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::overlap::Overlap;
 use super::queue::Queue;
+use super::width::Width;
 use crate::protocol::worker::continuation::{Goal, Signal, Timer};
 use crate::protocol::worker::services::Context;
 use crate::types::{LANES, NodeId, Partition};
@@ -17,6 +18,7 @@ const DELAY_DIVISOR: u64 = 20;
 pub struct Schedule {
     /// Exchanges that are due now, or running.
     pub queue: Queue,
+    pub width: Width,
     /// Exchanges with a retry timer.
     retries: BTreeSet<(Goal, NodeId)>,
     /// Comparisons that left partitions to transfers. They run again after the next view.

@@ -37,6 +37,8 @@ const ATTEMPT_DELAY_MS: u64 = 500;
 /// An exchange that this node leads.
 #[derive(Debug)]
 pub struct Session {
+    /// When its current step began, unless that is a pause.
+    pub step_began: Option<Mono>,
     goal: Goal,
     peer: NodeId,
     stage: Stage,
@@ -119,6 +121,7 @@ impl Session {
         let (stage, reservation, storing) =
             (Stage::Paused, Reservation::default(), Storing::default());
         Some(Self {
+            step_began: None,
             goal,
             peer,
             stage,

@@ -7,7 +7,7 @@ use crate::protocol::placement::Versions;
 use crate::protocol::record::Sealed;
 use crate::protocol::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
 use crate::protocol::worker::services::{Context, Env, RecordId, Route, write_message};
-use crate::types::{NodeId, NodeName, Partition, RecordHash};
+use crate::types::{Mono, NodeId, NodeName, Partition, RecordHash};
 
 /// A hint that has been sent to its recipients.
 #[derive(Debug)]
@@ -17,6 +17,7 @@ pub struct Delivery {
     pub hash: RecordHash,
     /// Whether a recipient did not store the hint or was unreachable.
     pub failed: bool,
+    pub sent: Mono,
     unanswered: usize,
 }
 
@@ -66,7 +67,8 @@ impl Deliveries {
         }
         if unanswered > 0 {
             let (target, failed) = (target.clone(), unanswered < recipients.len());
-            self.in_flight.insert(id, Delivery { hint, target, hash, failed, unanswered });
+            let sent = cx.env.now.mono;
+            self.in_flight.insert(id, Delivery { hint, target, hash, failed, sent, unanswered });
         }
         unanswered > 0
     }

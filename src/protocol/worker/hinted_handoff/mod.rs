@@ -218,7 +218,7 @@ impl HintedHandoff {
     pub fn on_delivered(&mut self, id: DeliveryId, stored: bool, cx: &mut Context) {
         let Some(delivery) = self.deliveries.answer(id, stored) else { return };
         if let Some(replay) = self.replays.get_mut(&delivery.target) {
-            replay.on_delivery_end(&delivery, &mut cx.env);
+            replay.on_delivery_end(&delivery, cx);
         }
         if !delivery.failed {
             cx.store.submit(delivery.hint, Task::DropHint(delivery.hash));

@@ -12,6 +12,7 @@ use super::delivery::{Deliveries, Delivery, must_transfer};
 use super::transfer::TransferId;
 use crate::protocol::record::Sealed;
 use crate::protocol::step::{Page, Space};
+use crate::protocol::window::{PENALTY, Window};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env, RecordId, put_hint_prefix};
@@ -19,6 +20,10 @@ use crate::types::{NodeId, NodeName, Partition};
 
 /// Bytes of hints that are read at a time.
 pub const PAGE_BYTES: usize = 256 << 10;
+/// A page takes at least one round trip, so it grows with the window, up to this factor.
+const PAGE_GROWTH_MAX: usize = 4;
+/// Hints in flight to a near target. More would only delay its clients' writes.
+const NEAR_WINDOW: usize = 128;
 
 /// A replay that is running or waits for its next pass.
 #[derive(Debug)]
@@ -31,6 +36,7 @@ pub struct Replay {
     unsent: VecDeque<(RecordId, Sealed)>,
     is_last_page: bool,
     in_flight: usize,
+    window: Window,
     delivered: u64,
 }
 
@@ -65,6 +71,7 @@ impl Replay {
             unsent: VecDeque::new(),
             is_last_page: false,
             in_flight: 0,
+            window: Window::default(),
             delivered: 0,
         }
     }
@@ -118,9 +125,9 @@ impl Replay {
     /// Sends as many hints as the window allows, and reads the next page once all are answered.
     /// Returns whether the pass is complete.
     pub fn advance(&mut self, deliveries: &mut Deliveries, cx: &mut Context) -> bool {
+        let limit = cx.env.config.tuning.replay_window.min(NEAR_WINDOW + self.window.extra());
         loop {
-            if self.state != State::Sending || self.in_flight >= cx.env.config.tuning.replay_window
-            {
+            if self.state != State::Sending || self.in_flight >= limit {
                 return false;
             }
             let Some((hint, sealed)) = self.unsent.pop_front() else { break };
@@ -138,12 +145,16 @@ impl Replay {
     }
 
     /// Accounts for a hint whose recipients have all answered.
-    pub fn on_delivery_end(&mut self, delivery: &Delivery, env: &mut Env) {
+    pub fn on_delivery_end(&mut self, delivery: &Delivery, cx: &mut Context) {
         self.in_flight = self.in_flight.saturating_sub(1);
         if delivery.failed {
-            self.note_undelivered(delivery.hint.partition, env);
+            self.note_undelivered(delivery.hint.partition, &mut cx.env);
+            self.window.shrink(PENALTY);
         } else {
             self.delivered += 1;
+            let distance = self.node.map_or_else(|| cx.distance(), |it| cx.rpc.peers.distance(it));
+            let most = cx.env.config.tuning.replay_window.saturating_sub(NEAR_WINDOW);
+            self.window.on_response(cx.env.now.mono.micros_since(delivery.sent), distance, most);
         }
     }
 
@@ -177,7 +188,8 @@ impl Replay {
         let mut prefix = BytesMut::new();
         put_hint_prefix(&mut prefix, &self.target);
         let (after, reading) = (self.pass.cursor.clone(), Reading::Replay(self.target.clone()));
-        cx.store.scan(Space::Hints, prefix.freeze(), after, PAGE_BYTES, reading, &mut cx.env);
+        let bytes = PAGE_BYTES * PAGE_GROWTH_MAX.min(1 + self.window.extra() / NEAR_WINDOW);
+        cx.store.scan(Space::Hints, prefix.freeze(), after, bytes, reading, &mut cx.env);
     }
 
     fn note_undelivered(&mut self, partition: Partition, env: &mut Env) {

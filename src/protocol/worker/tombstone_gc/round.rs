@@ -10,7 +10,7 @@ use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 use crate::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
 
-/// How long to wait before a request is sent again.
+/// How long to wait, beyond the round trip, before a request is sent again.
 const RESEND_MS: u64 = 1_000;
 /// The first wait of each stage after the survey; it doubles up to [`RESEND_MS`]. A member ignores
 /// these requests during a commit or a client's request, which take milliseconds.
@@ -208,7 +208,7 @@ impl Round {
     }
 
     fn send_and_arm(&mut self, cx: &mut Context) {
-        self.due = cx.env.now.mono.after_millis(self.wait_ms);
+        self.due = cx.env.now.mono.after_millis(self.wait_ms).after_micros(cx.distance());
         cx.env.arm(self.due, Timer::GcRound(self.partition));
         self.send(cx);
     }

@@ -1,0 +1,44 @@
+//! How many sessions a worker leads at a time. Each may hold a page from each side in memory.
+//!
+//! Every partition that is finished with a distant peer adds a session. Late steps, refusals and
+//! records that are larger than a page take sessions away.
+
+use super::page::PAGE_BYTES;
+use crate::protocol::window::{PENALTY, Window};
+use crate::protocol::worker::continuation::Signal;
+use crate::protocol::worker::services::Context;
+use crate::types::{Mono, NodeId};
+
+pub const SESSIONS_MIN: usize = 16;
+pub const SESSIONS_MAX: usize = 128;
+const SESSION_BYTES: usize = 2 * PAGE_BYTES as usize;
+
+#[derive(Debug, Default)]
+pub struct Width {
+    window: Window,
+    /// After a stall, many sessions finish at once. That does not show that there is room for more.
+    grows_from: Mono,
+}
+
+impl Width {
+    pub fn sessions(&self) -> usize {
+        SESSIONS_MIN + self.window.extra()
+    }
+
+    /// A read, a call or a commit has ended.
+    pub fn on_step(&mut self, began: Mono, peer: NodeId, ends_partition: bool, cx: &mut Context) {
+        let (now, micros) = (cx.env.now.mono, cx.env.now.mono.micros_since(began));
+        if self.window.shrink_if_late(micros, cx.distance()) {
+            self.grows_from = self.grows_from.max(now.after_micros(micros));
+        } else if ends_partition && now >= self.grows_from && cx.rpc.peers.is_distant(peer) {
+            let fitting = cx.env.config.tuning.commit_bytes_max / SESSION_BYTES;
+            self.window.grow(fitting.clamp(SESSIONS_MIN, SESSIONS_MAX) - SESSIONS_MIN);
+            cx.env.signal(Signal::SessionWanted);
+        }
+    }
+
+    pub fn on_answer(&mut self, bytes: u64, is_refusal: bool) {
+        let excess = usize::try_from(bytes).unwrap_or(usize::MAX) / SESSION_BYTES;
+        self.window.shrink(if is_refusal { PENALTY } else { excess });
+    }
+}
