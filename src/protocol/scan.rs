@@ -8,7 +8,12 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::quorum::Consistency;
-use crate::types::Partition;
+use super::record::Sealed;
+use crate::types::{Key, Partition};
+
+/// Added to `bytes_max` for a *bounded* page, from feature level 4. Other pages have at least one record
+/// of any size, but a replica declines a bounded page if a record is larger than the page.
+pub(crate) const BOUNDED: u32 = 0xb000_0000;
 
 /// What replicas may leave out of a page. Below feature level 2 they leave out nothing, so the
 /// receiver of a page must apply the filter too.
@@ -50,4 +55,13 @@ pub struct ProbeQuery {
     pub prefix: Bytes,
     /// R.
     pub consistency: Consistency,
+}
+
+/// The size of a page, if it is bounded.
+pub(crate) fn bound_of(bytes_max: u32) -> Option<u32> {
+    bytes_max.checked_sub(BOUNDED).filter(|bytes| *bytes < (1 << 24))
+}
+
+pub(crate) fn exceeds(entries: &[(Key, Sealed)], bound: Option<u32>) -> bool {
+    bound.is_some_and(|bytes| entries.iter().any(|(_, it)| it.stored().len() > bytes as usize))
 }

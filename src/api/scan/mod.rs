@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod compat_tests;
 mod expired;
+mod fetch;
 pub(crate) mod pager;
 mod plan;
 pub(crate) mod token;

@@ -1,36 +1,42 @@
 //! Reads the pages of a scan, for gRPC and Redis clients alike.
 //!
-//! The first pages of the next few partitions are requested ahead. A scan with a prefix skips the
-//! partitions that its [`Plan`] finds empty.
+//! The next few partitions are requested ahead, and many more if the replicas are distant. A scan with
+//! a prefix skips the partitions that its [`Plan`] finds empty.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::expired;
+use super::fetch::{Fetched, PAGE_BYTES, Read, fetch, next_page};
 use super::plan::Plan;
 use crate::api::backend::Backend;
 use crate::api::error;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery, bound_of};
 use crate::protocol::step::MergedPage;
+use crate::protocol::window::Window;
 use crate::types::{KEY_BYTES_MAX, Key, Partition, Wall};
 
-/// Partitions that are read at a time. It bounds the pages that a scan holds.
+/// Fetches that are due at a time. It bounds the pages that a scan holds outside the node's pool.
 const AHEAD: usize = 8;
-/// About how many bytes of records a page has.
-const PAGE_BYTES: u32 = 256 << 10;
+/// All fetches of a scan with distant replicas.
+const AHEAD_MAX: usize = 256;
+/// A fetch reserves twice the recent peak, within these bounds.
+const RESERVED_BYTES_MIN: u32 = 16 << 10;
+const RESERVED_BYTES_MAX: u32 = 4 << 20;
+/// The peak loses this part with each fetch, so that one huge record narrows a scan only briefly.
+const PEAK_DECAY: u32 = 32;
 /// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
 const SMALL_RECORD_BYTES: u32 = 512;
-
-/// A page, and whether R replicas contributed to it.
-type Read = Result<(MergedPage, bool), Failure>;
 
 /// What a scan reads.
 #[derive(Clone)]
@@ -89,10 +95,21 @@ pub(crate) struct Pager<B> {
     selection: Selection,
     plan: Plan,
     position: Position,
-    /// The requested pages, at most one of each partition.
-    ahead: VecDeque<(Position, AbortOnDropHandle<Read>)>,
+    /// The pages from `position` on that have arrived.
+    current: Fetched,
+    /// At most one for each partition.
+    ahead: VecDeque<Fetch>,
+    window: Window,
+    /// The size of the largest recent fetch.
+    peak_bytes: u32,
     /// The scan ends before this partition.
     end: Partition,
+}
+
+struct Fetch {
+    at: Position,
+    due: CancellationToken,
+    task: AbortOnDropHandle<Fetched>,
 }
 
 impl Position {
@@ -105,7 +122,13 @@ impl<B: Backend> Pager<B> {
     pub(crate) fn new(backend: B, selection: Selection, position: Position) -> Self {
         let (end, ahead) = (Partition(selection.partitions), VecDeque::new());
         let plan = Plan::new(position.partition.0..end.0, !selection.prefix.is_empty());
-        Self { backend, selection, plan, position, ahead, end }
+        let (current, window, peak_bytes) = (Fetched::default(), Window::default(), PAGE_BYTES / 2);
+        Self { backend, selection, plan, position, current, ahead, window, peak_bytes, end }
+    }
+
+    /// How many partitions it may read at a time.
+    pub(crate) fn width(&self) -> usize {
+        AHEAD + self.window.extra()
     }
 
     /// The position after the last page.
@@ -120,21 +143,29 @@ impl<B: Backend> Pager<B> {
 
     /// The next page, or `None` at the end. After an error, only [`Self::position`] is valid.
     pub(crate) async fn next(&mut self) -> Result<Option<Page>, Status> {
-        if self.ahead.is_empty() && self.plan.position() >= self.end {
-            return Ok(None);
+        loop {
+            if let Some(read) = self.current.pages.pop_front() {
+                return self.advance(self.position.clone(), read).map(Some);
+            }
+            // Returns the reservation.
+            self.current = Fetched::default();
+            if self.ahead.is_empty() && self.plan.position() >= self.end {
+                return Ok(None);
+            }
+            let partition = self.position.partition;
+            self.read_ahead().await;
+            self.move_to_next_page();
+            let Some(Fetch { task, .. }) = self.ahead.pop_front() else {
+                // A whole window was empty. The caller gets its turn before the next probe.
+                return Ok(Some(Page { partition, entries: vec![], gap: None }));
+            };
+            self.current =
+                task.await.map_err(|_| error::defect("a scan page was never completed"))?;
+            let micros = u64::try_from(self.current.slowest.as_micros()).unwrap_or(u64::MAX);
+            self.window.on_response(micros, self.backend.distance_micros(), AHEAD_MAX - AHEAD);
+            let decayed = self.peak_bytes - self.peak_bytes / PEAK_DECAY;
+            self.peak_bytes = decayed.max(self.current.bytes).min(RESERVED_BYTES_MAX / 2);
         }
-        let partition = self.position.partition;
-        self.read_ahead().await;
-        self.move_to_next_page();
-        let Some((at, read)) = self.ahead.pop_front() else {
-            // A whole window was empty. The caller gets its turn before the next probe.
-            return Ok(Some(Page { partition, entries: vec![], gap: None }));
-        };
-        let read = read.await.map_err(|_| error::defect("a scan page was never completed"))?;
-        if at.after.is_empty() {
-            self.plan.note_read(read.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
-        }
-        self.advance(at, read).map(Some)
     }
 
     async fn read_ahead(&mut self) {
@@ -142,25 +173,37 @@ impl<B: Backend> Pager<B> {
             let empty = self.probe(window.clone()).await;
             self.plan.note_probe(window.end, empty);
         }
-        while self.ahead.len() < AHEAD
-            && self.plan.position() < self.end
-            && let Some(partition) = self.plan.next_read()
-        {
+        self.ahead.iter().take(AHEAD).for_each(|it| it.due.cancel());
+        while self.ahead.len() < self.width() && self.plan.position() < self.end {
+            let (reserved, is_due) = (self.reserve(), self.ahead.len() < AHEAD);
+            if reserved.is_none() && !is_due {
+                break;
+            }
+            let Some(partition) = self.plan.next_read() else { break };
             let is_resumed = partition == self.position.partition;
             let after = if is_resumed { self.position.after.clone() } else { Bytes::new() };
-            self.ahead.push_back(self.request(Position { partition, after }));
+            self.ahead.push_back(self.request(Position { partition, after }, reserved, is_due));
         }
+    }
+
+    /// Memory for one fetch, if distance limits the scan and the pool has room.
+    fn reserve(&self) -> Option<OwnedSemaphorePermit> {
+        let pool = (self.window.extra() > 0).then(|| self.backend.scan_pool())??;
+        pool.try_acquire_many_owned((2 * self.peak_bytes).max(RESERVED_BYTES_MIN)).ok()
     }
 
     fn move_to_next_page(&mut self) {
         self.position = match self.ahead.front() {
-            Some((next, _)) => next.clone(),
+            Some(next) => next.at.clone(),
             None => Position::start_of(self.plan.position()),
         };
     }
 
     /// Moves past the page at `at`, and requests the next one of its partition.
     fn advance(&mut self, at: Position, read: Read) -> Result<Page, Status> {
+        if at.after.is_empty() {
+            self.plan.note_read(read.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
+        }
         let Selection { prefix, partial, order, .. } = &self.selection;
         let (MergedPage { mut entries, next }, gap) = match read {
             Ok((page, is_complete)) => (page, (!is_complete).then_some(Gap::Incomplete)),
@@ -172,11 +215,16 @@ impl<B: Backend> Pager<B> {
         };
         entries.retain(|(key, _)| key.bytes().starts_with(prefix));
         if let Some(after) = next_page(next, &at.after, prefix)? {
-            let next = self.request(Position { partition: at.partition, after });
-            match order {
-                Order::Sorted => self.ahead.push_front(next),
-                Order::Interleaved => self.ahead.push_back(next),
+            let next = Position { partition: at.partition, after };
+            if !self.current.pages.is_empty() {
+                self.position = next;
+                return Ok(Page { partition: at.partition, entries, gap });
             }
+            let place = match order {
+                Order::Sorted => 0,
+                Order::Interleaved => self.ahead.len(),
+            };
+            self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD));
         }
         self.move_to_next_page();
         Ok(Page { partition: at.partition, entries, gap })
@@ -192,8 +240,8 @@ impl<B: Backend> Pager<B> {
         empty.into_iter().map(Partition::ordinary).collect()
     }
 
-    fn request(&self, at: Position) -> (Position, AbortOnDropHandle<Read>) {
-        let Selection { registers, prefix, values, consistency, partial, timeout, .. } =
+    fn request(&self, at: Position, reserved: Option<OwnedSemaphorePermit>, is_due: bool) -> Fetch {
+        let Selection { prefix, values, consistency, partial, timeout, .. } =
             self.selection.clone();
         let query = ScanQuery {
             partition: self.stored(at.partition),
@@ -207,24 +255,33 @@ impl<B: Backend> Pager<B> {
                 omit_values_above: (!values).then_some(SMALL_RECORD_BYTES),
             },
         };
-        let backend = self.backend.clone();
-        let read = tokio::spawn(async move {
-            let (mut page, is_complete) = backend.scan_filtered(query, timeout).await?;
-            if registers {
-                // A proposer needs a majority, which other scans must not wait for.
-                let has_majority = is_complete && consistency != Consistency::One;
-                let patience = if has_majority { timeout / 2 } else { Duration::ZERO };
-                let now = expiry_time(&backend, partial);
-                expired::remove(&backend, &mut page.entries, now, patience).await;
-            }
-            Ok((page, is_complete))
-        });
-        (at, AbortOnDropHandle::new(read))
+        let (backend, due) = (self.backend.clone(), CancellationToken::new());
+        if is_due {
+            due.cancel();
+        }
+        let read = move |query| read_page(backend.clone(), query, timeout);
+        let task = AbortOnDropHandle::new(tokio::spawn(fetch(query, reserved, due.clone(), read)));
+        Fetch { at, due, task }
     }
 
     fn stored(&self, partition: Partition) -> Partition {
         if self.selection.registers { partition.registers() } else { partition }
     }
+}
+
+async fn read_page<B: Backend>(backend: B, query: ScanQuery, timeout: Duration) -> Read {
+    let (partition, consistency, partial) = (query.partition, query.consistency, query.partial);
+    // A bounded page gets a second attempt.
+    let limit = if bound_of(query.bytes_max).is_some() { timeout / 4 } else { timeout };
+    let (mut page, is_complete) = backend.scan_filtered(query, limit).await?;
+    if partition.holds_registers() {
+        // A proposer needs a majority, which other scans must not wait for.
+        let has_majority = is_complete && consistency != Consistency::One;
+        let patience = if has_majority { timeout / 2 } else { Duration::ZERO };
+        let now = expiry_time(&backend, partial);
+        expired::remove(&backend, &mut page.entries, now, patience).await;
+    }
+    Ok((page, is_complete))
 }
 
 /// The time by which a scan counts values as expired.
@@ -234,16 +291,6 @@ pub(super) fn expiry_time(backend: &impl Backend, is_partial: bool) -> Wall {
         Wall(0) if is_partial => backend.cluster_time(),
         now => now,
     }
-}
-
-/// Where the next page of a partition starts, given the `next` of the page that followed `after`.
-/// `None` if the partition has no further key with the prefix.
-fn next_page(next: Option<Key>, after: &[u8], prefix: &[u8]) -> Result<Option<Bytes>, Status> {
-    let Some(next) = next.map(|next| next.bytes().clone()) else { return Ok(None) };
-    if *next <= *after {
-        return Err(error::defect("a scan page made no progress"));
-    }
-    Ok((*next < *prefix || next.starts_with(prefix)).then_some(next))
 }
 
 /// A position before every key with `prefix`, and after nearly all smaller keys.

@@ -71,6 +71,14 @@ impl Memory {
         (self.bytes() / 8).min(REDIS_POOL_MAX)
     }
 
+    /// The bytes that all scans may read ahead from distant peers. They borrow from the peers' share,
+    /// of which a stalled peer leaves a third, and fit into one peer's queue. A read takes at
+    /// least 16 KiB, so they also stay within an eighth of `limits.in_flight`.
+    pub(crate) fn scan_pool(&self, in_flight: usize) -> usize {
+        let bytes = (self.shares().peers / 4).min(QUEUE_MAX / 2);
+        usize::try_from(bytes).unwrap_or(0).min(in_flight.saturating_mul(2 << 10))
+    }
+
     /// The shares when the caches are `"auto"`.
     pub(in crate::config) fn shares(&self) -> Shares {
         Shares::of(self.bytes())

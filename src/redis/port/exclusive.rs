@@ -18,9 +18,6 @@ use crate::redis::program::{self, Block};
 use crate::redis::reply::{Error, OK, Reply, SYNTAX, is};
 use crate::redis::table::{Command, ExclusiveCommand};
 
-/// Concurrent deletes of a flush.
-const DELETES_MAX: usize = 256;
-
 /// A command whose roles and keys have been checked.
 pub(super) struct Exclusive {
     pub(super) which: ExclusiveCommand,
@@ -95,7 +92,7 @@ impl<B: Backend> Requests<'_, B> {
             let failed =
                 |it: Failure, has_deleted| if has_deleted { it.after_changes() } else { it };
             while let Some(found) = walk.next_batch().await.map_err(|it| failed(it, has_deleted))? {
-                for chunk in found.chunks(DELETES_MAX) {
+                for chunk in found.chunks(walk.concurrency()) {
                     let deletes = chunk.iter().map(|found| self.delete(found.key.clone(), None));
                     join_all(deletes).await.into_iter().collect::<Result<(), _>>()?;
                     has_deleted = true;

@@ -23,11 +23,13 @@ use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State
 use crate::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
 use crate::types::Partition;
 
-/// A page often has only a few keys, which would make for small commits.
-const BATCH_PAGES: usize = 8;
+/// A batch takes no further page once it has this many keys.
+const BATCH_KEYS: usize = 4096;
 /// A SCAN returns at most this many keys, and ends after this time even with fewer than COUNT.
 const SCAN_KEYS_MAX: usize = 10_000;
 const SCAN_TIME: Duration = Duration::from_millis(100);
+/// With distant replicas, it gets this many round trips more to open its window.
+const SCAN_TRIPS: u64 = 8;
 /// The types that SCAN accepts.
 const TYPES: [&str; 6] = ["string", "hash", "set", "list", "zset", "stream"];
 
@@ -92,6 +94,7 @@ pub(super) async fn scan<B: Backend>(
     let (glob, count, kind) = scan_options(&args[2..])?;
     let first = u16::try_from(cursor >> 32).unwrap_or(u16::MAX);
     let mut walk = Walk::start(node, database, &glob.prefix(), first).await?;
+    let time = SCAN_TIME + Duration::from_micros(SCAN_TRIPS * node.backend.distance_micros());
     // By cursor. Those from `end` on are left for the next call.
     let (mut keys, mut end) = (BTreeMap::<u64, Vec<Reply>>::new(), u64::MAX);
     while let Some(found) = walk.next().await? {
@@ -109,7 +112,7 @@ pub(super) async fn scan<B: Backend>(
                 end = keys.pop_last().map_or(end, |(at, _)| at);
             }
         }
-        if keys.len() >= count || began.elapsed() > SCAN_TIME {
+        if keys.len() >= count || began.elapsed() > time {
             walk.pager.wind_down();
         }
     }
@@ -188,10 +191,18 @@ impl<'a, B: Backend> Walk<'a, B> {
         Ok(Some(found.collect()))
     }
 
-    /// The keys of several pages, for a caller that works on them concurrently.
+    /// How many keys of a batch to work on at a time. It rises with distance.
+    pub(super) fn concurrency(&self) -> usize {
+        (32 * self.pager.width()).min(BATCH_KEYS / 4)
+    }
+
+    /// The keys of several pages. One page often has only a few, which would make for small commits.
     pub(super) async fn next_batch(&mut self) -> Result<Option<Vec<Found>>, Failure> {
         let Some(mut batch) = self.next().await? else { return Ok(None) };
-        for _ in 1..BATCH_PAGES {
+        for _ in 1..self.pager.width() {
+            if batch.len() >= BATCH_KEYS {
+                break;
+            }
             batch.extend(self.next().await?.unwrap_or_default());
         }
         Ok(Some(batch))

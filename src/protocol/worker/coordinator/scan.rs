@@ -15,7 +15,7 @@ use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::record::{Record, Sealed};
-use crate::protocol::scan::{ScanFilter, ScanQuery};
+use crate::protocol::scan::{ScanFilter, ScanQuery, bound_of, exceeds};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
 use crate::protocol::worker::interface::WorkerEffect;
@@ -79,6 +79,7 @@ impl PageScan {
         let others = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
         let (mut up, down): (Vec<_>, Vec<_>) =
             others.partition(|&it| cx.rpc.peers.is_reachable(it));
+        up.sort_by_key(|&node| cx.rpc.peers.is_distant(node));
         if route.own.is_some() && !cx.is_any_rebuilding(route.partition) {
             up.insert(cx.store.local_scan_rank(up.len(), &cx.env), me);
         }
@@ -142,6 +143,9 @@ impl PageScan {
         let from = self.route.view.me;
         self.stop_awaiting(from);
         let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
+        if exceeds(&entries, bound_of(self.query.bytes_max)) {
+            return;
+        }
         let partition = self.route.partition;
         if self.is_last_resort {
             if entries.is_empty() {
@@ -265,7 +269,7 @@ impl PageScan {
                 partition,
                 &filter.prefix,
                 &after,
-                bytes_max,
+                bound_of(bytes_max).unwrap_or(bytes_max),
                 reading,
                 &mut cx.env,
             );

@@ -3,7 +3,7 @@
 use super::{is_retired, reply};
 use crate::protocol::message::{CallId, PeerMessage, ProbeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::record::Sealed;
-use crate::protocol::scan::ScanFilter;
+use crate::protocol::scan::{ScanFilter, bound_of, exceeds};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{Reading, ReplicaProbe, ReplicaScan};
 use crate::protocol::worker::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
@@ -23,14 +23,15 @@ pub fn on_scan(
     }
     let ScanFilter { prefix, omit_values_above } = filter;
     let round = cx.gc.read_round(partition, false);
-    let scan = ReplicaScan { sender, call, partition, round, omit_values_above };
-    let reading = Reading::ReplicaScan(scan);
+    let bound = bound_of(bytes_max);
+    let scan = ReplicaScan { sender, call, partition, round, omit_values_above, bound };
+    let (reading, bytes_max) = (Reading::ReplicaScan(scan), bound.unwrap_or(bytes_max));
     cx.store.scan_prefix(partition, &prefix, &after, bytes_max, reading, &mut cx.env);
 }
 
 /// Answers a scan. Records are verified and sent as stored, unless their values are left out.
 pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &mut Context) {
-    let &ReplicaScan { sender, call, partition, round, omit_values_above } = scan;
+    let &ReplicaScan { sender, call, partition, round, omit_values_above, bound } = scan;
     let round = round.min(cx.gc.read_round(partition, false));
     let page = result.ok().and_then(page_as_stored);
     let answer = page.map_or(ScanAnswer::NotMine, |(mut entries, done)| {
@@ -41,6 +42,9 @@ pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &m
         }
         if let Some(bytes) = omit_values_above {
             omit_values(partition, &mut entries, bytes as usize);
+        }
+        if exceeds(&entries, bound) {
+            return ScanAnswer::NotMine;
         }
         ScanAnswer::Page { entries, done, round }
     });

@@ -1,0 +1,127 @@
+//! Reads consecutive pages of one partition ahead of a scan.
+//!
+//! A fetch reads as many bytes as it has reserved from the node's pool, in bounded pages. Only once it
+//! is *due*, as one of the scan's next few, may it read one page more, which can be a huge record. A
+//! bounded page that fails is read again then, so that reading ahead never fails a scan.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use crate::api::error;
+use crate::protocol::op::Failure;
+use crate::protocol::scan::{BOUNDED, ScanQuery};
+use crate::protocol::step::MergedPage;
+use crate::types::Key;
+
+/// About how many bytes of records a page has without a reservation.
+pub(super) const PAGE_BYTES: u32 = 256 << 10;
+/// With a larger page, a message could exceed the 4 MiB that gRPC clients accept by default.
+const PAGE_BYTES_MAX: u32 = 768 << 10;
+/// A fetch ends after a page that took this long, so that the client sees progress.
+const SLOW_PAGE: Duration = Duration::from_millis(500);
+
+/// A page, and whether R replicas contributed to it.
+pub(super) type Read = Result<(MergedPage, bool), Failure>;
+
+#[derive(Default)]
+pub(super) struct Fetched {
+    pub(super) pages: VecDeque<Read>,
+    /// Counted only with a reservation.
+    pub(super) bytes: u32,
+    pub(super) slowest: Duration,
+    reserved: Option<OwnedSemaphorePermit>,
+}
+
+/// Returns at least one page, starting with that of `query`. Cancel `due` to make the fetch due.
+pub(super) async fn fetch<R: Future<Output = Read>>(
+    mut query: ScanQuery,
+    reserved: Option<OwnedSemaphorePermit>,
+    due: CancellationToken,
+    read: impl Fn(ScanQuery) -> R,
+) -> Fetched {
+    let mut fetched = Fetched { reserved, ..Fetched::default() };
+    let room = fetched.reserved.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+    let room = u32::try_from(room).unwrap_or(u32::MAX);
+    loop {
+        let left = room.saturating_sub(fetched.bytes).min(PAGE_BYTES_MAX);
+        if left == 0 {
+            due.cancelled().await;
+        }
+        let (is_due, began) = (due.is_cancelled(), Instant::now());
+        let limit = if is_due { left.max(PAGE_BYTES) } else { left };
+        query.bytes_max = if is_due { limit } else { BOUNDED + limit };
+        let result = read(query.clone()).await;
+        fetched.slowest = fetched.slowest.max(began.elapsed());
+        if !is_due && !matches!(result, Ok((_, true))) {
+            due.cancelled().await;
+            continue;
+        }
+        let page = result.as_ref().ok().filter(|_| room > 0).map(|(page, _)| page);
+        fetched.bytes = fetched.bytes.saturating_add(page.map_or(0, |page| size(page, limit)));
+        let next = page.and_then(|page| page.next.clone());
+        fetched.pages.push_back(result);
+        let has_enough = (is_due && fetched.bytes >= room) || fetched.slowest > SLOW_PAGE;
+        match next_page(next, &query.after, &query.filter.prefix) {
+            Ok(Some(after)) if !has_enough => query.after = after,
+            _ => return fetched,
+        }
+    }
+}
+
+/// Where the next page of a partition starts, given the `next` of the page that followed `after`.
+/// `None` if the partition has no further key with the prefix.
+pub(super) fn next_page(
+    next: Option<Key>,
+    after: &[u8],
+    prefix: &[u8],
+) -> Result<Option<Bytes>, Status> {
+    let Some(next) = next.map(|next| next.bytes().clone()) else { return Ok(None) };
+    if *next <= *after {
+        return Err(error::defect("a scan page made no progress"));
+    }
+    Ok((*next < *prefix || next.starts_with(prefix)).then_some(next))
+}
+
+/// A page that is not the last was full, even if its values were left out.
+fn size(page: &MergedPage, limit: u32) -> u32 {
+    let sizes = page.entries.iter().map(|(key, it)| key.bytes().len() + it.encoded_len_max());
+    let bytes = u32::try_from(sizes.sum::<usize>()).unwrap_or(u32::MAX);
+    if page.next.is_some() { bytes.max(limit) } else { bytes }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::FutureExt as _;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::protocol::op::Reason;
+    use crate::protocol::quorum::Consistency;
+    use crate::protocol::scan::{ScanFilter, bound_of};
+    use crate::types::Partition;
+
+    #[test]
+    fn a_huge_record_is_read_only_once_its_fetch_is_due() {
+        let read = |query: ScanQuery| {
+            let is_declined = bound_of(query.bytes_max).is_some();
+            let page = (!is_declined).then(|| (MergedPage::default(), true));
+            std::future::ready(page.ok_or_else(|| Failure::before(Reason::QuorumNotReached)))
+        };
+        let (partition, after, filter) = (Partition(0), Bytes::new(), ScanFilter::default());
+        let (consistency, partial) = (Consistency::Quorum, false);
+        let query = ScanQuery { partition, after, bytes_max: 0, consistency, partial, filter };
+        let (pool, due) = (Arc::new(Semaphore::new(100)), CancellationToken::new());
+        let reserved = pool.try_acquire_many_owned(100).ok();
+        let mut running = Box::pin(fetch(query, reserved, due.clone(), read));
+        assert!(running.as_mut().now_or_never().is_none());
+        due.cancel();
+        assert_eq!(running.now_or_never().unwrap().pages, [Ok((MergedPage::default(), true))]);
+    }
+}
