@@ -23,11 +23,15 @@ use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::context::Context;
 use crate::protocol::record::VersionVector;
+use crate::protocol::window::Window;
 use crate::text::{count, grouped};
 use crate::types::ClusterId;
 
-/// Batches in flight, as in an import.
+/// Batches in flight, as in an import, and the most that distant replicas add.
 const BATCHES_IN_FLIGHT: usize = 8;
+const EXTRA_BATCHES_MAX: usize = 56;
+/// The round trips that count as distance, in microseconds.
+const DISTANT: std::ops::Range<u64> = 10_000..1_000_000;
 /// Oversized keys that are named. All are counted.
 const NAMED_MAX: usize = 10;
 
@@ -65,23 +69,41 @@ impl Restore {
             _ => Ok(()),
         };
         let stopped = |error| unfinished(error, "restore", "run the same command again");
+        let (distance, mut window) =
+            (this.distance(extremes).await.unwrap_or(0), Window::default());
         for (_, entry) in extremes.largest.iter().flatten() {
             check(&this.restore(vec![entry.clone()], seed).await.map_err(stopped)?)?;
         }
         let (mut batches, mut tasks) = (backup.batches(), JoinSet::new());
         let mut total = Restored::default();
         loop {
-            while tasks.len() < BATCHES_IN_FLIGHT
+            while tasks.len() < BATCHES_IN_FLIGHT + window.extra()
                 && let Some(batch) = batches.recv().await
             {
                 let (this, batch) = (this.clone(), batch?);
-                tasks.spawn(async move { this.restore(batch, seed).await });
+                let (trips, began) = (round_trips(&batch), Instant::now());
+                tasks
+                    .spawn(async move { (this.restore(batch, seed).await, micros(began) / trips) });
             }
             let Some(done) = tasks.join_next().await else { return Ok(total) };
-            total.add(done?.map_err(stopped)?);
+            let (restored, trip) = done?;
+            window.on_response(trip, distance, EXTRA_BATCHES_MAX);
+            total.add(restored.map_err(stopped)?);
             check(&total)?;
             progress(&total);
         }
+    }
+
+    /// The least time of a few reads, if that is long. A repeated read does not wait for a disk.
+    async fn distance(&self, extremes: &Extremes) -> Option<u64> {
+        let ((_, entry), mut least) = (extremes.largest[1].as_ref()?, u64::MAX);
+        for _ in 0..4 {
+            let (began, read) =
+                (Instant::now(), self.client.get(Bytes::copy_from_slice(entry.name())));
+            tokio::time::timeout(Duration::from_micros(DISTANT.end), read).await.ok()?.ok()?;
+            least = Some(least.min(micros(began))).filter(|it| DISTANT.contains(it))?;
+        }
+        Some(least)
     }
 
     async fn restore(&self, mut entries: Vec<Entry>, seed: u64) -> Result<Restored, Error> {
@@ -259,4 +281,15 @@ impl Extremes {
             grouped(record),
         ))
     }
+}
+
+/// The round trips of a batch that waits for nothing else: two for each write in a row.
+fn round_trips(batch: &[Entry]) -> u64 {
+    let registers = batch.iter().filter(|it| it.space == KeySpace::Registers).count();
+    let values = batch.iter().map(|it| it.values.len()).fold(1, usize::max);
+    2 * values.max(registers.div_ceil(restore_registers::WRITES_IN_FLIGHT)) as u64
+}
+
+fn micros(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
 }

@@ -13,7 +13,7 @@ use crate::client::registers::Load;
 use crate::client::{Client, Error};
 
 /// Concurrent writes of one batch. The API has no batch call for registers.
-const WRITES_IN_FLIGHT: usize = 32;
+pub(super) const WRITES_IN_FLIGHT: usize = 32;
 /// After this many failed conditions, an application is busy with the register. The next write has
 /// no condition, so that the restore ends.
 const CONFLICTS_MAX: u32 = 3;
