@@ -23,6 +23,7 @@ use crate::protocol::register::{self, RegisterError, RegisterResult};
 use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed, RepairReport, Stats};
 use crate::protocol::worker::inspect::Inspection;
+use crate::protocol::zones::ZoneShortage;
 use crate::security::Security;
 use crate::telemetry::Traces;
 use crate::types::{ClusterId, Key, NodeName, Partition, TraceContext, Wall};
@@ -276,11 +277,13 @@ pub struct Reply {
     /// Whether a write without a context was acknowledged although it did not read, or was not
     /// stored by, a majority of its replicas.
     pub unchecked: bool,
+    /// The cause of a failure, if it is `replication.min_zones`.
+    pub(crate) zone_shortage: Option<ZoneShortage>,
 }
 
 impl From<Outcome> for Reply {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, unchecked: false }
+        Self { outcome, unchecked: false, zone_shortage: None }
     }
 }
 

@@ -111,7 +111,9 @@ impl Spans {
                 self.describe_call(&mut span, from, partition);
                 let own = span.context();
                 let mut deadline = self.default_deadline(now);
-                if let PeerMessage::Pass(pass) = message.without_allowance() {
+                if let PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) =
+                    message.without_allowance()
+                {
                     self.requests
                         .insert(own.span, Request { deadline: pass.deadline, is_read: false });
                     deadline = self.earliest_deadline(pass.deadline.max(now));
@@ -385,10 +387,12 @@ fn part(message: &PeerMessage) -> Part {
         }
         PeerMessage::Write(request) => Part::Question("peer write", request.call),
         PeerMessage::Limited(_, message) => part(message),
-        PeerMessage::Pass(pass) => Part::Question("peer coordinate", pass.call),
-        PeerMessage::ReadReply(call, ..) | PeerMessage::Oversized(call, _) => {
-            Part::Answer(*call, true)
+        PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) => {
+            Part::Question("peer coordinate", pass.call)
         }
+        PeerMessage::ReadReply(call, ..)
+        | PeerMessage::Oversized(call, _)
+        | PeerMessage::ZoneFailure(call, ..) => Part::Answer(*call, true),
         PeerMessage::WriteReply(call, answer) => {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }

@@ -137,6 +137,7 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
             out.push(Effect::Event(Event::WriteUnchecked(ticket)));
             Effect::Reply(ticket, Outcome::Written(receipt))
         }
+        WorkerEffect::ZoneFailure(ticket, _, it) => Effect::Reply(ticket, Outcome::Failed(it)),
         WorkerEffect::IncompletePage(ticket, page) => {
             out.push(Effect::Event(Event::ScanIncomplete(ticket)));
             Effect::ScanReply(ticket, Ok(page))

@@ -18,6 +18,7 @@ use crate::protocol::register::{
     self, Answer, Ballot, Condition, Operation, Program, Refusal, RegisterError, RegisterKey,
     RegisterResult, Request, Status,
 };
+use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Mono, NodeId, RoundNumber, Stamp};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
@@ -131,7 +132,10 @@ pub enum Disk {
 // The encodings of enums without fields are their positions in these tables.
 const DISKS: [Disk; 3] = [Disk::Good, Disk::Full, Disk::Faulty];
 const STATUSES: [Status; 3] = [Status::Unchanged, Status::Changed, Status::ConditionFailed];
-const ERRORS: [RegisterError; 12] = [
+/// A forward's `may_relay` and `min_zones`. The last two are sent from feature level 4.
+const MODES: [(bool, MinZones); 4] =
+    [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
+const ERRORS: [RegisterError; 13] = [
     RegisterError::Unknown,
     RegisterError::NotAnInteger,
     RegisterError::Overflow,
@@ -144,6 +148,7 @@ const ERRORS: [RegisterError; 12] = [
     RegisterError::NotStarted(Refusal::NotBootstrapped),
     RegisterError::NotStarted(Refusal::UpgradeRequired),
     RegisterError::NotStarted(Refusal::ShuttingDown),
+    RegisterError::NotStarted(Refusal::Zones(ZoneShortage::Unreachable)),
 ];
 
 impl RegisterMessage {
@@ -171,7 +176,7 @@ impl RegisterMessage {
                 for number in [forward.sequence, forward.start_by.0, forward.timeout] {
                     out.varint(number);
                 }
-                out.bool(forward.may_relay);
+                encode_listed(&MODES, (forward.may_relay, forward.request.min_zones), out);
                 out.bytes(forward.request.key.stored().bytes());
                 encode_operation(&forward.request.operation, out);
             }
@@ -346,17 +351,21 @@ fn decode_forward(
     allowance: Allowance,
     r: &mut Reader,
 ) -> Result<Forward, DecodeError> {
+    let (session, sequence) = (r.u64()?, r.varint()?);
+    let (start_by, timeout) = (Mono(r.varint()?), r.varint()?);
+    let (may_relay, min_zones) = decode_listed(&MODES, r)?;
     Ok(Forward {
         call,
-        session: r.u64()?,
-        sequence: r.varint()?,
-        start_by: Mono(r.varint()?),
-        timeout: r.varint()?,
-        may_relay: r.bool()?,
+        session,
+        sequence,
+        start_by,
+        timeout,
+        may_relay,
         request: Request {
             key: decode_register_key(r)?,
             operation: decode_operation(r)?,
             allowance,
+            min_zones,
         },
         confirmation: None,
     })

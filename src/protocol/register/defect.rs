@@ -76,6 +76,10 @@ pub(crate) enum RegisterDefect {
     LossNoticeIgnored,
     /// A node that is known to be slow is used like any other.
     SlowNodeKeepsWork,
+    /// `min_zones` counts a hint for its holder's zone, wherever it will be delivered.
+    HintStaysInZone,
+    /// A register write ignores `min_zones` once a majority has accepted it.
+    MajorityInOneZone,
 }
 
 impl RegisterDefect {

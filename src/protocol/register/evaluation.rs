@@ -10,6 +10,7 @@ use super::operation::{Operation, Refusal, RegisterError, RegisterResult, Status
 use super::program::{Effort, Interpreter, Program, Step, Time};
 use super::state::{Ballot, State, Value};
 use crate::protocol::allowance::Allowance;
+use crate::protocol::zones::MinZones;
 use crate::types::{Mono, Stamp, TraceContext};
 
 /// A job starts no further operation after this many microseconds, so that other keys get their turn.
@@ -20,6 +21,7 @@ const QUANTUM: u64 = 50_000;
 pub struct Queued {
     pub operation: Operation,
     pub allowance: Allowance,
+    pub min_zones: MinZones,
     /// It must not be applied from then on, because its sender may have given up.
     pub start_by: Mono,
     /// Its job is given up then, so that the refusal arrives before the deadline.
@@ -164,6 +166,7 @@ impl Job {
     pub(crate) fn keyless(program: Program, time: Time, start_by: Mono) -> Self {
         let (operation, allowance) = (Operation::Run(program), Allowance::UNLIMITED);
         let request = Queued {
+            min_zones: MinZones::One,
             operation,
             allowance,
             start_by,

@@ -6,6 +6,7 @@ use super::key::RegisterKey;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::state::{Ballot, State, Value};
 use crate::protocol::allowance::{Allowance, Oversized};
+use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::Wall;
 
 /// A watch that sees no change leaves out a larger value. Idle watches would otherwise fill the links.
@@ -17,6 +18,8 @@ pub struct Request {
     pub(crate) key: RegisterKey,
     pub(crate) operation: Operation,
     pub(crate) allowance: Allowance,
+    /// Set by the first router, for writes only and from feature level 4.
+    pub(crate) min_zones: MinZones,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,18 +108,21 @@ pub enum Refusal {
     NoQuorum,
     Overloaded,
     DiskFull,
+    Zones(ZoneShortage),
     /// It exceeds its allowance. No other replica is tried.
     Oversized(Oversized),
     /// The rest are the coordinator's own.
     NotBootstrapped,
     UpgradeRequired,
+    /// One zone has a majority, and an older proposer would not wait for another.
+    ZonesNeedUpgrade,
     ShuttingDown,
 }
 
 impl Request {
     /// A request with an unlimited allowance.
     pub(crate) fn new(key: RegisterKey, operation: Operation) -> Self {
-        Self { key, operation, allowance: Allowance::UNLIMITED }
+        Self { key, operation, allowance: Allowance::UNLIMITED, min_zones: MinZones::One }
     }
 }
 

@@ -296,8 +296,10 @@ impl Cluster {
                 self.pages.push(Ok(page));
             }
             WorkerEffect::Oversized(_, size) => self.oversized.push(size),
-            WorkerEffect::RegisterReply(..) | WorkerEffect::Run(..) => {
-                unreachable!("the simulator tests registers")
+            WorkerEffect::RegisterReply(..)
+            | WorkerEffect::Run(..)
+            | WorkerEffect::ZoneFailure(..) => {
+                unreachable!("the simulator tests registers and zones")
             }
             WorkerEffect::Activity(_) | WorkerEffect::SlowNodes(_) => {}
             WorkerEffect::Event(event) => self.events.push((node, event)),

@@ -129,7 +129,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("Read {name}{hint}{known}, call {}", read.call.0)
         }
         PeerMessage::Limited(_, message) => data_message(partition, message),
-        PeerMessage::Oversized(..) => format!("{message:?}"),
+        PeerMessage::Oversized(..) | PeerMessage::ZoneFailure(..) => format!("{message:?}"),
         PeerMessage::ReadDigest(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             format!("ReadDigest {name}{hint}, call {}", read.call.0)
@@ -162,7 +162,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         }
         PeerMessage::OpenSession(_) => "OpenSession".into(),
         PeerMessage::Session(session) => format!("Session {:04x}", session.nonce & 0xffff),
-        PeerMessage::Pass(pass) => format!(
+        PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) => format!(
             "Pass {} {} {:?}, session {:04x} sequence {}, call {}",
             key(&pass.key),
             put(&pass.put),

@@ -67,7 +67,7 @@ impl Clients {
         let node = node.unwrap_or_else(|| rng.random_range(0..world.config.nodes));
         // Some of the values have more digits.
         let allowance = if rng.random_ratio(1, 4) { Allowance(4) } else { Allowance::UNLIMITED };
-        world.call_register(node, Request { key, operation, allowance }, timeout);
+        world.call_register(node, Request { allowance, ..Request::new(key, operation) }, timeout);
     }
 
     pub(super) fn on_answer(&mut self, key: &RegisterKey, answer: &Answer) {

@@ -71,7 +71,8 @@ fn only_requests_that_move_a_large_value_need_a_larger_allowance() {
             (Operation::Write(Write::Expire { ttl_ms: None }, None), true),
             (set("1", None), false),
         ] {
-            let request = Request { key: s.key.clone(), operation, allowance: Allowance(1024) };
+            let request =
+                Request { allowance: Allowance(1024), ..Request::new(s.key.clone(), operation) };
             let call = s.world.call_register(via, request, s.timeout);
             s.result(call).unwrap().unwrap();
             let last = &s.world.history.registers[call].request;

@@ -98,6 +98,7 @@ pub(crate) fn draw_world(seed: u64, options: &RunOptions) -> WorldConfig {
         founders: nodes,
         auto_join: !still && rng.random_ratio(1, 2),
         replicas,
+        zones: None,
         partitions: *PARTITIONS.get(rng.random_range(0..8)).unwrap_or(&16),
         workers: rng.random_range(1..=2),
         pace: if rng.random_ratio(1, 100) { 1 } else { PACE },

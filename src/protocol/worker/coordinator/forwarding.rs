@@ -22,6 +22,7 @@ use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, OpenSession, Pass, PassAnswer, PeerMessage, Session};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::placement::Version;
@@ -32,6 +33,7 @@ use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{
     Context, Delivery, Env, InboundSessions, OutboundSessions, Permit,
 };
+use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Key, Mono, NodeId, Partition, TraceContext};
 
 /// Decides which node coordinates a request, and tracks the writes that other nodes coordinate.
@@ -94,11 +96,13 @@ impl Forwarder {
                 return coordinator.get(origin, partition, get, deadline, trace, cx);
             }
         };
+        let is_quorum = strict || consistency != Consistency::One;
         let write = ClientWrite {
             key,
             put,
             consistency,
             strict,
+            min_zones: if is_quorum { cx.env.min_zones } else { MinZones::One },
             again: false,
             is_last_resort: false,
             deadline,
@@ -175,7 +179,7 @@ impl Forwarder {
         &mut self,
         sender: Sender,
         partition: Partition,
-        pass: Pass,
+        (pass, min_zones): (Pass, MinZones),
         allowance: Allowance,
         coordinator: &mut Coordinator,
         cx: &mut Context,
@@ -187,6 +191,7 @@ impl Forwarder {
             put,
             consistency,
             strict,
+            min_zones,
             again,
             is_last_resort: false,
             deadline,
@@ -278,6 +283,14 @@ impl Forwarder {
         };
         if let Some(forwarded) = self.remove(op, &mut cx.env) {
             forwarded.relay(outcome, unchecked, &mut cx.env);
+        }
+    }
+
+    /// The receiver could not store the write in two zones.
+    pub fn on_zone_failure(&mut self, op: OpId, why: ZoneShortage, mut it: Failure, env: &mut Env) {
+        if let Some(forwarded) = self.remove(op, env) {
+            it.maybe_applied |= !forwarded.silent.is_empty();
+            forwarded.origin.fail_for_zones(why, it, env);
         }
     }
 
@@ -375,8 +388,12 @@ impl Forwarder {
                 let allowance =
                     if again { Allowance::UNLIMITED } else { forwarded.origin.allowance() };
                 let allowance = cx.env.peer_allowance(allowance);
+                let kind = match forwarded.write.min_zones {
+                    MinZones::One => PeerMessage::Pass,
+                    MinZones::Two => PeerMessage::TwoZonePass,
+                };
                 let message = |call| {
-                    PeerMessage::Pass(Pass {
+                    kind(Pass {
                         call,
                         session,
                         sequence,
@@ -452,6 +469,10 @@ impl Forwarder {
 
 impl ForwardedWrite {
     fn next_candidate(&self, cx: &Context) -> Option<NodeId> {
+        // Older nodes cannot be told to wait for a second zone.
+        if self.write.min_zones == MinZones::Two && !cx.env.has_level(FeatureLevel::RESILIENCE) {
+            return None;
+        }
         let reachable = self.candidates.iter().copied().filter(|&it| cx.rpc.peers.is_reachable(it));
         reachable.min_by_key(|&node| cx.rpc.peers.is_slow(node))
     }

@@ -15,6 +15,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::worker::continuation::{OpId, RecordId, Task};
 use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::zones::MinZones;
 use crate::types::{Mono, NodeId, RoundNumber, TraceContext};
 
 /// A get request in progress.
@@ -191,6 +192,7 @@ impl GetRequest {
             round: self.read.round(),
             consistency: Consistency::Quorum,
             strict: true,
+            min_zones: MinZones::One,
             deadline: self.deadline(),
             trace: self.read.trace(),
         };

@@ -84,6 +84,8 @@ impl ClockGate {
 fn is_forwarded(message: &PeerMessage) -> bool {
     matches!(
         message.without_allowance(),
-        PeerMessage::Pass(_) | PeerMessage::Register(RegisterMessage::Forward(_))
+        PeerMessage::Pass(_)
+            | PeerMessage::TwoZonePass(_)
+            | PeerMessage::Register(RegisterMessage::Forward(_))
     )
 }

@@ -8,6 +8,7 @@ use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
 use crate::protocol::worker::replica;
 use crate::protocol::worker::replica::Replica;
+use crate::protocol::zones::MinZones;
 use crate::types::{NodeId, Partition};
 
 impl Worker {
@@ -44,6 +45,7 @@ impl Worker {
     ) {
         let Self { cx, coordinator, forwarder, anti_entropy, trees, .. } = self;
         let from = sender.from;
+        let is_two_zone = matches!(message, PeerMessage::TwoZonePass(_));
         match message {
             PeerMessage::Limited(allowance, it) => {
                 self.route_message(sender, partition, *it, allowance);
@@ -76,7 +78,8 @@ impl Worker {
             PeerMessage::Session(session) => {
                 forwarder.on_session(from, partition, session, coordinator, cx);
             }
-            PeerMessage::Pass(write) => {
+            PeerMessage::Pass(write) | PeerMessage::TwoZonePass(write) => {
+                let write = (write, if is_two_zone { MinZones::Two } else { MinZones::One });
                 forwarder.on_forwarded_write(sender, partition, write, allowance, coordinator, cx);
             }
             PeerMessage::Sync(call, ask) => {
@@ -101,6 +104,7 @@ impl Worker {
             | PeerMessage::ReadReply(..)
             | PeerMessage::WriteReply(..)
             | PeerMessage::PassReply(..)
+            | PeerMessage::ZoneFailure(..)
             | PeerMessage::ScanReply(..)
             | PeerMessage::ProbeReply(..)
             | PeerMessage::SyncReply(..) => self.route_reply(sender, message),
@@ -133,6 +137,11 @@ impl Worker {
             PeerMessage::PassReply(call, answer) => {
                 if let Some(Purpose::Forward { op }) = answered(call) {
                     forwarder.on_reply(op, answer, coordinator, cx);
+                }
+            }
+            PeerMessage::ZoneFailure(call, why, failure) => {
+                if let Some(Purpose::Forward { op }) = answered(call) {
+                    forwarder.on_zone_failure(op, why, failure, &mut cx.env);
                 }
             }
             PeerMessage::ScanReply(call, answer) => {

@@ -27,6 +27,7 @@ use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
 use crate::protocol::register::{Interpreter, RegisterDefect};
 use crate::protocol::step::{Page, Reach, ReadFailed, Token};
+use crate::protocol::zones::MinZones;
 use crate::types::{Mono, Now};
 
 /// The data path for some of a node's partitions.
@@ -111,6 +112,11 @@ impl Worker {
     /// Sets what runs the programs of which this worker is the proposer.
     pub(crate) fn with_interpreter(mut self, interpreter: Interpreter) -> Self {
         self.registers.set_interpreter(interpreter);
+        self
+    }
+
+    pub(crate) fn with_min_zones(mut self, min_zones: MinZones) -> Self {
+        self.cx.env.min_zones = min_zones;
         self
     }
 

@@ -24,7 +24,8 @@ use crate::protocol::register::{
 pub(super) use crate::protocol::register::{Queued, Stamps};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::interface::{JobId, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env, RecordId, Route};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route, zones};
+use crate::protocol::zones::MinZones;
 use crate::types::{NodeId, RoundNumber, Stamp, TraceContext, Wall};
 
 /// Requests in order of arrival.
@@ -168,6 +169,12 @@ impl Batch {
             return Tally::Pending;
         }
         let tally = self.round.tally(cx);
+        if tally == Tally::Won
+            && needs_second_zone(&self.results, self.round.route())
+            && !cx.env.has_register_defect(RegisterDefect::MajorityInOneZone)
+        {
+            return self.round.tally_zones();
+        }
         if !self.is_reading() || tally == Tally::Lost {
             return tally;
         }
@@ -305,6 +312,12 @@ impl Batch {
     }
 }
 
+/// Whether a majority is not enough for `min_zones`. Even a write that changes nothing then needs an
+/// Accept, because its base may be stored in one zone.
+fn needs_second_zone(results: &[(OpId, Queued, RegisterResult)], route: &Route) -> bool {
+    results.iter().any(|it| it.1.min_zones == MinZones::Two) && zones::one_has_majority(route)
+}
+
 fn read(key: &RegisterKey, known: Stamp) -> Question {
     Question::Read { key: key.clone(), known }
 }
@@ -358,7 +371,7 @@ fn conclude(
     let has_run = results.iter().any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))));
     let question = if !has_run {
         None
-    } else if state.stamp != base_stamp || !is_final {
+    } else if state.stamp != base_stamp || !is_final || needs_second_zone(&results, route) {
         if state.stamp == base_stamp {
             state.stamp = term.stamps.next();
         }

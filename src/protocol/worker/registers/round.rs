@@ -9,7 +9,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Ballot, RegisterDefect};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::worker::services::{Context, Env, Route, zones};
 use crate::types::{Mono, NodeId, TraceContext};
 
 /// The replica timeouts after which a question is sent again to those that have not voted.
@@ -248,6 +248,20 @@ impl Round {
             Tally::Lost
         } else {
             Tally::Pending
+        }
+    }
+
+    /// The tally of a round that has its quorum, and also needs grants from two zones.
+    pub fn tally_zones(&self) -> Tally {
+        let may_grant =
+            |it| matches!(self.vote(it), None | Some(Vote::Granted(_) | Vote::Abstained));
+        let may_win = || zones::span_two(&self.route, |it| it.node.is_some_and(may_grant));
+        if zones::span_two(&self.route, |it| it.node.and_then(|node| self.grant(node)).is_some()) {
+            Tally::Won
+        } else if self.timeouts < LOST_AFTER && may_win() {
+            Tally::Pending
+        } else {
+            Tally::Lost
         }
     }
 

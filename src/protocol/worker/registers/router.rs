@@ -29,8 +29,9 @@ use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Signal, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{
-    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Sender,
+    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Sender, zones,
 };
+use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 /// The replica timeouts from an attempt to its start deadline. A silent node is awaited as long.
@@ -141,7 +142,7 @@ impl Router {
     pub fn on_request(
         &mut self,
         ticket: Ticket,
-        request: Request,
+        mut request: Request,
         deadline: Mono,
         trace: Option<TraceContext>,
         acceptor: &Acceptor,
@@ -155,7 +156,7 @@ impl Router {
             Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
             Some(view) => Ok(request.key.partition(view.partitions())),
         };
-        match partition {
+        match partition.and_then(|it| set_min_zones(&mut request, it, &mut cx.env).map(|()| it)) {
             Ok(partition) => {
                 let left = deadline.micros_since(cx.env.now.mono);
                 let last_start = cx.env.now.mono.after_micros(left - left / RESERVE_DIVISOR);
@@ -481,6 +482,14 @@ impl Router {
 
     fn run_locally(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
         let Some(it) = self.requests.get_mut(&op) else { return };
+        if it.request.min_zones == MinZones::Two
+            && let Some(route) = cx.env.route(it.partition)
+            && zones::one_has_majority(&route)
+            && !zones::span_two(&route, |target| zones::is_up(target, &route, cx))
+        {
+            let refusal = Refusal::Zones(ZoneShortage::Unreachable);
+            return self.on_result(op, Err(RegisterError::NotStarted(refusal)), proposer, cx);
+        }
         let (operation, start_by) = (it.request.operation.clone(), it.start_deadline(&cx.env));
         it.attempt = Attempt::Local;
         it.arm(op, start_by.after_micros(operation.hold()), &mut cx.env);
@@ -489,6 +498,7 @@ impl Router {
         let queued = Queued {
             operation,
             allowance,
+            min_zones: it.request.min_zones,
             start_by,
             ran_by,
             hold_until: it.hold_until,
@@ -638,4 +648,21 @@ impl Routed {
         let timer = env.timers.set(due, Timer::Register(RegisterTimer::Request(op)));
         self.timer.replace(timer).into_iter().for_each(|old| env.timers.cancel(old));
     }
+}
+
+/// Applies this node's `replication.min_zones` to the request of a client.
+fn set_min_zones(request: &mut Request, at: Partition, env: &mut Env) -> Result<(), Refusal> {
+    if env.min_zones == MinZones::One || !request.operation.is_write() {
+        return Ok(());
+    }
+    let route = env.route(at).ok_or(Refusal::NotBootstrapped)?;
+    if !zones::span_two(&route, |_| true) {
+        return Err(Refusal::Zones(ZoneShortage::Layout));
+    }
+    if env.has_level(FeatureLevel::RESILIENCE) {
+        request.min_zones = MinZones::Two;
+    } else if zones::one_has_majority(&route) {
+        return Err(Refusal::ZonesNeedUpgrade);
+    }
+    Ok(())
 }
