@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use super::calls::Calls;
 use crate::health::vitals::Vitals;
@@ -166,6 +167,18 @@ pub trait Backend: Clone + Send + Sync + 'static {
         _timeout: Duration,
     ) -> impl Future<Output = Vec<Partition>> + Send {
         async { Vec::new() }
+    }
+
+    /// The round trip to the farthest reachable member, or zero if all are near.
+    #[doc(hidden)]
+    fn distance_micros(&self) -> u64 {
+        0
+    }
+
+    /// The bytes that scans may read ahead. `None` unless all replicas serve bounded pages.
+    #[doc(hidden)]
+    fn scan_pool(&self) -> Option<Arc<Semaphore>> {
+        None
     }
 
     /// The cluster and its number of partitions, once this node knows that it is founded.

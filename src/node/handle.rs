@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use serde_json::json;
+use tokio::sync::Semaphore;
 
 use super::collector::{self, Collector, LocalNode};
 use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
@@ -29,6 +30,7 @@ use crate::health::vitals::Vitals;
 use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, Refusal};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
@@ -66,6 +68,7 @@ struct Shared<W, K> {
     /// Hints are counted by one at a time: it reads all of them.
     counting: tokio::sync::Mutex<()>,
     window: Window,
+    scan_pool: Arc<Semaphore>,
     majority: MajorityLatch,
     quorums: QuorumCache,
 }
@@ -90,7 +93,9 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         window: Window,
     ) -> Self {
         let (meters, disk, counting, majority) = Default::default();
+        let scan_bytes = settings.memory.scan_pool(settings.limits.in_flight);
         Self(Arc::new(Shared {
+            scan_pool: Arc::new(Semaphore::new(scan_bytes)),
             settings,
             security,
             node,
@@ -315,6 +320,14 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         timeout: Duration,
     ) -> Result<(MergedPage, bool), Failure> {
         self.0.node.host.page(query, micros(timeout)).await
+    }
+
+    fn distance_micros(&self) -> u64 {
+        self.0.node.host.distance_micros()
+    }
+
+    fn scan_pool(&self) -> Option<Arc<Semaphore>> {
+        (self.view()?.feature_level() >= FeatureLevel::RESILIENCE).then(|| self.0.scan_pool.clone())
     }
 
     async fn empty_partitions(&self, query: ProbeQuery, timeout: Duration) -> Vec<Partition> {

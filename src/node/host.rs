@@ -401,6 +401,11 @@ impl<C: HostedWorker> Host<C> {
         &self.0.slow
     }
 
+    /// [`HostedWorker::distance_micros`] of the first worker. All use the same connections.
+    pub(super) fn distance_micros(&self) -> u64 {
+        self.0.workers[0].state.lock().map_or(0, |state| state.core.distance_micros())
+    }
+
     /// [`HostedWorker::register_lag`] of every worker.
     pub(super) fn register_lag(&self) -> Vec<RegisterLag> {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());

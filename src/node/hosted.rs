@@ -20,6 +20,9 @@ pub trait HostedWorker: Send + 'static {
 
     fn register_stats(&self) -> RegisterStats;
 
+    /// The round trip to the farthest reachable member, or zero if all are near.
+    fn distance_micros(&self) -> u64;
+
     fn register_lag(&self) -> Vec<RegisterLag>;
 
     fn repair_report(&mut self) -> RepairReport;

@@ -43,5 +43,6 @@ pub mod spelling;
 pub mod step;
 mod timers;
 pub mod tree;
+pub(crate) mod window;
 pub mod worker;
 pub(crate) mod zones;

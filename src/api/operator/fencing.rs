@@ -22,6 +22,7 @@ use crate::types::Partition;
 
 /// The partitions of one call, which run concurrently.
 const PARTITIONS_PER_CALL: u16 = 128;
+const PARTITIONS_IF_DISTANT: u16 = 512;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// After every register, and before the promise.
 const BEFORE_PROMISE: Bytes = Bytes::from_static(&[RegisterKey::DATABASES]);
@@ -81,7 +82,9 @@ impl<B: Backend> FencingService<B> {
             return Err(refused(Refusal::UpgradeRequired));
         }
         let (first, partitions) = (u16::try_from(first).unwrap_or(u16::MAX), view.partitions());
-        Ok((first..first.saturating_add(PARTITIONS_PER_CALL).min(partitions), partitions))
+        let is_near = self.0.distance_micros() == 0;
+        let count = if is_near { PARTITIONS_PER_CALL } else { PARTITIONS_IF_DISTANT };
+        Ok((first..first.saturating_add(count).min(partitions), partitions))
     }
 }
 

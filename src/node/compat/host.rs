@@ -31,6 +31,12 @@ pub trait DataCore: Send + 'static {
     /// How whole its copies are.
     fn repair_report(&mut self) -> RepairReport;
 
+    /// The round trip to the farthest reachable member, or zero if all are near.
+    #[doc(hidden)]
+    fn distance_micros(&self) -> u64 {
+        0
+    }
+
     /// What it has done for registers.
     fn register_stats(&self) -> RegisterStats {
         RegisterStats::default()
@@ -71,6 +77,10 @@ impl DataCore for Worker {
         Worker::serves(self)
     }
 
+    fn distance_micros(&self) -> u64 {
+        Worker::distance_micros(self)
+    }
+
     fn stats(&self) -> Stats {
         Worker::stats(self)
     }
@@ -107,6 +117,10 @@ impl<C: DataCore> HostedWorker for C {
 
     fn serves(&self) -> bool {
         DataCore::serves(self)
+    }
+
+    fn distance_micros(&self) -> u64 {
+        DataCore::distance_micros(self)
     }
 
     fn stats(&self) -> Stats {

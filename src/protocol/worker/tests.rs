@@ -2,6 +2,7 @@
 //! of every kind are the simulator's part.
 
 mod allowances;
+mod bulk;
 mod cost;
 mod formats;
 mod gc;

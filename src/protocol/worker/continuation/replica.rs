@@ -32,6 +32,8 @@ pub struct ReplicaScan {
     pub round: RoundNumber,
     /// Larger records than this are sent without their values.
     pub omit_values_above: Option<u32>,
+    /// The size of the page, if it is bounded.
+    pub bound: Option<u32>,
 }
 
 /// A peer's prefix probe that waits for the store.

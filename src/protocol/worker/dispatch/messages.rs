@@ -94,7 +94,7 @@ impl Worker {
                     self.registers.on_message(sender, partition, message, cx);
                 }
             }
-            PeerMessage::Heartbeat(it) => self.slow_nodes.monitor.on_message(from, it, &mut cx.env),
+            PeerMessage::Heartbeat(it) => self.slow_nodes.monitor.on_message(from, it, cx),
             PeerMessage::Round(message) => {
                 self.with_gc(|gc, data, cx| {
                     gc.on_peer_message(sender, partition, message, data, cx);

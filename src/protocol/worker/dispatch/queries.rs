@@ -62,6 +62,11 @@ impl Worker {
         self.registers.stats()
     }
 
+    /// The round trip to the farthest reachable member, or zero if all are near.
+    pub(crate) fn distance_micros(&self) -> u64 {
+        self.cx.distance()
+    }
+
     /// The register partitions that are not known to be in sync with a peer.
     pub(crate) fn register_lag(&self) -> Vec<RegisterLag> {
         self.anti_entropy.catch_up.lag(&self.trees, &self.cx.env)

@@ -67,7 +67,8 @@ impl Monitor {
         }
     }
 
-    pub fn on_message(&mut self, from: NodeId, message: Heartbeat, env: &mut Env) {
+    pub fn on_message(&mut self, from: NodeId, message: Heartbeat, cx: &mut Context) {
+        let env = &mut cx.env;
         match message {
             _ if !env.has_level(FeatureLevel::RESILIENCE) => {}
             Heartbeat::Ping { sent, is_busy } => {
@@ -79,6 +80,10 @@ impl Monitor {
                 send(from, Heartbeat::Pong(pong), env);
             }
             Heartbeat::Pong(pong) => {
+                // A scan's own calls all wait for the disk, which would pass for distance.
+                if pong.echo <= env.now.mono {
+                    cx.rpc.peers.observe_distance(from, pong.echo, env.now.mono);
+                }
                 if let Some(member) = self.members.get_mut(&from) {
                     member.on_pong(pong, env);
                 }
