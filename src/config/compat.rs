@@ -220,6 +220,7 @@ impl Settings {
             advertise,
             bootstrap,
             replication,
+            min_zones,
             storage,
             memory,
             limits,
@@ -237,7 +238,6 @@ impl Settings {
             redis,
             recovery,
             max_feature_level,
-            min_zones,
         }
     }
 }

@@ -167,7 +167,7 @@ impl Bench {
         for (_, result) in samples.iter().filter(|it| it.0 == kind) {
             match result {
                 Ok(took) => {
-                    (sum, count) = (sum + took.div_duration_f64(self.round_trip), count + 1)
+                    (sum, count) = (sum + took.div_duration_f64(self.round_trip), count + 1);
                 }
                 Err(error) => self.errors.push(format!("{system}, {kind:?}: {error:#}")),
             }

@@ -58,7 +58,8 @@ pub struct Forward {
     /// Whether the receiver may forward it to the proposer.
     pub(crate) may_relay: bool,
     pub(crate) request: Request,
-    pub(crate) confirmation: Option<Confirmation>,
+    /// Boxed, because a forward decides the size of every message and input.
+    pub(crate) confirmation: Option<Box<Confirmation>>,
 }
 
 /// A replica's promise and its only live placement version, as they were after a read had arrived there.
@@ -160,7 +161,8 @@ impl RegisterMessage {
         match self {
             Self::Forward(forward) => {
                 let allowance = forward.request.allowance;
-                if let Some(Confirmation { promise, placement }) = forward.confirmation {
+                if let Some(&Confirmation { promise, placement }) = forward.confirmation.as_deref()
+                {
                     begin(CONFIRMING_FORWARD, &forward.call);
                     out.put_u32_le(promise.0);
                     out.put_u32_le(placement.number);
@@ -226,7 +228,7 @@ impl RegisterMessage {
                 let (call, promise) = (call(r)?, Ballot(r.u32()?));
                 let placement = PlacementTag { number: r.u32()?, hash: r.u64()? };
                 let mut forward = decode_forward(call, Allowance(r.u32()?), r)?;
-                forward.confirmation = Some(Confirmation { promise, placement });
+                forward.confirmation = Some(Box::new(Confirmation { promise, placement }));
                 Self::Forward(forward)
             }
             IN_USE => Self::InUse { wants_echo: r.bool()? },
@@ -498,7 +500,7 @@ mod tests {
         let placement = PlacementTag { number: 2, hash: 3 };
         let forward = |operation: Operation| {
             let confirmation = (operation == Operation::Get)
-                .then_some(Confirmation { promise: Ballot(4), placement });
+                .then(|| Box::new(Confirmation { promise: Ballot(4), placement }));
             let (start_by, request) = (Mono(3), Request::new(key.clone(), operation));
             let (session, sequence, timeout, may_relay) = (1, 2, 4, true);
             Forward { call, session, sequence, start_by, timeout, may_relay, request, confirmation }

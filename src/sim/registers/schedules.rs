@@ -17,6 +17,9 @@ macro_rules! schedules {
         fn schedule(defect: RegisterDefect) -> fn(&mut Script) {
             match defect {
                 $(RegisterDefect::$defect => $name,)+
+                RegisterDefect::HintStaysInZone | RegisterDefect::MajorityInOneZone => {
+                    unreachable!("`scenarios/zones.rs` has the schedule for {defect:?}")
+                }
             }
         }
 

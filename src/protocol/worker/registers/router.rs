@@ -209,7 +209,7 @@ impl Router {
                 let (origin, deadline) =
                     (Origin::Peer { from, call, may_relay }, now.after_micros(timeout));
                 let own = acceptor.confirm(partition, &request.operation, cx);
-                let agrees = own == forward.confirmation
+                let agrees = own.as_ref() == forward.confirmation.as_deref()
                     || cx.env.has_register_defect(RegisterDefect::AnyPromiseConfirms);
                 let won = own.filter(|_| agrees && is_quorum_with(from, partition, &mut cx.env));
                 let votes = Votes { own, confirmed: won.map(|it| it.promise) };
@@ -531,7 +531,7 @@ impl Router {
                     timeout: it.deadline.micros_since(now),
                     may_relay: matches!(it.origin, Origin::Client(_)),
                     request: Request { allowance, ..it.request.clone() },
-                    confirmation: it.votes.own,
+                    confirmation: it.votes.own.map(Box::new),
                 };
                 cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
             }
