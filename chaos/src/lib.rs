@@ -27,6 +27,8 @@ mod bulk_value;
 mod caller;
 mod checkers;
 mod cli;
+#[cfg(test)]
+mod closed_port;
 mod compare;
 mod credentials;
 mod fault;

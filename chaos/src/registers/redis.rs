@@ -153,7 +153,7 @@ mod tests {
         const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n";
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let redis = Redis::new(vec![address], None, Duration::from_millis(500));
+        let mut redis = Redis::new(vec![address], None, Duration::from_millis(500));
         let node = tokio::spawn(async move {
             // The first connection breaks in the middle of a reply, and the second falls silent.
             let mut connection = listener.accept().await.unwrap().0;
@@ -166,14 +166,17 @@ mod tests {
             connection.read_to_end(&mut received).await.unwrap();
             received
         });
-        let outcome = async || match redis.send(Some(0), "k", &Request::Increment).await {
-            Response::Error(error) => error.outcome,
-            Response::Answer(answer) => panic!("nobody has answered {answer:?}"),
-        };
+        let outcome =
+            async |redis: &Redis| match redis.send(Some(0), "k", &Request::Increment).await {
+                Response::Error(error) => error.outcome,
+                Response::Answer(answer) => panic!("nobody has answered {answer:?}"),
+            };
         for expected in [Outcome::Known, Outcome::Unknown, Outcome::Broken, Outcome::Broken] {
-            assert_eq!(outcome().await, expected);
+            assert_eq!(outcome(&redis).await, expected);
         }
         assert_eq!(node.await.unwrap(), INCR);
-        assert_eq!(outcome().await, Outcome::NotSent);
+        let (closed, _held) = crate::closed_port::closed_port().await;
+        redis.servers[0] = closed.to_string();
+        assert_eq!(outcome(&redis).await, Outcome::NotSent);
     }
 }
