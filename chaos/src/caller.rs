@@ -453,8 +453,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history");
         let recorder = Arc::new(Recorder::create(&path).unwrap());
-        // Nobody listens on the port of a listener that is closed.
-        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (closed, _held) = crate::closed_port::closed_port().await;
         let nodes = Nodes::new(&[("n0".to_owned(), closed.to_string())], 1).unwrap();
         let mut caller = Caller::new(Arc::new(nodes), recorder.clone(), 0);
         let subject = Subject { workload: WorkloadKind::Set, key: "set/a", strict: false };

@@ -263,7 +263,7 @@ mod tests {
             let error = stock.write("k", &change, Duration::from_millis(50)).await.unwrap_err();
             assert_eq!((error.kind, error.no_effect), (ErrorKind::Timeout, false));
         }
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (closed, _held) = crate::closed_port::closed_port().await;
         let stock = Stock::new(&closed.to_string(), None).unwrap();
         let error = stock.write("k", &Change::default(), Duration::from_secs(5)).await.unwrap_err();
         assert_eq!((error.kind, error.no_effect), (ErrorKind::Unreachable, true));

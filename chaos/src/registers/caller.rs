@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(outcome(node(Vec::new())).await, Outcome::Broken);
         assert_eq!(outcome(node(go_away(1))).await, Outcome::Broken);
         assert_eq!(outcome(node(go_away(0))).await, Outcome::NotSent);
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let (closed, _held) = crate::closed_port::closed_port().await;
         assert_eq!(outcome(closed).await, Outcome::NotSent);
     }
 
