@@ -29,6 +29,7 @@ mod disks;
 mod explain;
 mod exports;
 mod folders;
+mod foreign;
 mod garbage;
 mod handoff;
 mod import_redis;

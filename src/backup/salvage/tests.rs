@@ -2,11 +2,13 @@
 //! killed, and node-2 missed the keys under `hinted/`.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
 use super::job::Salvage;
@@ -34,13 +36,29 @@ struct Salvaged {
 }
 
 impl Fixture {
+    /// Unit tests spawn no process, not even `tar`: until its `exec`, a child holds the locks and
+    /// sockets that other tests have dropped.
     fn unpack(name: &str) -> Self {
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
         let directory = tempfile::tempdir().unwrap();
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(archive.join("data.tar.gz")).arg("-C").arg(directory.path());
-        assert!(tar.status().unwrap().success());
-        Self(directory)
+        let mut tar = GzDecoder::new(File::open(archive.join("data.tar.gz")).unwrap());
+        loop {
+            let mut header = [0_u8; 512];
+            tar.read_exact(&mut header).unwrap();
+            let text = |field| std::str::from_utf8(field).unwrap().trim_end_matches('\0');
+            let path = directory.path().join(text(&header[..100]));
+            match header[156] {
+                0 => return Self(directory),
+                b'5' => fs::create_dir(path).unwrap(),
+                b'0' => {
+                    let size = u64::from_str_radix(text(&header[124..136]), 8).unwrap();
+                    let mut file = File::create(path).unwrap();
+                    io::copy(&mut (&mut tar).take(size.next_multiple_of(512)), &mut file).unwrap();
+                    file.set_len(size).unwrap();
+                }
+                kind => panic!("{} has the tar type {kind}", path.display()),
+            }
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -186,7 +204,7 @@ fn a_hint_replaces_a_corrupt_record() {
 #[test]
 fn a_quarantined_engine_is_merged_but_does_not_count() {
     let fixture = Fixture::unpack("format-5");
-    std::fs::rename(fixture.path("node-1/engine"), fixture.path("node-1/forgotten-2")).unwrap();
+    fs::rename(fixture.path("node-1/engine"), fixture.path("node-1/forgotten-2")).unwrap();
     let Salvaged { values, minority, .. } = fixture.salvage(&["node-1", "node-2", "node-2/."]);
     assert_eq!((values.len(), minority.len()), (3 * 7, PARTITIONS.into()));
 }

@@ -79,18 +79,3 @@ impl Drop for Process {
         let _ = self.0.wait();
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_foreign_program_stops_when_its_parent_is_gone() {
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let sleep = Process::spawn_foreign(Path::new("sleep"), &["60".to_owned()], log.path());
-        let mut sleep = sleep.unwrap();
-        assert_eq!(sleep.end_within(Duration::from_millis(100)).await, None);
-        sleep.close_stdin();
-        assert!(sleep.end_within(Duration::from_secs(20)).await.is_some());
-    }
-}
