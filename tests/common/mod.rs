@@ -1,5 +1,6 @@
 //! Helpers shared by the process tests and the service tests.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -51,6 +52,14 @@ pub async fn scan_keys(client: &Client, options: ScanOptions) -> Vec<String> {
         keys.extend(page.entries.iter().map(|e| String::from_utf8_lossy(&e.key).into_owned()));
     }
     keys
+}
+
+/// Whether a node could listen here. A child that another test is spawning keeps the probe open
+/// until `exec`, so the probe must not exclude the node: it neither listens nor tries UDP.
+pub fn is_free(address: SocketAddr) -> bool {
+    let probe = tokio::net::TcpSocket::new_v4().unwrap();
+    probe.set_reuseaddr(true).unwrap();
+    probe.bind(address).is_ok()
 }
 
 /// Some tests hold over a thousand sockets. The default limit is 256 on macOS and 1,024 on Linux.

@@ -13,7 +13,7 @@ pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::proto::StatusResponse;
 use tempfile::TempDir;
 
-use crate::common::{PATIENCE, assert_says, raise_file_limit};
+use crate::common::{PATIENCE, assert_says, is_free, raise_file_limit};
 use crate::process::{PROGRAM, Process, Signal};
 use crate::turn::{self, Turn};
 
@@ -143,7 +143,8 @@ pub fn address(nodes: u16) -> SocketAddr {
             let range = u16::from(number.wrapping_add(low));
             SocketAddr::from((Ipv4Addr::LOCALHOST, PORT + range * PORT_RANGE))
         };
-        if (0..nodes).all(|node| new_place(Path::new(""), host, node).busy_ports().is_empty()) {
+        let places = (0..nodes).map(|node| new_place(Path::new(""), host, node));
+        if places.flat_map(|place| [place.client, place.internal, place.admin]).all(is_free) {
             return host;
         }
     }

@@ -20,6 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::cluster::{Cluster, http_get, until_logged};
+use crate::common::{PATIENCE, is_free, wait_until};
 use crate::load::{Load, Running};
 use crate::process::memory_mib;
 
@@ -211,6 +212,8 @@ async fn capture(at: SocketAddr, names: &[&str]) -> Captured {
     }
     assert!(!captured.datagrams.is_empty(), "nobody asks whether a node lives that has just gone");
     assert!(names.iter().all(|name| captured.has(name)), "not everybody calls it");
+    drop((socket, listener));
+    wait_until(PATIENCE, "a child still holds the port", async || is_free(at)).await;
     captured
 }
 

@@ -60,7 +60,9 @@ async fn a_node_with_a_full_log_pipe_serves_counts_dropped_lines_and_stops() {
 #[tokio::test]
 async fn a_node_survives_a_closed_log_pipe_and_sighup() {
     let (_turn, _dir, place) = single_node().await;
-    let (_, writer) = std::io::pipe().unwrap();
+    let (_, mut writer) = std::io::pipe().unwrap();
+    // A child that another test is spawning holds the reader until `exec`.
+    while writer.write(b"\n").is_ok() {}
     let mut process = serve(&place, writer);
     until_ready(&place, WITHIN).await;
     process.signal(Signal::HUP).unwrap();

@@ -15,11 +15,12 @@ enum Holder {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
     let (_turn, _dir, place) = single_node().await;
+    // The node binds in the opposite order, so a holder that lingers in a child hides no case.
     let cases = [
-        (place.client, "TCP", "listen.client"),
-        (place.internal, "TCP", "listen.internal"),
-        (place.internal, "UDP", "listen.internal"),
         (place.admin, "TCP", "listen.admin"),
+        (place.internal, "UDP", "listen.internal"),
+        (place.internal, "TCP", "listen.internal"),
+        (place.client, "TCP", "listen.client"),
     ];
     for (at, protocol, setting) in cases {
         let holder = match protocol {

@@ -18,6 +18,7 @@ use tonic_types::StatusExt;
 
 use crate::common::{PATIENCE, assert_says, get, set, wait_until};
 use crate::fake::{CLUSTER, FOREVER, Fake, kv, settings, until_begun};
+use crate::ports::until_spawned;
 
 /// The fields that a status complains of, and what it says of its outcome.
 fn complaint(status: &Status) -> (Vec<String>, String) {
@@ -360,6 +361,7 @@ async fn stopping_lets_calls_end_but_not_for_ever() {
             drop(idle);
         }
         tokio::time::timeout(PATIENCE, server.ended).await.unwrap().unwrap();
+        until_spawned().await;
         assert!(TcpStream::connect(&server.address).await.is_err(), "it still listens");
         if is_answered {
             call.await.unwrap().unwrap();

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::common::{PATIENCE, wait_until};
 use crate::fake::{FOREVER, Fake, not_reached, settings};
-use crate::ports::free_address;
+use crate::ports::{free_address, until_spawned};
 
 fn client(addresses: &[&str], options: Options) -> Client {
     Client::connect(addresses.iter().copied(), options).unwrap()
@@ -125,6 +125,7 @@ async fn a_node_that_stopped_is_passed_over_and_used_again_when_it_is_back() {
     }
     drop(goes.stop);
     goes.ended.await.unwrap();
+    until_spawned().await;
     for i in 0..50 {
         client.set(format!("k{i}"), "v").await.unwrap();
     }

@@ -12,6 +12,7 @@ use tonic_types::StatusExt;
 
 use crate::common::PATIENCE;
 use crate::fake::{Fake, Server, kv, serve_many, settings};
+use crate::ports::until_spawned;
 
 type Node = (Fake, Server);
 
@@ -45,6 +46,7 @@ async fn hand_over((_, server): Node) -> Node {
     let Server { address, ended, stop } = server;
     drop(stop);
     ended.await.unwrap();
+    until_spawned().await;
     let fake = Fake::default();
     let server = fake.serve_at(address.parse().unwrap(), settings()).await;
     let node = [(fake, server)];

@@ -13,6 +13,7 @@ use coterie::types::NodeName;
 use tonic::Code;
 
 use crate::fake::{Fake, Server};
+use crate::ports::{SPAWNING, until_spawned};
 
 fn name(text: &str) -> NodeName {
     NodeName::new(text).unwrap()
@@ -183,6 +184,7 @@ async fn an_order_without_an_answer_may_have_been_carried_out() {
     unknown(&client.decommission(&server.address, "node-3").await.unwrap_err());
     drop(server.stop);
     server.ended.await.unwrap();
+    until_spawned().await;
     let told = client.decommission(&server.address, "node-3").await.unwrap_err();
     assert!(told.outcome_is_known(), "it was never sent: {told}");
 }
@@ -234,6 +236,7 @@ async fn who_waits_for_an_order_that_was_given_up_is_told_why_at_once() {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_coterie"));
     command.args(["decommission", "node-3", "--wait", "--timeout", "30s"]);
     command.args(["--addr", &server.address]);
+    let _spawning = SPAWNING.read().await;
     let said = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
     let told = String::from_utf8(said.stderr).unwrap();
     assert_eq!(said.status.code(), Some(1), "{told}");

@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::cluster::folder;
+use crate::common::{is_free, wait_until};
 use crate::process::{PROGRAM, Signal};
 use crate::session::{Session, free_port};
 use crate::turn;
@@ -114,7 +115,9 @@ async fn local_skips_a_taken_port_and_a_node_started_from_its_file_gets_one() {
     added.listens(port + 33).await;
     assert_pong(port + 33).await;
 
+    let address = taken.local_addr().unwrap();
     drop((added, local, taken));
+    wait_until(PATIENCE, "a child still holds the port", async || is_free(address)).await;
     let line = "serve --config coterie-data/node-0.toml";
     let mut restarted = Background::start(folder.path(), line, None);
     restarted.listens(port + 3).await;

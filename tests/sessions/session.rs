@@ -1,12 +1,12 @@
 //! A session: lines for a shell, and everything that came of them.
 
 use std::fmt::Write as _;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::cluster::Cluster;
+use crate::common::is_free;
 use crate::process::{PROGRAM, Said, run};
 
 /// What differs from one run to the next, and what stands for it. In this order.
@@ -143,11 +143,10 @@ pub fn free_port() -> u16 {
     const PORTS: u16 = 50;
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let first = 20_000 + u16::try_from(std::process::id() % 10_000).unwrap();
-    let is_free = |port: &u16| {
-        (*port..port + PORTS).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
-    };
+    let are_free =
+        |port: &u16| (*port..port + PORTS).all(|port| is_free(([127, 0, 0, 1], port).into()));
     let candidates = std::iter::repeat_with(|| first + NEXT.fetch_add(PORTS, Ordering::Relaxed));
-    candidates.take(100).find(is_free).expect("a range of free ports")
+    candidates.take(100).find(are_free).expect("a range of free ports")
 }
 
 /// Holds a text, word for word, against the one that was kept under this name.

@@ -27,7 +27,7 @@ use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::common::wait_until;
-use crate::ports::free_address;
+use crate::ports::{SPAWNING, free_address};
 
 pub const WITHIN: Duration = Duration::from_secs(60);
 const NODE_NAME: &str = "node-0.node.coterie";
@@ -96,6 +96,7 @@ impl Node {
              security = {{ mode = '{mode}', dir = '.' }}\n"
         );
         write("node.toml", &config);
+        let _spawning = SPAWNING.read().await;
         let process = Command::new(env!("CARGO_BIN_EXE_coterie"))
             .args(["serve", "--config", "node.toml", "--exit-with-parent"])
             .current_dir(dir.path())
