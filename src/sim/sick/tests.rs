@@ -9,7 +9,7 @@ use crate::protocol::register::{
     Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Request,
 };
 use crate::sim::faults::sickness::Sickness;
-use crate::sim::model::clock::SECOND;
+use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
 use crate::sim::model::trace::TraceMode;
 use crate::sim::world::state::{Tap, World};
@@ -115,48 +115,37 @@ fn an_idle_cluster_stops_measuring() {
     run.pass(10 * SECOND);
 }
 
-#[test]
-fn the_only_write_of_a_quiet_cluster_moves_on_from_a_frozen_replica() {
+/// Every write must succeed during its freeze, and at least one must take longer than `delay`.
+fn freeze_each_replica(set: fn(u8) -> Op, [before, during, after]: [Time; 3], delay: Time) {
     let mut run = cluster(5);
     let (replicas, via) = replicas_and_other(&run);
     let mut waits = Vec::new();
     for (request, &frozen) in (0..12).zip(replicas.iter().cycle()) {
         run.world.submit(0, set(100 + request), vec![via], 5 * SECOND);
-        run.pass(40 * SECOND);
+        run.pass(before);
         run.world.pause(frozen);
         let op = run.world.submit(0, set(request), vec![via], 5 * SECOND);
-        // It moves on after three replica timeouts. The next coordinator may wait one more for a read.
-        run.pass(SECOND * 11 / 10);
+        run.pass(during);
         let op = &run.world.history.ops[op];
         assert!(op.receipt().is_some(), "{op:?}");
         waits.push(op.ended.unwrap() - op.invoked);
         run.world.resume(frozen);
-        run.pass(5 * SECOND);
+        run.pass(after);
     }
-    assert!(waits.iter().any(|&wait| wait > SECOND / 2), "no write met the frozen node: {waits:?}");
+    assert!(waits.iter().any(|&wait| wait > delay), "no write met the frozen node: {waits:?}");
     run.check_safety().unwrap();
 }
 
 #[test]
+fn the_only_write_of_a_quiet_cluster_moves_on_from_a_frozen_replica() {
+    // It moves on after three replica timeouts. The next coordinator may wait one more for a read.
+    freeze_each_replica(set, [40 * SECOND, SECOND * 11 / 10, 5 * SECOND], SECOND / 2);
+}
+
+#[test]
 fn a_write_without_a_request_id_is_not_sent_to_a_replica_that_has_just_frozen() {
-    let mut run = cluster(5);
-    let (replicas, via) = replicas_and_other(&run);
     let set = |value: u8| Op::set(Key::new("k").unwrap(), vec![value].into(), Consistency::Quorum);
-    let mut waits = Vec::new();
-    for (value, &frozen) in (0..12).zip(replicas.iter().cycle()) {
-        run.world.submit(0, set(100 + value), vec![via], 5 * SECOND);
-        run.pass(SECOND / 10);
-        run.world.pause(frozen);
-        let op = run.world.submit(0, set(value), vec![via], 5 * SECOND);
-        run.pass(SECOND);
-        let op = &run.world.history.ops[op];
-        assert!(op.receipt().is_some(), "{op:?}");
-        waits.push(op.ended.unwrap() - op.invoked);
-        run.world.resume(frozen);
-        run.pass(20 * SECOND);
-    }
-    assert!(waits.iter().any(|&wait| wait > SECOND / 5), "no write met the frozen node: {waits:?}");
-    run.check_safety().unwrap();
+    freeze_each_replica(set, [SECOND / 10, SECOND, 20 * SECOND], SECOND / 5);
 }
 
 #[test]

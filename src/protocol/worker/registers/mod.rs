@@ -129,7 +129,7 @@ impl Registers {
             RegisterMessage::Vote(call, disk, vote) => {
                 accepts.on_vote(call, sender.from, &vote, cx);
                 proposer.disks.on_report(sender.from, disk);
-                proposer.on_vote(partition, call, sender.from, vote, cx);
+                proposer.on_vote(partition, call, sender, vote, cx);
             }
         }
         self.settle(cx);

@@ -26,7 +26,7 @@ use crate::protocol::register::{
     RegisterResult,
 };
 use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::worker::services::{Context, Env, Route, Sender};
 use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
 /// A failed takeover is repeated after this long, or up to twice as long, in microseconds. At that
@@ -161,22 +161,22 @@ impl Proposer {
         &mut self,
         partition: Partition,
         call: CallId,
-        from: NodeId,
+        sender: Sender,
         vote: Vote,
         cx: &mut Context,
     ) {
-        if vote == Vote::Refused && self.needs_stranded(partition, from, cx) {
+        if vote == Vote::Refused && self.needs_stranded(partition, sender, cx) {
             return self.end(partition, Refusal::NoQuorum, cx);
         }
         let promise = if let Vote::Rejected(promise) = vote { promise } else { Ballot::default() };
         match self.takeovers.get_mut(&partition) {
             Some(takeover) if takeover.round.call() == call => {
-                let progress = takeover.on_vote(from, vote, &self.disks, cx);
+                let progress = takeover.on_vote(sender.from, vote, &self.disks, cx);
                 self.on_takeover(partition, progress, cx);
             }
             Some(_) => {}
             None => self.with_term(partition, cx, |term, shared, cx| {
-                term.on_round(call, Some((from, vote)), shared, cx)
+                term.on_round(call, Some((sender.from, vote)), shared, cx)
             }),
         }
         self.on_ballot_seen(partition, promise, cx);
@@ -318,13 +318,12 @@ impl Proposer {
         partitions
     }
 
-    /// Whether a node that has refused a vote did so for being stranded, and no quorum is up without it.
-    fn needs_stranded(&self, partition: Partition, voter: NodeId, cx: &Context) -> bool {
-        let route = self.terms.get(&partition).map(Term::route);
-        route.filter(|_| self.disks.of(voter) != Disk::Full).is_some_and(|route| {
-            let is_up = |node| node == route.view.me || !cx.rpc.peers.is_down(node, &cx.env);
-            !is_quorum(route, |node| node != voter && is_up(node), &cx.env)
-        })
+    /// Whether a node that has refused a vote is unconfirmed, and no quorum is up without it.
+    /// One that has only just started abstains instead.
+    fn needs_stranded(&self, partition: Partition, voter: Sender, cx: &Context) -> bool {
+        let counts = |node| node != voter.from && !cx.rpc.peers.is_down(node, &cx.env);
+        !voter.confirmed
+            && self.terms.get(&partition).is_some_and(|it| !is_quorum(it.route(), counts, &cx.env))
     }
 
     /// Returns the partition's route if this node can run the request, or can try to take over.

@@ -621,7 +621,7 @@ impl Routed {
     fn has_no_quorum(&self, cx: &mut Context) -> bool {
         let route = cx.env.route(self.partition).filter(|_| self.all_lack_quorum);
         route.is_some_and(|route| {
-            let is_up = |node| node == route.view.me || !cx.rpc.peers.is_down(node, &cx.env);
+            let is_up = |node| !cx.rpc.peers.is_down(node, &cx.env);
             let is_known = |node| !is_up(node) || cx.rpc.peers.is_reachable(node);
             !is_majority(&route, is_up, &cx.env)
                 || self.passes >= PASSES_MIN && route.others().flatten().all(is_known)

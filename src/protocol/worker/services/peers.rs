@@ -84,9 +84,9 @@ impl Peers {
         self.by_id.get(&node).map_or_else(Mono::default, |peer| peer.last_heard)
     }
 
-    /// Whether a peer has been unreachable for so long that no request should wait for it.
+    /// Whether a peer has been unreachable for so long that no request should wait for it. This node never is.
     pub fn is_down(&self, node: NodeId, env: &Env) -> bool {
-        if self.is_reachable(node) {
+        if self.is_reachable(node) || env.view().is_some_and(|view| view.me == node) {
             return false;
         }
         let (since, timeouts) = match self.by_id.get(&node).and_then(|peer| peer.lost_at) {
