@@ -124,7 +124,7 @@ impl Evaluation {
                 && !operation.is_blind()
                 && !matches!(operation, Operation::Fence(_))
             {
-                return Err(RegisterError::NotStarted(Refusal::NoQuorum));
+                return Err(RegisterError::NotStarted(Refusal::UncertainClock));
             }
             request.admit(size(self.state.value.as_ref()))?;
             let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;
@@ -139,7 +139,7 @@ impl Evaluation {
                     if self.refuses_ttls
                         && self.state.value.as_ref().and_then(|it| it.expiry) != Some(at) =>
                 {
-                    return Err(RegisterError::NotStarted(Refusal::NoQuorum));
+                    return Err(RegisterError::NotStarted(Refusal::UncertainClock));
                 }
                 Step::Store(value) => {
                     request.admit(size(value.as_ref()))?;

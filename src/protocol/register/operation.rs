@@ -106,6 +106,8 @@ pub enum Refusal {
     /// The receiver is not the proposer, and cannot become it now.
     NotProposer,
     NoQuorum,
+    /// The proposer cannot set or judge a TTL. Below feature level 4, peers are told `NoQuorum`.
+    UncertainClock,
     Overloaded,
     DiskFull,
     Zones(ZoneShortage),

@@ -242,7 +242,9 @@ fn no_lease_begins_while_nothing_shows_which_clock_is_right() {
     (A..=B).for_each(|node| s.world.start(node));
     s.run(5_000);
     assert_eq!(s.value(A, add()), "2");
-    assert!(matches!(s.ask(A, set("held", Some(5_000))), Err(RegisterError::NotStarted(_))));
+    for via in [A, B] {
+        assert_eq!(s.ask(via, set("held", Some(5_000))), refused(Refusal::UncertainClock));
+    }
 }
 
 #[test]

@@ -74,7 +74,7 @@ struct Routed {
     passes: u32,
     /// The best reason that any replica has given.
     refusal: Refusal,
-    /// Whether this pass tries every replica, and all that have answered lack a quorum.
+    /// Whether this pass tries every replica, and all that have answered lack a quorum of votes or clocks.
     all_lack_quorum: bool,
     attempt: Attempt,
     timer: Option<TimerKey>,
@@ -568,7 +568,8 @@ impl Router {
             }
             Err(RegisterError::NotStarted(refusal)) => {
                 it.refusal = it.refusal.max(refusal);
-                it.all_lack_quorum &= refusal == Refusal::NoQuorum;
+                it.all_lack_quorum &=
+                    matches!(refusal, Refusal::NoQuorum | Refusal::UncertainClock);
                 self.try_next(op, proposer, cx);
             }
             Err(RegisterError::Unknown)
@@ -580,7 +581,7 @@ impl Router {
         }
     }
 
-    fn finish(&mut self, op: OpId, result: RegisterResult, env: &mut Env) {
+    fn finish(&mut self, op: OpId, mut result: RegisterResult, env: &mut Env) {
         let Some(it) = self.requests.remove(&op) else { return };
         self.watches -= usize::from(it.request.operation.is_watch());
         it.timer.into_iter().for_each(|timer| env.timers.cancel(timer));
@@ -593,6 +594,11 @@ impl Router {
                 env.emit(WorkerEffect::RegisterReply(ticket, result));
             }
             Origin::Peer { from, call, .. } => {
+                if result == Err(RegisterError::NotStarted(Refusal::UncertainClock))
+                    && !env.has_level(FeatureLevel::RESILIENCE)
+                {
+                    result = Err(RegisterError::NotStarted(Refusal::NoQuorum));
+                }
                 env.send_register(
                     from,
                     it.partition,
