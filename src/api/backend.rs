@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::calls::Calls;
+use super::completion::Completion;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
@@ -24,7 +25,6 @@ use crate::protocol::register::{self, RegisterError, RegisterResult};
 use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed, RepairReport, Stats};
 use crate::protocol::worker::inspect::Inspection;
-use crate::protocol::zones::ZoneShortage;
 use crate::security::Security;
 use crate::telemetry::Traces;
 use crate::types::{ClusterId, Key, NodeName, Partition, TraceContext, Wall};
@@ -78,6 +78,30 @@ pub trait Backend: Clone + Send + Sync + 'static {
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Vec<Reply>> + Send {
         async move { self.run_many(ops, timeout, trace).await.into_iter().map(Reply::from).collect() }
+    }
+
+    /// Like [`Backend::write`], and also says whether it failed for lack of zones.
+    #[doc(hidden)]
+    fn put(
+        &self,
+        op: Op,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> impl Future<Output = Completion> + Send {
+        async move { self.write(op, timeout, trace).await.complete() }
+    }
+
+    /// The same for [`Backend::write_many`].
+    #[doc(hidden)]
+    fn put_many(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> impl Future<Output = Vec<Completion>> + Send {
+        async move {
+            self.write_many(ops, timeout, trace).await.into_iter().map(Reply::complete).collect()
+        }
     }
 
     /// Runs operations on registers together, and returns their results in order. By default, the
@@ -290,13 +314,21 @@ pub struct Reply {
     /// Whether a write without a context was acknowledged although it did not read, or was not
     /// stored by, a majority of its replicas.
     pub unchecked: bool,
-    /// The cause of a failure, if it is `replication.min_zones`.
-    pub(crate) zone_shortage: Option<ZoneShortage>,
+}
+
+impl Reply {
+    pub(crate) fn of(it: Completion) -> Self {
+        Self { outcome: it.outcome, unchecked: it.unchecked }
+    }
+
+    fn complete(self) -> Completion {
+        Completion { unchecked: self.unchecked, ..Completion::from(self.outcome) }
+    }
 }
 
 impl From<Outcome> for Reply {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, unchecked: false, zone_shortage: None }
+        Self { outcome, unchecked: false }
     }
 }
 

@@ -47,8 +47,13 @@ pub struct ClientBuilder {
     server_name: Option<String>,
     node_domain: Option<String>,
     allows_plaintext: bool,
-    ignores_ring: bool,
+    routing: Routing,
     auto_batch: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Routing {
+    ignores_ring: bool,
     zone: String,
 }
 
@@ -96,14 +101,14 @@ impl ClientBuilder {
     /// all nodes take turns, and a node that is not a replica adds a hop. A
     /// [pinned](Options::pinned) client never uses the ring.
     pub fn ring_aware(mut self, enabled: bool) -> Self {
-        self.ignores_ring = !enabled;
+        self.routing.ignores_ring = !enabled;
         self
     }
 
     /// Prefers the nodes in this zone, as `coterie ring` shows it. The client uses other zones while
     /// those nodes fail or are cut off, and if there are none. An empty name means no preference.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
-        self.zone = zone.into();
+        self.routing.zone = zone.into();
         self
     }
 
@@ -211,8 +216,8 @@ impl ClientBuilder {
     fn build(&self, dialer: Dialer, addresses: Vec<String>) -> Result<Client, Error> {
         let options = self.options.clone();
         let nodes = Nodes::new(addresses.into_iter(), dialer, &options)?;
-        let router = (!self.ignores_ring && !options.pinned).then(Router::default);
-        let zone = (!self.zone.is_empty()).then(|| Zone::new(self.zone.clone()));
+        let router = (!self.routing.ignores_ring && !options.pinned).then(Router::default);
+        let zone = (!self.routing.zone.is_empty()).then(|| Zone::new(self.routing.zone.clone()));
         let batching = self.auto_batch.then(Handle::current);
         let shared = Shared { nodes, options, follow: Follow::default(), router, zone, batching };
         Ok(Client { shared: Arc::new(shared), throttle: None })

@@ -69,7 +69,12 @@ pub struct Settings {
 pub struct Upgrade {
     /// The highest cluster feature level that this node agrees to; none: the newest.
     pub max_feature_level: Option<u16>,
-    // `Settings` cannot gain a field, so the sections that it lacks travel here.
+    extras: Extras,
+}
+
+/// The settings that [`Settings`] lacks, because no released struct can gain a field.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Extras {
     recovery: Consent,
     redis: Redis,
     min_zones: MinZones,
@@ -162,7 +167,7 @@ impl Settings {
             max_feature_level,
             min_zones,
         } = config;
-        let upgrade = Upgrade { max_feature_level, recovery, redis, min_zones };
+        let upgrade = Upgrade { max_feature_level, extras: Extras { recovery, redis, min_zones } };
         Self {
             node,
             cluster,
@@ -212,7 +217,7 @@ impl Settings {
             upgrade,
             security,
         } = self.clone();
-        let Upgrade { max_feature_level, recovery, redis, min_zones } = upgrade;
+        let Upgrade { max_feature_level, extras: Extras { recovery, redis, min_zones } } = upgrade;
         Config {
             node,
             cluster,

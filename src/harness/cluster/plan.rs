@@ -45,6 +45,12 @@ pub struct Plan {
     pub durability: Durability,
     /// Whether the nodes require TLS and credentials.
     pub secure: bool,
+    pub(crate) extras: Extras,
+}
+
+/// The part of a [`Plan`] that is not public.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extras {
     pub(crate) redis: RedisPorts,
     /// The number of zones, or 0 for none.
     pub(crate) zones: u16,
@@ -83,8 +89,8 @@ impl Plan {
             );
         }
         let first = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let (program, redis) = (this_program()?, RedisPorts::Closed);
-        Ok(Self { nodes, dir, first, program, durability, secure: false, redis, zones: 0 })
+        let (program, extras) = (this_program()?, Extras { redis: RedisPorts::Closed, zones: 0 });
+        Ok(Self { nodes, dir, first, program, durability, secure: false, extras })
     }
 
     /// All nodes, in order.
@@ -99,7 +105,7 @@ impl Plan {
             more: format!(
                 "{}{}[storage]\ndurability = \"{}\"\n{security}",
                 self.zone(index).map(|it| format!("[node]\nzone = \"{it}\"\n")).unwrap_or_default(),
-                self.redis.settings(self.first, index),
+                self.extras.redis.settings(self.first, index),
                 self.durability.as_str()
             ),
             ..alone(index)
@@ -189,12 +195,12 @@ impl Plan {
 
     /// The zone of a node. The zones `a`, `b` and so on take turns.
     pub(crate) fn zone(&self, node: u16) -> Option<char> {
-        ('a'..='z').nth(node.checked_rem(self.zones)?.into())
+        ('a'..='z').nth(node.checked_rem(self.extras.zones)?.into())
     }
 
     /// The Redis address of a node, if it has one.
     pub(crate) fn redis_address(&self, node: u16) -> Option<SocketAddr> {
-        self.redis.address(self.first, node)
+        self.extras.redis.address(self.first, node)
     }
 }
 

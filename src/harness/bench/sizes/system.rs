@@ -177,8 +177,11 @@ impl System {
 
     fn plan(&self, dir: &Path, nodes: u16) -> anyhow::Result<Plan> {
         let plan = Plan::new(nodes, dir.to_owned(), self.port, Durability::Fsync)?;
-        let redis = if self.kind == Kind::RedisPort { RedisPorts::Auto } else { plan.redis };
-        Ok(Plan { program: self.program.clone(), redis, ..plan })
+        let mut extras = plan.extras;
+        if self.kind == Kind::RedisPort {
+            extras.redis = RedisPorts::Auto;
+        }
+        Ok(Plan { program: self.program.clone(), extras, ..plan })
     }
 
     fn configure(&self, place: &mut Place) {
