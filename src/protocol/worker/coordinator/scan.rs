@@ -45,6 +45,8 @@ pub struct PageScan {
     pages: Vec<ReplicaPage>,
     /// Whether the local copy has been asked although it does not count toward R.
     is_last_resort: bool,
+    /// Whether a replica has declined a bounded page. Asking another could hide the record that is too large.
+    is_declined: bool,
 }
 
 #[derive(Debug)]
@@ -101,6 +103,7 @@ impl PageScan {
             late: vec![],
             pages: vec![],
             is_last_resort: false,
+            is_declined: false,
         }
     }
 
@@ -122,6 +125,9 @@ impl PageScan {
 
     /// Asks as many replicas as are needed. Replies once enough have answered, or none is left.
     pub fn advance(&mut self, cx: &mut Context) -> Status {
+        if self.is_declined {
+            return self.fail(&mut cx.env);
+        }
         while self.pages.len() >= self.needed && !self.is_last_resort {
             match self.merge() {
                 Ok(page) if self.query.partial => return self.reply(Ok(page), &mut cx.env),
@@ -144,6 +150,7 @@ impl PageScan {
         self.stop_awaiting(from);
         let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
         if exceeds(&entries, bound_of(self.query.bytes_max)) {
+            self.is_declined = true;
             return;
         }
         let partition = self.route.partition;
@@ -175,7 +182,7 @@ impl PageScan {
                 self.pages.push(ReplicaPage { entries, done, from });
             }
             ScanAnswer::Page { .. } => cx.rpc.peers.reject_record(from, SCAN_PAGE, &mut cx.env),
-            ScanAnswer::NotMine => {}
+            ScanAnswer::NotMine => self.is_declined = bound_of(self.query.bytes_max).is_some(),
         }
     }
 
