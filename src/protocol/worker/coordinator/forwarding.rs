@@ -123,9 +123,11 @@ impl Forwarder {
             if let Origin::Peer { from, call, .. } = origin {
                 let answer = PeerMessage::PassReply(call, PassAnswer::NotBegun);
                 cx.env.send(from, partition, write.trace, answer);
-            } else {
+            } else if can_forward(&write, &cx.env) {
                 let candidates = other_replicas(partition, cx);
                 self.start(origin, write, partition, candidates, coordinator, cx);
+            } else {
+                origin.reject(Reason::Overloaded, &mut cx.env);
             }
         }
     }
@@ -370,6 +372,13 @@ impl Forwarder {
         let Some(to) = forwarded.next_candidate(cx) else {
             return self.coordinate_here(op, coordinator, cx);
         };
+        if !can_forward(&forwarded.write, &cx.env) {
+            let Some(reason) = sickness(cx) else {
+                return self.coordinate_here(op, coordinator, cx);
+            };
+            let Some(it) = self.remove(op, &mut cx.env) else { return };
+            return it.origin.reject(reason, &mut cx.env);
+        }
         let (partition, now) = (forwarded.partition, cx.env.now.mono);
         let deadline = forwarded_deadline(forwarded.write.deadline, now);
         let silence = now.micros_since(cx.rpc.peers.last_heard(to));
@@ -469,10 +478,6 @@ impl Forwarder {
 
 impl ForwardedWrite {
     fn next_candidate(&self, cx: &Context) -> Option<NodeId> {
-        // Older nodes cannot be told to wait for a second zone.
-        if self.write.min_zones == MinZones::Two && !cx.env.has_level(FeatureLevel::RESILIENCE) {
-            return None;
-        }
         let reachable = self.candidates.iter().copied().filter(|&it| cx.rpc.peers.is_reachable(it));
         reachable.min_by_key(|&node| cx.rpc.peers.is_slow(node))
     }
@@ -514,6 +519,20 @@ impl ForwardedWrite {
     }
 }
 
+/// Older nodes cannot be told to wait for a second zone. A sick node then refuses the write instead.
+fn can_forward(write: &ClientWrite, env: &Env) -> bool {
+    write.min_zones == MinZones::One || env.has_level(FeatureLevel::RESILIENCE)
+}
+
+/// Why this node should leave all writes to others, if so.
+fn sickness(cx: &Context) -> Option<Reason> {
+    if cx.env.conditions.clock_suspect {
+        return Some(Reason::NotConfirmed);
+    }
+    let is_slow = cx.store.is_stalled(&cx.env) || cx.rpc.peers.is_slow(cx.env.view()?.me);
+    is_slow.then_some(Reason::Overloaded)
+}
+
 /// The nodes that should coordinate a write instead of this one, best first.
 fn better_coordinators(
     partition: Partition,
@@ -522,12 +541,9 @@ fn better_coordinators(
     cx: &mut Context,
 ) -> Vec<NodeId> {
     let Some(route) = cx.env.route(partition) else { return vec![] };
-    let env = &cx.env;
     let in_sync =
         route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.lacks_gc_state(partition);
-    let is_clock_off = env.conditions.clock_suspect;
-    let is_slow = cx.store.is_stalled(env) || cx.rpc.peers.is_slow(route.view.me);
-    if in_sync && !is_clock_off && !is_slow && !coordinator.is_backlogged(cx) {
+    if in_sync && sickness(cx).is_none() && !coordinator.is_backlogged(cx) {
         return vec![];
     }
     let mut live = other_replicas(partition, cx);

@@ -91,10 +91,10 @@ impl Registers {
                 if result.is_ok() {
                     acceptor.on_answered_by(partition, sender.from, cx.env.now.mono);
                 }
-                router.on_reply(sender.from, call, result, proposer, cx);
+                router.on_reply(sender, call, result, proposer, cx);
             }
             RegisterMessage::UnknownSession(call, uptime) => {
-                router.on_unknown_session(sender.from, call, uptime, proposer, cx);
+                router.on_unknown_session(sender, call, uptime, proposer, cx);
             }
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);

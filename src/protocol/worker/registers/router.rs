@@ -19,7 +19,7 @@ use super::round::{is_majority, is_quorum};
 use super::takeover::rank;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
-    CallId, Confirmation, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
+    CallId, Confirmation, Forward, OpenSession, PeerMessage, PlacementTag, RegisterMessage, Session,
 };
 use crate::protocol::register::{
     Ballot, Operation, Refusal, RegisterDefect, RegisterError, RegisterResult, Request,
@@ -76,6 +76,8 @@ struct Routed {
     refusal: Refusal,
     /// Whether this pass tries every replica, and all that have answered lack a quorum of votes or clocks.
     all_lack_quorum: bool,
+    /// If the proposer cannot be told `min_zones`: the placement version in which any majority meets it.
+    zones_checked: Option<PlacementTag>,
     attempt: Attempt,
     timer: Option<TimerKey>,
 }
@@ -142,7 +144,7 @@ impl Router {
     pub fn on_request(
         &mut self,
         ticket: Ticket,
-        mut request: Request,
+        request: Request,
         deadline: Mono,
         trace: Option<TraceContext>,
         acceptor: &Acceptor,
@@ -156,7 +158,7 @@ impl Router {
             Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
             Some(view) => Ok(request.key.partition(view.partitions())),
         };
-        match partition.and_then(|it| set_min_zones(&mut request, it, &mut cx.env).map(|()| it)) {
+        match partition {
             Ok(partition) => {
                 let left = deadline.micros_since(cx.env.now.mono);
                 let last_start = cx.env.now.mono.after_micros(left - left / RESERVE_DIVISOR);
@@ -235,12 +237,13 @@ impl Router {
             it.candidates.retain(|other| *other != node);
             it.candidates.push(node);
         }
+        let result = it.check_zones(result, None, &mut cx.env);
         self.on_result(op, result, proposer, cx);
     }
 
     pub fn on_reply(
         &mut self,
-        from: NodeId,
+        Sender { from, placement, .. }: Sender,
         call: CallId,
         result: RegisterResult,
         proposer: &mut Proposer,
@@ -260,6 +263,7 @@ impl Router {
                 self.outbound.expire_link((from, it.partition.lane()));
             }
         }
+        let result = it.check_zones(result, Some(placement), &mut cx.env);
         self.on_result(op, result, proposer, cx);
     }
 
@@ -267,7 +271,7 @@ impl Router {
     /// was sent, this may answer a duplicate, and the earlier process may have run the write.
     pub fn on_unknown_session(
         &mut self,
-        from: NodeId,
+        sender: Sender,
         call: CallId,
         uptime: u64,
         proposer: &mut Proposer,
@@ -282,7 +286,7 @@ impl Router {
         } else {
             RegisterError::NotStarted(Refusal::Stale)
         };
-        self.on_reply(from, call, Err(error), proposer, cx);
+        self.on_reply(sender, call, Err(error), proposer, cx);
     }
 
     /// Returns `None` if this node takes no requests now.
@@ -422,6 +426,7 @@ impl Router {
             passes: 0,
             refusal: Refusal::Stale,
             all_lack_quorum: false,
+            zones_checked: None,
             attempt: Attempt::Paused,
             timer: None,
         };
@@ -452,6 +457,9 @@ impl Router {
         let Some(it) = self.requests.get_mut(&op) else { return };
         if let Attempt::Sent(sent) = std::mem::replace(&mut it.attempt, Attempt::Paused) {
             self.calls.remove(&sent.call);
+        }
+        if let Err(refusal) = it.set_min_zones(&mut cx.env) {
+            return self.finish(op, Err(RegisterError::NotStarted(refusal)), &mut cx.env);
         }
         let (now, me) = (cx.env.now.mono, cx.env.view().map(|view| view.me));
         if let Operation::Watch { micros, .. } = &mut it.request.operation {
@@ -654,21 +662,82 @@ impl Routed {
         let timer = env.timers.set(due, Timer::Register(RegisterTimer::Request(op)));
         self.timer.replace(timer).into_iter().for_each(|old| env.timers.cancel(old));
     }
+
+    /// Applies this node's `replication.min_zones` to the next attempt of a client's write.
+    fn set_min_zones(&mut self, env: &mut Env) -> Result<(), Refusal> {
+        let is_client = matches!(self.origin, Origin::Client(_));
+        if env.min_zones == MinZones::One || !is_client || !self.request.operation.is_write() {
+            return Ok(());
+        }
+        let route = env.route(self.partition).ok_or(Refusal::NotBootstrapped)?;
+        if !zones::span_two(&route, |_| true) {
+            return Err(Refusal::Zones(ZoneShortage::Layout));
+        }
+        if env.has_level(FeatureLevel::RESILIENCE) {
+            (self.request.min_zones, self.zones_checked) = (MinZones::Two, None);
+        } else if zones::one_has_majority(&route) {
+            return Err(Refusal::ZonesNeedUpgrade);
+        } else {
+            self.zones_checked = Some(route.view.newest().tag());
+        }
+        Ok(())
+    }
+
+    /// Withholds an acknowledgement unless any majority spans two zones, in every placement version
+    /// since the attempt began. `theirs` is the newest version of the peer that has answered.
+    fn check_zones(
+        &self,
+        result: RegisterResult,
+        theirs: Option<PlacementTag>,
+        env: &mut Env,
+    ) -> RegisterResult {
+        let Some(checked) = self.zones_checked.filter(|_| result.is_ok()) else { return result };
+        let holds = env.route(self.partition).is_some_and(|route| {
+            route.view.live().iter().any(|version| version.tag() == checked)
+                && theirs.is_none_or(|tag| !route.view.newest().tag().lacks(tag))
+                && !zones::one_has_majority(&route)
+        });
+        if holds { result } else { Err(RegisterError::Unknown) }
+    }
 }
 
-/// Applies this node's `replication.min_zones` to the request of a client.
-fn set_min_zones(request: &mut Request, at: Partition, env: &mut Env) -> Result<(), Refusal> {
-    if env.min_zones == MinZones::One || !request.operation.is_write() {
-        return Ok(());
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::protocol::placement::{Change, Member, Placement};
+    use crate::protocol::register::{Answer, RegisterKey, Status, Write};
+    use crate::protocol::worker::services::testing::node_name;
+
+    fn set_live(live: &[Arc<Placement>], env: &mut Env) {
+        let view = env.view().unwrap().with_live(live, live[0].tag, Some(live[0].tag));
+        env.set_view(view.at_feature_level(FeatureLevel::REGISTERS).into());
     }
-    let route = env.route(at).ok_or(Refusal::NotBootstrapped)?;
-    if !zones::span_two(&route, |_| true) {
-        return Err(Refusal::Zones(ZoneShortage::Layout));
+
+    #[test]
+    fn below_level_4_a_write_is_not_acknowledged_once_one_zone_has_a_majority() {
+        for (zone, expected) in [("z9", None), ("z0", Some(RegisterError::Unknown))] {
+            let member = |at| Member { name: node_name(at), zone: format!("z{at}"), weight: 1 };
+            let first = Arc::new(Placement::found((0..3).map(member).collect(), 3, 64));
+            let change = Change { rezoned: vec![(node_name(1), zone.into())], ..Change::default() };
+            let live = [first.clone(), Arc::new(first.next(&change).unwrap())];
+            let (cx, proposer) = (&mut Context::for_test(3), &mut Proposer::default());
+            let (mut router, acceptor) = (Router::default(), Acceptor::default());
+            cx.env.min_zones = MinZones::Two;
+            set_live(&live[..1], &mut cx.env);
+            let delete = Operation::Write(Write::Delete, None);
+            let request = Request::new(RegisterKey::new(b"r").unwrap(), delete);
+            router.on_request(Ticket(1), request, Mono(9_000_000), None, &acceptor, proposer, cx);
+            set_live(&live, &mut cx.env);
+            let answer =
+                Answer { status: Status::Changed, version: 0, value: Bytes::new(), ttl_ms: None };
+            router.on_done((OpId(1), Ok(answer)), proposer, cx);
+            let last = cx.env.take_effects().pop();
+            let Some(WorkerEffect::RegisterReply(_, result)) = last else { panic!("{last:?}") };
+            assert_eq!(result.err(), expected, "{zone}");
+        }
     }
-    if env.has_level(FeatureLevel::RESILIENCE) {
-        request.min_zones = MinZones::Two;
-    } else if zones::one_has_majority(&route) {
-        return Err(Refusal::ZonesNeedUpgrade);
-    }
-    Ok(())
 }
