@@ -24,6 +24,8 @@ use rustc_hash::FxHashMap;
 use super::rescan::{Completed, RescanReason, Rescans};
 use crate::protocol::codec::{Checked, DecodeError, Reader, checked};
 use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{PeerMessage, SyncAsk};
 use crate::protocol::meta::partition_key;
 use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
@@ -340,7 +342,7 @@ impl MerkleTrees {
         let is_current = !self.rescans.is_due(partition) && !cx.gc.is_late(partition);
         if is_current && self.install(partition, tree, scrubbed, cx) {
             cx.env.stats.trees_rebuilt += 1;
-            cx.env.signal(Signal::TreeCorrected(partition));
+            report_correction(partition, cx);
             cx.env.event(WorkerEvent::TreeRebuilt(partition));
         }
         if pause > 0 {
@@ -452,6 +454,18 @@ impl Entry {
         let saved = (Wall(reader.u64()?), Tree::decode(&mut reader)?);
         reader.end()?;
         Ok(saved)
+    }
+}
+
+/// Any replica may have settled a register partition on the wrong root. No answer is awaited, because
+/// a proposer also compares again after a reconnect.
+fn report_correction(partition: Partition, cx: &mut Context) {
+    cx.env.signal(Signal::TreeCorrected(partition));
+    let settles = partition.holds_registers() && cx.env.has_level(FeatureLevel::RESILIENCE);
+    let Some(route) = cx.env.route(partition).filter(|_| settles) else { return };
+    for node in route.others().flatten() {
+        let notice = PeerMessage::Sync(cx.rpc.next_call(&cx.env), SyncAsk::loss_notice());
+        cx.env.send(node, partition, None, notice);
     }
 }
 

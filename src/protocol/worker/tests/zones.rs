@@ -1,0 +1,54 @@
+//! What the optimisations and rules for zones must not break.
+
+use super::*;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::register::{Ballot, RegisterKey};
+use crate::protocol::scan::BOUNDED;
+use crate::protocol::zones::MinZones;
+
+#[test]
+fn a_bounded_page_fails_if_any_replica_that_it_asks_has_a_larger_record() {
+    for slot in 0..2 {
+        let (mut cluster, key) = (Cluster::new(3, 3), key("huge"));
+        let homes = cluster.homes(&key);
+        cluster.plant(homes[slot], &key, &"x".repeat(5_000));
+        let (partition, after, filter) = (key.partition(64), Bytes::new(), ScanFilter::default());
+        let (consistency, bytes_max) = (Consistency::Quorum, BOUNDED + 1_000);
+        let query = ScanQuery { partition, after, bytes_max, consistency, partial: false, filter };
+        let deadline = cluster.now.mono.after_micros(SECOND);
+        cluster.input(homes[0], WorkerInput::ScanPage { ticket: Ticket(0), query, deadline });
+        cluster.deliver();
+        assert!(matches!(cluster.pages[..], [Err(_)]), "slot {slot}: {:?}", cluster.pages);
+    }
+}
+
+#[test]
+fn a_sick_node_refuses_a_write_that_it_cannot_forward() {
+    let zoned = members(0..3).into_iter().map(|it| Member { zone: it.name.to_string(), ..it });
+    let mut cluster = Cluster::of(3, Placement::found(zoned.collect(), 3, 64), None);
+    cluster.workers[0].cx.env.min_zones = MinZones::Two;
+    cluster.set(0, &key("k"), "healthy");
+    let cx = &mut cluster.workers[0].cx;
+    cx.rpc.peers.set_slow(vec![id(0)], &cx.env);
+    let failure = failed(cluster.run(0, put(&key("k"), "sick", None, None)));
+    assert_eq!((failure.reason, failure.maybe_applied), (Reason::Overloaded, false));
+}
+
+#[test]
+fn a_corrected_register_tree_is_reported_to_the_other_replicas() {
+    let mut cluster = Cluster::new(2, 2).comparing();
+    for node in 0..2 {
+        let view = View::clone(cluster.workers[node].cx.env.view().unwrap());
+        cluster.input(node, WorkerInput::View(view.at_feature_level(FeatureLevel::NEWEST).into()));
+    }
+    cluster.pass(SECOND);
+    let record = RecordId::own(Partition(3).registers(), &RegisterKey::promise());
+    let sealed = Ballot(1).promise().seal(record.partition, &record.key);
+    cluster.nodes[0].disk.insert((Space::Records, record.store_key()), sealed.stored().clone());
+    cluster.scrub(0, record.partition);
+    cluster.pass(5 * SECOND);
+    let is_notice =
+        |it: &PeerMessage| matches!(it, PeerMessage::Sync(_, ask) if ask.is_loss_notice());
+    let notices = cluster.sent.iter().filter(|it| is_notice(&it.2)).count();
+    assert_eq!((cluster.stats(0).trees_rebuilt, notices), (1, 1));
+}
