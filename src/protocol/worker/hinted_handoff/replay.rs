@@ -22,8 +22,9 @@ use crate::types::{NodeId, NodeName, Partition};
 pub const PAGE_BYTES: usize = 256 << 10;
 /// A page takes at least one round trip, so it grows with the window, up to this factor.
 const PAGE_GROWTH_MAX: usize = 4;
-/// Hints in flight to a near target. More would only delay its clients' writes.
+/// The default `hints.replay_window`, and how far it grows for a distant target. Other values are fixed.
 const NEAR_WINDOW: usize = 128;
+const DISTANT_WINDOW: usize = 1024;
 
 /// A replay that is running or waits for its next pass.
 #[derive(Debug)]
@@ -125,7 +126,7 @@ impl Replay {
     /// Sends as many hints as the window allows, and reads the next page once all are answered.
     /// Returns whether the pass is complete.
     pub fn advance(&mut self, deliveries: &mut Deliveries, cx: &mut Context) -> bool {
-        let limit = cx.env.config.tuning.replay_window.min(NEAR_WINDOW + self.window.extra());
+        let limit = cx.env.config.tuning.replay_window + self.window.extra();
         loop {
             if self.state != State::Sending || self.in_flight >= limit {
                 return false;
@@ -153,7 +154,8 @@ impl Replay {
         } else {
             self.delivered += 1;
             let distance = self.node.map_or_else(|| cx.distance(), |it| cx.rpc.peers.distance(it));
-            let most = cx.env.config.tuning.replay_window.saturating_sub(NEAR_WINDOW);
+            let is_default = cx.env.config.tuning.replay_window == NEAR_WINDOW;
+            let most = if is_default { DISTANT_WINDOW - NEAR_WINDOW } else { 0 };
             self.window.on_response(cx.env.now.mono.micros_since(delivery.sent), distance, most);
         }
     }

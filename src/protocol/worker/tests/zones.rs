@@ -52,3 +52,20 @@ fn a_corrected_register_tree_is_reported_to_the_other_replicas() {
     let notices = cluster.sent.iter().filter(|it| is_notice(&it.2)).count();
     assert_eq!((cluster.stats(0).trees_rebuilt, notices), (1, 1));
 }
+
+#[test]
+fn a_configured_replay_window_applies_to_a_near_node() {
+    let mut cluster = Cluster::new(4, 3);
+    cluster.tune(3, Tuning { replay_window: 200, ..Tuning::default() });
+    cluster.kill(1);
+    let keys: Vec<Key> = numbered("k").filter(|it| cluster.stranger(it) == 3).take(250).collect();
+    for key in &keys {
+        cluster.set(0, key, "v");
+    }
+    cluster.restart(1);
+    cluster.pass(5 * SECOND);
+    let is_hint = |it: &PeerMessage| matches!(it, PeerMessage::Write(write) if write.from_hint);
+    let sent = cluster.sent.iter().skip_while(|it| !is_hint(&it.2));
+    let unanswered = sent.take_while(|it| it.0 != 1).filter(|it| is_hint(&it.2)).count();
+    assert_eq!(unanswered, 200, "{:?}", cluster.stats(3));
+}
