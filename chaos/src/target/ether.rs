@@ -163,13 +163,14 @@ impl Ether {
 
     /// Takes the interfaces away.
     pub async fn take_away(mut self) -> Vec<String> {
-        self.switch.abort();
         let mut troubles = Vec::new();
         for program in &mut self.programs {
             if let Err(error) = program.kill().await {
                 troubles.push(format!("socat may still be running: {error}"));
             }
         }
+        // A socat that outlived the socket would print an error for its next packet.
+        self.switch.abort();
         troubles
     }
 }
