@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::calls::Calls;
-use super::completion::Completion;
+use super::full_reply::FullReply;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
@@ -87,8 +87,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
         op: Op,
         timeout: Duration,
         trace: Option<TraceContext>,
-    ) -> impl Future<Output = Completion> + Send {
-        async move { self.write(op, timeout, trace).await.complete() }
+    ) -> impl Future<Output = FullReply> + Send {
+        async move { self.write(op, timeout, trace).await.into_full() }
     }
 
     /// The same for [`Backend::write_many`].
@@ -98,9 +98,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
         ops: Vec<Op>,
         timeout: Duration,
         trace: Option<TraceContext>,
-    ) -> impl Future<Output = Vec<Completion>> + Send {
+    ) -> impl Future<Output = Vec<FullReply>> + Send {
         async move {
-            self.write_many(ops, timeout, trace).await.into_iter().map(Reply::complete).collect()
+            self.write_many(ops, timeout, trace).await.into_iter().map(Reply::into_full).collect()
         }
     }
 
@@ -317,12 +317,12 @@ pub struct Reply {
 }
 
 impl Reply {
-    pub(crate) fn of(it: Completion) -> Self {
+    pub(crate) fn of(it: FullReply) -> Self {
         Self { outcome: it.outcome, unchecked: it.unchecked }
     }
 
-    fn complete(self) -> Completion {
-        Completion { unchecked: self.unchecked, ..Completion::from(self.outcome) }
+    fn into_full(self) -> FullReply {
+        FullReply { unchecked: self.unchecked, ..FullReply::from(self.outcome) }
     }
 }
 
