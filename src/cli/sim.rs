@@ -27,6 +27,7 @@ Examples:
   coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds
   coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests
   coterie sim --registers --seeds 5000     check that operations on registers are linearizable
+  coterie sim --offers --seeds 5000        check writes in one round trip between distant nodes
   coterie sim --sick --seeds 5000          check that one sick node hurts no other node's clients")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct SimArgs {
@@ -79,6 +80,9 @@ pub struct SimArgs {
     /// Give one node a slow disk, bad links or a wrong clock, and check what the others' clients see
     #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict", "registers"])]
     sick: bool,
+    /// Put all nodes far apart, so that writes take one round trip, and count how their offers end
+    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict", "registers", "sick"])]
+    offers: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -157,7 +161,7 @@ struct CountsDocument {
 /// If standard output is closed.
 pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
     match args.seed {
-        Some(seed) if args.verdict || args.sick => cases(seed, 1, args),
+        Some(seed) if args.verdict || args.sick || args.offers => cases(seed, 1, args),
         Some(seed) if args.registers => registers(seed, 1, args),
         Some(seed) => one(seed, args),
         None if args.trace => {
@@ -166,7 +170,7 @@ pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
                 format!("--trace requires --seed, for example: coterie sim --seed {first} --trace");
             Err(Coded::error(Exit::Usage, sentence))
         }
-        None if args.verdict || args.sick => cases(args.first, args.seeds, args),
+        None if args.verdict || args.sick || args.offers => cases(args.first, args.seeds, args),
         None if args.registers => registers(args.first, args.seeds, args),
         None => many(args),
     }
@@ -243,9 +247,12 @@ fn cases(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
     let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
     let progress = Progress::start("simulating", Some(count), "seeds");
     let seeds = first..first.saturating_add(count);
-    let (flag, failing) =
-        if args.sick { ("--sick", "failed") } else { ("--verdict", "with a wrong verdict") };
-    let check = if args.sick { sim::check_sick_node } else { sim::check_verdict };
+    let (flag, check): (_, fn(u64, TraceMode) -> _) = match (args.sick, args.offers) {
+        (true, _) => ("--sick", sim::check_sick_node),
+        (_, true) => ("--offers", sim::check_offers),
+        _ => ("--verdict", sim::check_verdict),
+    };
+    let failing = if args.verdict { "with a wrong verdict" } else { "failed" };
     let checked = sim::check_seeds(seeds, threads(args), &|seed| check(seed, trace), &|done| {
         progress.show(done, "seeds");
     });

@@ -59,6 +59,7 @@ pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
 pub use self::run::batch::{examine, run_many};
 pub(crate) use self::run::batch::{examine_judged, run_many_judged};
 pub use self::run::draw::RunOptions;
+pub(crate) use self::run::runner::check_offers;
 pub use self::run::runner::run;
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub(crate) use self::sick::check_sick_node;

@@ -28,7 +28,7 @@ const ROWS: [(&str, Kind, usize, [f64; 2]); 7] = [
     ("GET", Kind::RegisterGet, 0, [1.3, 1.6]),
     ("GET, absent", Kind::RegisterGet, 1, [1.3, 1.6]),
     ("SET NX", Kind::RegisterCreate, 2, [2.0, 2.0]),
-    ("Set", Kind::Set, 0, [2.1, 2.1]),
+    ("Set", Kind::Set, 0, [1.3, 1.3]),
     ("Get", Kind::Get, 0, [1.1, 1.1]),
 ];
 /// The group of keys that other clients use.

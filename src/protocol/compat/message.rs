@@ -124,6 +124,7 @@ impl DataMessage {
                 Round(a)
             ],
             PeerMessage::Limited(_, message) => return Self::of(*message),
+            PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |
             PeerMessage::Register(_) | PeerMessage::Heartbeat(_) | PeerMessage::Oversized(..) => return None,
         ))

@@ -40,7 +40,7 @@ use bytes::Bytes;
 
 pub(crate) use self::heartbeat::{Heartbeat, Pong};
 pub(crate) use self::packet::{Body, Header, Packet};
-pub(crate) use self::peer::PeerMessage;
+pub(crate) use self::peer::{Offer, OfferAnswer, PeerMessage};
 pub(crate) use self::register::{
     Confirmation, Disk, Forward, Grant, Question, RegisterMessage, Vote,
 };

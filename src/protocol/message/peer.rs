@@ -8,6 +8,7 @@ use super::{
 };
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::op::Failure;
+use crate::protocol::record::Sealed;
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::zones::ZoneShortage;
 use crate::types::RoundNumber;
@@ -24,6 +25,10 @@ pub enum PeerMessage {
     Write(WriteRequest),
     /// Sent after the commit.
     WriteReply(CallId, WriteAnswer),
+
+    // Offers. Sent from feature level 4.
+    Offer(Box<Offer>),
+    OfferReply(CallId, OfferAnswer),
 
     // Forwarding.
     OpenSession(OpenSession),
@@ -62,6 +67,30 @@ pub enum PeerMessage {
 
     // Registers.
     Register(RegisterMessage),
+}
+
+/// A write that is stored only if the record that it was built on contains the receiver's copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offer {
+    pub write: WriteRequest,
+    /// The digest of that record.
+    pub base: Sealed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OfferAnswer {
+    /// A `WriteReply` to the same call follows.
+    Matched,
+    /// The digest of the receiver's durable copy, and the GC round in which it was read.
+    Refused(Sealed, RoundNumber),
+    /// The receiver cannot tell now.
+    Declined,
+}
+
+impl OfferAnswer {
+    pub(crate) fn is_match(&self) -> bool {
+        *self == Self::Matched
+    }
 }
 
 impl PeerMessage {

@@ -7,9 +7,9 @@ use super::heartbeat::Heartbeat;
 use super::register::{FIRST_TAG, RegisterMessage};
 use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::{
-    CallId, Known, OpenSession, PartialRecord, PartialSibling, Pass, PassAnswer, PeerMessage,
-    ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer, ScanRequest, Session, WriteAnswer,
-    WriteRequest, sync,
+    CallId, Known, Offer, OfferAnswer, OpenSession, PartialRecord, PartialSibling, Pass,
+    PassAnswer, PeerMessage, ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer,
+    ScanRequest, Session, WriteAnswer, WriteRequest, sync,
 };
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
@@ -37,15 +37,12 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             out.varint(round.0);
             encode_read_answer(answer, out);
         }
-        PeerMessage::Write(write) => {
-            out.put_u8(3);
-            out.put_u64_le(write.call.0);
-            out.bytes(write.key.bytes());
-            encode_name(write.hint_for.as_ref(), out);
-            out.varint(write.round.0);
-            out.bool(write.from_hint);
-            encode_sealed(&write.record, out);
+        PeerMessage::Write(write) => encode_write(3, write, out),
+        PeerMessage::Offer(offer) => {
+            encode_write(47, &offer.write, out);
+            encode_sealed(&offer.base, out);
         }
+        PeerMessage::OfferReply(call, answer) => encode_offer_reply(*call, answer, out),
         PeerMessage::WriteReply(call, answer) => {
             out.put_u8(4);
             out.put_u64_le(call.0);
@@ -111,14 +108,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             RoundNumber(r.varint()?),
             decode_read_answer(r)?,
         ),
-        3 => PeerMessage::Write(WriteRequest {
-            call: CallId(r.u64()?),
-            key: decode_key(r)?,
-            hint_for: option(r, decode_name)?,
-            round: RoundNumber(r.varint()?),
-            from_hint: r.bool()?,
-            record: decode_sealed(r)?,
-        }),
+        3 => PeerMessage::Write(decode_write(r)?),
         4 => PeerMessage::WriteReply(CallId(r.u64()?), decode_write_answer(r)?),
         5 => PeerMessage::OpenSession(OpenSession { boot: Boot(r.u64()?) }),
         6 => PeerMessage::Session(Session {
@@ -145,6 +135,8 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
             decode_failure(r)?,
         ),
+        47 => PeerMessage::Offer(Offer { write: decode_write(r)?, base: decode_sealed(r)? }.into()),
+        48 => PeerMessage::OfferReply(CallId(r.u64()?), decode_offer_answer(r)?),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
@@ -199,6 +191,50 @@ fn decode_read(r: &mut Reader) -> Result<ReadRequest, DecodeError> {
             let hash = RecordHash(r.u128()?);
             Ok(Known { hash, dots: list(r, 16, decode_dot)? })
         })?,
+    })
+}
+
+fn encode_write(tag: u8, write: &WriteRequest, out: &mut impl Write) {
+    out.put_u8(tag);
+    out.put_u64_le(write.call.0);
+    out.bytes(write.key.bytes());
+    encode_name(write.hint_for.as_ref(), out);
+    out.varint(write.round.0);
+    out.bool(write.from_hint);
+    encode_sealed(&write.record, out);
+}
+
+fn decode_write(r: &mut Reader) -> Result<WriteRequest, DecodeError> {
+    Ok(WriteRequest {
+        call: CallId(r.u64()?),
+        key: decode_key(r)?,
+        hint_for: option(r, decode_name)?,
+        round: RoundNumber(r.varint()?),
+        from_hint: r.bool()?,
+        record: decode_sealed(r)?,
+    })
+}
+
+fn encode_offer_reply(call: CallId, answer: &OfferAnswer, out: &mut impl Write) {
+    out.put_u8(48);
+    out.put_u64_le(call.0);
+    match answer {
+        OfferAnswer::Matched => out.put_u8(0),
+        OfferAnswer::Declined => out.put_u8(1),
+        OfferAnswer::Refused(digest, round) => {
+            out.put_u8(2);
+            encode_sealed(digest, out);
+            out.varint(round.0);
+        }
+    }
+}
+
+fn decode_offer_answer(r: &mut Reader) -> Result<OfferAnswer, DecodeError> {
+    Ok(match r.u8()? {
+        0 => OfferAnswer::Matched,
+        1 => OfferAnswer::Declined,
+        2 => OfferAnswer::Refused(decode_sealed(r)?, RoundNumber(r.varint()?)),
+        _ => return Err(DecodeError::Malformed("answer to an offer")),
     })
 }
 

@@ -54,6 +54,11 @@ impl Digest {
         record.contains(&self.0)
     }
 
+    /// Whether merging `record` into the digested record would change nothing.
+    pub fn contains(&self, record: &Record) -> bool {
+        self.0.contains(record)
+    }
+
     /// Whether a sibling was written by this request, or has replaced it.
     pub fn knows_request(&self, request: RequestId, value: Option<&[u8]>) -> bool {
         self.0.written_by(request).is_some()

@@ -6,6 +6,7 @@ use super::node::SimNode;
 use super::place::Place;
 use crate::protocol::message::{
     Body, PassAnswer, PeerMessage, ReadAnswer, ScanAnswer, SyncAnswer, SyncAsk, WriteAnswer,
+    WriteRequest,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put};
 use crate::protocol::record::{Content, Record, Sealed, VersionVector};
@@ -117,6 +118,12 @@ pub(crate) fn body(body: &Body) -> String {
     }
 }
 
+fn write(write: &WriteRequest, partition: Partition) -> String {
+    let (name, hint) = (key(&write.key), hint_for(write.hint_for.as_ref()));
+    let what = sealed(&write.record, partition, &write.key);
+    format!("{name} {what}{hint}, round {}, call {}", write.round.0, write.call.0)
+}
+
 fn hint_for(name: Option<&crate::types::NodeName>) -> String {
     name.map(|name| format!(" as hint for {name}")).unwrap_or_default()
 }
@@ -129,7 +136,10 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("Read {name}{hint}{known}, call {}", read.call.0)
         }
         PeerMessage::Limited(_, message) => data_message(partition, message),
-        PeerMessage::Oversized(..) | PeerMessage::ZoneFailure(..) => format!("{message:?}"),
+        PeerMessage::Offer(it) => format!("Offer {}", write(&it.write, partition)),
+        PeerMessage::Oversized(..) | PeerMessage::ZoneFailure(..) | PeerMessage::OfferReply(..) => {
+            format!("{message:?}")
+        }
         PeerMessage::ReadDigest(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             format!("ReadDigest {name}{hint}, call {}", read.call.0)
@@ -149,11 +159,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             };
             format!("ReadReply {said}, round {}, call {}", round.0, call.0)
         }
-        PeerMessage::Write(write) => {
-            let (name, hint) = (key(&write.key), hint_for(write.hint_for.as_ref()));
-            let what = sealed(&write.record, partition, &write.key);
-            format!("Write {name} {what}{hint}, round {}, call {}", write.round.0, write.call.0)
-        }
+        PeerMessage::Write(it) => format!("Write {}", write(it, partition)),
         PeerMessage::WriteReply(call, WriteAnswer::Stored(_)) => {
             format!("WriteReply stored, call {}", call.0)
         }

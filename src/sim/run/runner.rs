@@ -20,13 +20,15 @@ use crate::sim::faults::inject::Fault;
 use crate::sim::faults::plan::{Cast, Kind, Moves, Plan, Span};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
+use crate::sim::model::trace::TraceMode;
 use crate::sim::observer::violation::Check;
+use crate::sim::report::checked::Checked;
 use crate::sim::report::shrunk::Size;
 use crate::sim::report::summary::{Report, RunStats};
 use crate::sim::story::Story;
 use crate::sim::workload::mixed::{TURNS, Workload};
 use crate::sim::workload::sequential::{Judged, SEQUENTIAL, Sequential};
-use crate::sim::world::state::{Notice, World};
+use crate::sim::world::state::{LevelLimit, Notice, World, WorldConfig};
 use crate::types::Key;
 
 /// Clients and faults begin when the cluster has had this long to come up.
@@ -60,6 +62,8 @@ const EVENTS_MAX: u64 = 3_000_000;
 const FINAL_READS: usize = 8;
 /// The client's number of those reads: no client of the workload.
 const JUDGE: usize = usize::MAX;
+/// In a run for offers, clients and faults are at work for at most this long.
+const OFFERS_LENGTH_MAX: Time = 40 * SECOND;
 
 /// Runs one seed to its verdict.
 #[must_use]
@@ -68,20 +72,33 @@ pub fn run(seed: u64, options: &RunOptions) -> Report {
 }
 
 pub(super) fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
-    let made = catch_unwind(AssertUnwindSafe(|| Runner::new(seed, options)));
+    let made = catch_unwind(AssertUnwindSafe(|| {
+        Runner::new(draw_world(seed, options), Time::MAX, options)
+    }));
     let Ok(mut runner) = made else {
         return (Report::of_panic(seed, options.story), Judged::default());
     };
-    let done = catch_unwind(AssertUnwindSafe(|| runner.run()));
-    if let Err(panic) = done {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-        let what = format!("the core panicked: {}", text.unwrap_or_default());
-        let time = runner.world.time;
-        runner.world.observer.violate(Check::Panic, time, what);
-    }
+    runner.run_caught();
     let judged = runner.judged;
     (runner.report(), judged)
+}
+
+/// Runs a seed with the usual faults and checks, in a small cluster whose nodes are all distant.
+pub(crate) fn check_offers(seed: u64, trace: TraceMode) -> Checked {
+    let mut options = RunOptions { trace, ..RunOptions::default() };
+    options.limits.nodes = Some(if seed % 7 < 4 { 3 } else { 5 });
+    let drawn = draw_world(seed, &options);
+    let config =
+        WorldConfig { replicas: 3, partitions: 16, level_limit: LevelLimit::None, ..drawn };
+    let mut runner = Runner::new(config, OFFERS_LENGTH_MAX, &options);
+    runner.workload.overwrite_often();
+    runner.delay = Some(runner.world.paced(5_000 + seed % 11 * 2_500));
+    runner.run_caught();
+    let names = ["offers matched", "offers refused", "offers abandoned"];
+    let covered = names.into_iter().zip(runner.world.offers()).collect();
+    let report = runner.report();
+    let failures = report.violations.iter().take(1).map(|it| (seed, it.to_string())).collect();
+    Checked { seeds: 1, covered, failures, trace: report.lines }
 }
 
 struct Runner {
@@ -90,6 +107,8 @@ struct Runner {
     sequential: Option<Sequential>,
     judged: Judged,
     plan: Plan,
+    /// The delay of every link, in place of the plan's.
+    delay: Option<Time>,
     seed: u64,
     story: Option<Story>,
     /// The ALL read of each key that has been answered.
@@ -101,11 +120,11 @@ struct Runner {
 }
 
 impl Runner {
-    fn new(seed: u64, options: &RunOptions) -> Self {
-        let mut world = World::new(draw_world(seed, options));
-        let pace = world.config.pace;
+    fn new(config: WorldConfig, length_max: Time, options: &RunOptions) -> Self {
+        let (seed, pace) = (config.seed, config.pace);
+        let mut world = World::new(config);
         let begin = WARM_UP / pace;
-        let drawn = draw_length(pace, &mut world.rng);
+        let drawn = draw_length(pace, &mut world.rng).min(length_max / pace);
         let length = options.story.and_then(|story| story.length(pace)).unwrap_or(drawn);
         let told = options.story.and_then(|story| story.workload(length));
         let mut workload = told.unwrap_or_else(|| Workload::draw(length, &mut world.rng));
@@ -149,12 +168,25 @@ impl Runner {
             sequential: options.mistake().is_none().then(|| Sequential::new(seed, length)),
             judged: Judged::default(),
             plan,
+            delay: None,
             seed,
             story: options.story,
             final_reads: BTreeMap::new(),
             unread: Vec::new(),
             overwritten: 0,
             exhausted: false,
+        }
+    }
+
+    /// Runs, and reports a panic as a violation.
+    fn run_caught(&mut self) {
+        let done = catch_unwind(AssertUnwindSafe(|| self.run()));
+        if let Err(panic) = done {
+            let text = panic.downcast_ref::<String>().cloned();
+            let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
+            let what = format!("the core panicked: {}", text.unwrap_or_default());
+            let time = self.world.time;
+            self.world.observer.violate(Check::Panic, time, what);
         }
     }
 
@@ -247,6 +279,11 @@ impl Runner {
 
     fn begin(&mut self) {
         self.world.begin_run(&self.plan);
+        if let Some(delay) = self.delay {
+            let nodes = self.world.config.nodes;
+            (0..nodes * nodes)
+                .for_each(|at| self.world.network.stretch(at / nodes, at % nodes, delay));
+        }
         self.until(self.plan.span.begin, |_| false);
         self.workload.begin(&mut self.world);
         if let Some(sequential) = &mut self.sequential {

@@ -18,6 +18,8 @@ mod hung_reads;
 #[cfg(test)]
 mod losses;
 #[cfg(test)]
+mod offers;
+#[cfg(test)]
 mod rebuilds;
 #[cfg(test)]
 mod recovery;

@@ -43,7 +43,7 @@ const SETTLES: Time = 60_000_000;
 
 /// A script's world.
 pub struct Scenario {
-    world: World,
+    pub(super) world: World,
     keys: std::collections::BTreeSet<Key>,
 }
 
@@ -129,7 +129,7 @@ impl Scenario {
         WorldConfig { control: false, tuning, ..WorldConfig::new(1, nodes, TraceMode::Lines) }
     }
 
-    fn made(config: WorldConfig) -> Self {
+    pub(super) fn made(config: WorldConfig) -> Self {
         let (nodes, control) = (config.nodes, config.control);
         let mut world = World::new(config);
         (0..nodes).for_each(|node| world.start(node));

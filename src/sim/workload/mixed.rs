@@ -218,6 +218,16 @@ impl Workload {
         });
     }
 
+    /// Most writes are at QUORUM and have no context, so that they can be offered.
+    pub(crate) fn overwrite_often(&mut self) {
+        self.consistencies = [self.consistencies[0].min(2), 10, 1];
+        self.weights = CLASSES.map(|class| match class {
+            Class::Blind => 8,
+            Class::Unique | Class::Expiring | Class::Deleted => 1,
+            Class::Causal | Class::Strict | Class::Sequential => 0,
+        });
+    }
+
     /// Disks are going to be damaged: one copy is not enough.
     pub(crate) fn ask_for_quorums(&mut self) {
         self.consistencies[0] = 0;

@@ -126,6 +126,7 @@ impl World {
 
     fn end_process(&mut self, at: usize, how: &str, power: bool, kind: Option<FaultKind>) {
         let Some(process) = self.nodes[at].process.take() else { return };
+        self.past_offers.extend(process.workers.iter().map(Worker::offers));
         if let Some(kind) = kind {
             self.count(kind);
             if process.view.as_ref().is_some_and(|view| view.is_changing()) {
@@ -153,6 +154,14 @@ impl World {
         if !power {
             self.peer_broke(at, process.number);
         }
+    }
+
+    /// How many offers were matched, refused and abandoned.
+    pub(crate) fn offers(&self) -> [u64; 3] {
+        let workers =
+            self.nodes.iter().filter_map(|it| it.process.as_ref()).flat_map(|it| &it.workers);
+        let all = workers.map(Worker::offers).chain(self.past_offers.iter().copied());
+        all.fold([0; 3], |sum, more| std::array::from_fn(|at| sum[at] + more[at]))
     }
 
     /// SIGSTOP: nothing is handled; what arrives waits.

@@ -172,6 +172,8 @@ pub(crate) struct World {
     pub(crate) history: History,
     pub(crate) counts: Counts,
     took_effect: FaultCounts,
+    /// The offer counts of the workers that have ended.
+    pub(super) past_offers: Vec<[u64; 3]>,
     pub(crate) tap: Option<Tapper>,
     /// The mistake that the workers of processes that start from now on are to make.
     pub(crate) register_defect: Option<RegisterDefect>,
@@ -281,6 +283,7 @@ impl World {
             history: History::default(),
             counts: Counts::default(),
             took_effect: FaultCounts::default(),
+            past_offers: Vec::new(),
             tap: None,
             register_defect: None,
             min_zones: Vec::new(),

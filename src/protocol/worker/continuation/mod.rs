@@ -157,6 +157,8 @@ pub enum Task {
     /// Show the record to a coordinator that is not a replica, before it writes.
     Consult(OpId),
     Merge(Incoming, Waiter),
+    /// Merge an offered record if it matches.
+    Offer(Box<ReplicaOffer>),
     /// Delete the hint if it still has this hash.
     DropHint(RecordHash),
     /// Tell tombstone GC whether the record is durable and still has this hash.
@@ -187,6 +189,8 @@ pub enum Waiter {
         ask: usize,
     },
     Peer(PeerWaiter),
+    /// A peer that gets this refusal of its offer only if the copy becomes durable.
+    Refusal(Box<(Sender, PeerMessage)>),
     /// A peer that deletes its hint when it gets the answer, so an fsync must come first.
     HintHolder(PeerWaiter),
     /// The same peer, after the fsync.

@@ -2,7 +2,9 @@
 
 use super::ids::{CacheVersion, RecordId};
 use crate::protocol::allowance::Allowance;
-use crate::protocol::message::{CallId, Known};
+use crate::protocol::message::{CallId, Known, WriteRequest};
+use crate::protocol::record::Record;
+use crate::protocol::record::digest::Digest;
 use crate::protocol::worker::interface::Sender;
 use crate::types::{Partition, RoundNumber};
 
@@ -19,6 +21,17 @@ pub struct ReplicaRead {
     pub allowance: Allowance,
     pub version: CacheVersion,
     /// The GC round when the request arrived. The store may be read at any time after that.
+    pub round: RoundNumber,
+}
+
+/// A peer's offer that waits for the local copy.
+#[derive(Debug)]
+pub struct ReplicaOffer {
+    pub sender: Sender,
+    pub write: WriteRequest,
+    pub record: Record,
+    pub base: Digest,
+    /// The GC round when the offer arrived.
     pub round: RoundNumber,
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   client ─▶ Forwarder ─┬─▶ a better coordinator (writes only)
 //!                        └─▶ Coordinator ─┬─ Get:  QuorumRead, then ReadRepair
-//!                                         ├─ Put:  QuorumRead if needed, then Replication
+//!                                         ├─ Put:  QuorumRead or an offer if needed, then Replication
 //!                                         ├─ Scan: one page from each of R replicas
 //!                                         └─ Probe: the partitions that a prefix scan can skip
 //! ```
@@ -12,6 +12,7 @@ mod acks;
 mod forwarding;
 mod get;
 mod majority_check;
+mod offer;
 mod origin;
 mod probe;
 mod put;

@@ -8,6 +8,7 @@
 //! | The write | Starts at | Reads |
 //! |---|---|---|
 //! | is strict, was forwarded again, or has a context from the future | `Reading` | a majority, or fails |
+//! | can be [offered](super::offer) | `Applying`, then `Offering` | a majority, through the offer |
 //! | needs the majority check | `Reading` | a majority, for a bounded time |
 //! | is of a key that this node is rebuilding | `Reading` | whatever answers at once |
 //! | is coordinated by a node that is not a replica | `ReadingHints` | as above |
@@ -26,19 +27,22 @@ use std::sync::Arc;
 
 use super::acks::WriteProgress;
 use super::majority_check::{MajorityCheck, majority_read_due};
+use super::offer::{SentOffer, offer_due};
 use super::origin::Origin;
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
-use super::write::{Applied, ClientWrite};
+use super::write::{Applied, ClientWrite, DotKind};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{PeerMessage, SyncAsk};
+use crate::protocol::message::{OfferAnswer, PeerMessage, SyncAsk};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, VersionVector};
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::continuation::{Incoming, OpId, Purpose, RecordId, Task, Waiter};
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::worker::interface::WorkerEvent;
+use crate::protocol::worker::services::{Context, Env, OfferOutcome, Route};
 use crate::protocol::zones::MinZones;
 use crate::types::{Dot, Key, Mono, NodeId, RoundNumber};
 
@@ -62,6 +66,7 @@ pub struct PutRequest {
     digest: Option<Box<Digest>>,
     /// The lowest GC round of anything that the write is applied to.
     round: RoundNumber,
+    offer: Option<Box<SentOffer>>,
 }
 
 #[derive(Debug)]
@@ -72,6 +77,8 @@ enum Stage {
     Reading(QuorumRead),
     /// Waiting for the local copy.
     Applying,
+    /// Waiting for one match or two refusals.
+    Offering,
     Replicating(Written),
 }
 
@@ -107,14 +114,22 @@ impl PutRequest {
         cx: &mut Context,
     ) -> (Self, Status) {
         let as_digest = write.put.context.is_none() && cx.env.has_level(FeatureLevel::LARGE_DATA);
-        Self::begin(op, Some(origin), route, write, as_digest, cx)
+        let mut put = Self::new(op, Some(origin), route, write, as_digest, cx);
+        let may_offer = offer_due(&put.write, &put.route, cx).is_some();
+        let status = if may_offer { put.start_applying(cx) } else { put.begin(cx) };
+        (put, status)
     }
 
     /// Starts over after [`Status::NeedsValues`]. Under a new `op`, it receives no late answers to
     /// its first read.
     pub fn restart(self, op: OpId, cx: &mut Context) -> (Self, Status) {
         self.timer.cancel(&mut cx.env);
-        Self::begin(op, self.origin, self.route, self.write, false, cx)
+        let mut put = Self::new(op, self.origin, self.route, self.write, false, cx);
+        if self.offer.is_some() {
+            (put.offer, put.base, put.round) = (self.offer, self.base, self.round);
+        }
+        let status = put.begin(cx);
+        (put, status)
     }
 
     /// Ends the request after [`Status::Declined`], and returns its write.
@@ -123,14 +138,14 @@ impl PutRequest {
         Some((self.origin?, self.write))
     }
 
-    fn begin(
+    fn new(
         op: OpId,
         origin: Option<Origin>,
         route: Arc<Route>,
         write: ClientWrite,
         as_digest: bool,
         cx: &mut Context,
-    ) -> (Self, Status) {
+    ) -> Self {
         let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
         let required =
             write.strict || write.again || write.put.context.as_ref().is_some_and(is_far);
@@ -143,8 +158,7 @@ impl PutRequest {
         } else {
             (MajorityCheck::NotRequired, None)
         };
-        let reads_first = required || !in_sync || check != MajorityCheck::NotRequired;
-        let mut put = Self {
+        Self {
             op,
             origin,
             timer: RequestTimer::start(op, u64::MAX, write.deadline, &mut cx.env),
@@ -157,13 +171,20 @@ impl PutRequest {
             has_read: false,
             base: None,
             digest: None,
-        };
-        let status = match put.route.own_target {
-            None => put.read_local_hints(cx),
-            Some(_) if reads_first => put.start_read(cx),
-            Some(_) => put.start_applying(cx),
-        };
-        (put, status)
+            offer: None,
+        }
+    }
+
+    fn begin(&mut self, cx: &mut Context) -> Status {
+        let reads_first = self.read_policy.required
+            || self.check != MajorityCheck::NotRequired
+            || self.route.own.is_none()
+            || cx.is_rebuilding(self.route.partition, self.key());
+        match self.route.own_target {
+            None => self.read_local_hints(cx),
+            Some(_) if reads_first => self.start_read(cx),
+            Some(_) => self.start_applying(cx),
+        }
     }
 
     pub fn key(&self) -> &Key {
@@ -205,7 +226,7 @@ impl PutRequest {
         match &mut self.stage {
             Stage::Reading(read) => read.lower_round(round),
             Stage::Replicating(written) => written.replication.lower_round(round),
-            Stage::ReadingHints(_) | Stage::Applying => {}
+            Stage::ReadingHints(_) | Stage::Applying | Stage::Offering => {}
         }
     }
 
@@ -223,7 +244,10 @@ impl PutRequest {
 
     /// Ends the request if a record of this size exceeds its allowance, and it can still be refused.
     pub fn check_size(&mut self, bytes: usize, env: &mut Env) -> Status {
-        if self.is_applied() || self.origin.take_if(|it| it.refuse_above(bytes, env)).is_none() {
+        if self.is_applied()
+            || self.may_be_stored()
+            || self.origin.take_if(|it| it.refuse_above(bytes, env)).is_none()
+        {
             return Status::Running;
         }
         self.timer.cancel(env);
@@ -316,6 +340,11 @@ impl PutRequest {
     }
 
     pub fn on_replica_loss(&mut self, node: NodeId, cx: &mut Context) {
+        if let (Stage::Offering, Some(offer)) = (&self.stage, &mut self.offer)
+            && let Some(target) = self.route.targets.iter().position(|it| it.node == Some(node))
+        {
+            offer.cancel(target, cx);
+        }
         if let (Some(_), Stage::Replicating(written)) = (self.origin, &mut self.stage) {
             written.replication.on_replica_loss(node, cx);
         }
@@ -323,6 +352,9 @@ impl PutRequest {
 
     /// It is time to hedge or to stop waiting for a majority or the disk, or the deadline has passed.
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
+        if matches!(self.stage, Stage::Offering) {
+            return self.give_up_offer(cx);
+        }
         if self.timer.has_expired(&cx.env) {
             return self.on_deadline(&mut cx.env);
         }
@@ -357,7 +389,8 @@ impl PutRequest {
         self.abort(Failure::before(reason), env)
     }
 
-    fn abort(&mut self, failure: Failure, env: &mut Env) -> Status {
+    fn abort(&mut self, mut failure: Failure, env: &mut Env) -> Status {
+        failure.maybe_applied |= self.may_be_stored();
         if let Some(origin) = self.origin.take() {
             origin.reply(Outcome::Failed(failure), env);
         }
@@ -367,7 +400,9 @@ impl PutRequest {
 
     fn on_deadline(&mut self, env: &mut Env) -> Status {
         match &self.stage {
-            Stage::ReadingHints(_) | Stage::Applying => self.reject(Reason::QuorumNotReached, env),
+            Stage::ReadingHints(_) | Stage::Applying | Stage::Offering => {
+                self.reject(Reason::QuorumNotReached, env)
+            }
             Stage::Reading(read) => self.abort(read.failure(), env),
             Stage::Replicating(written) => {
                 if let Some(origin) = self.origin.take() {
@@ -379,7 +414,7 @@ impl PutRequest {
     }
 
     fn may_decline(&self, cx: &Context) -> bool {
-        !self.write.is_last_resort && self.has_live_replica(cx)
+        !self.write.is_last_resort && !self.may_be_stored() && self.has_live_replica(cx)
     }
 
     fn has_live_replica(&self, cx: &Context) -> bool {
@@ -472,6 +507,9 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
+        if self.check == MajorityCheck::NotPassed && !self.has_read && self.offer.is_none() {
+            return self.start_offer(local, cx).unwrap_or_else(|| self.read_instead(cx));
+        }
         let unseen = self.base.as_deref().filter(|base| !local.contains(base));
         let base = unseen.map_or(Cow::Borrowed(local), |base| Cow::Owned(local.merge(base)));
         if self.should_read_context(&base)
@@ -482,11 +520,29 @@ impl PutRequest {
         }
         let digest = self.digest.as_ref().filter(|digest| !digest.is_within(&base));
         let digest = digest.map(|digest| digest.merge(&Digest::of(&base)));
+        let (offer, checked) = (self.offer.as_deref(), self.check == MajorityCheck::Passed);
+        if let Some(applied) = offer.and_then(|it| it.confirm(&base, digest.as_ref(), checked)) {
+            self.check = MajorityCheck::Passed;
+            return self.replicate(applied, cx);
+        }
         if digest.as_ref().is_some_and(|digest| self.write.is_retry(digest)) {
             return Status::NeedsValues;
         }
-        match self.write.apply(local, &base, digest.as_ref(), &self.route, &mut self.check, cx) {
-            Ok(applied) => self.replicate(applied, cx),
+        // An unchecked record must not displace the offer, which has the better history.
+        let supersedes = checked && !cx.env.has_register_defect(RegisterDefect::OfferNotSuperseded);
+        let kind = offer.filter(|_| supersedes).map_or(DotKind::Plain, |it| DotKind::After(it.dot));
+        let digest = digest.as_ref();
+        match self.write.apply(local, &base, digest, kind, &self.route, &mut self.check, cx) {
+            Ok(applied) => {
+                if self.may_be_stored()
+                    && !applied.replaced
+                    && !base.seen().covers(applied.dot)
+                    && let Some(request) = self.write.put.request
+                {
+                    cx.env.event(WorkerEvent::PassedAgain(request));
+                }
+                self.replicate(applied, cx)
+            }
             Err(reason) => self.reject(reason, &mut cx.env),
         }
     }
@@ -525,7 +581,10 @@ impl PutRequest {
             deadline,
             trace,
         };
-        let replication = Replication::start(plan, &[], cx);
+        let replication = match (&self.stage, &self.offer) {
+            (Stage::Offering, Some(offer)) => Replication::after_offer(plan, &offer.calls, cx),
+            _ => Replication::start(plan, &[], cx),
+        };
         self.stage = Stage::Replicating(Written { replication, dot, replaced, majority_due });
         self.on_write_progress(&mut cx.env)
     }
@@ -546,5 +605,82 @@ impl PutRequest {
         } else {
             origin.reply(Outcome::Written(receipt), env);
         }
+    }
+}
+
+/// Offers.
+impl PutRequest {
+    pub fn on_offer_reply(&mut self, ask: usize, answer: &OfferAnswer, cx: &mut Context) -> Status {
+        let (Stage::Offering, Some(offer)) = (&self.stage, &mut self.offer) else {
+            return Status::Running;
+        };
+        let partition = self.route.partition;
+        if answer.is_match() {
+            let applied = Applied { record: offer.record.clone(), dot: offer.dot, replaced: false };
+            cx.epochs.offers.on_outcome(partition, OfferOutcome::Matched, &cx.env);
+            self.check = MajorityCheck::Passed;
+            self.timer.reset(self.write.deadline, &mut cx.env);
+            return self.replicate(applied, cx);
+        }
+        offer.cancel(ask, cx);
+        if let OfferAnswer::Refused(sealed, round) = answer
+            && !cx.is_below_drained(partition, *round)
+            && let Ok(new) = Digest::open(sealed, partition, &self.write.key)
+        {
+            let counts_twice = cx.env.has_register_defect(RegisterDefect::FirstRefusalDecides);
+            offer.refusals += 1 + usize::from(counts_twice);
+            self.round = self.round.min(*round);
+            let merged = self.digest.as_ref().map(|old| old.merge(&new));
+            self.digest = Some(Box::new(merged.unwrap_or(new)));
+        }
+        let may_match = offer.may_be_stored() && offer.calls.iter().any(Option::is_some);
+        if may_match { Status::Running } else { self.give_up_offer(cx) }
+    }
+
+    /// The request has ended.
+    pub fn close_offer(&self, cx: &mut Context) {
+        if let Some(offer) = &self.offer {
+            cx.epochs.offers.on_request_ended(self.route.partition, offer.dot, &cx.env);
+        }
+    }
+
+    /// Whether a peer may store an offer of this write.
+    fn may_be_stored(&self) -> bool {
+        self.offer.as_deref().is_some_and(SentOffer::may_be_stored)
+    }
+
+    /// Returns `None` if the write cannot be offered after all.
+    fn start_offer(&mut self, local: &Record, cx: &mut Context) -> Option<Status> {
+        let (write, route, base) = (&self.write, &self.route, Digest::of(local));
+        let due = offer_due(write, route, cx).filter(|_| !write.is_retry(&base))?;
+        let check = &mut MajorityCheck::Passed;
+        let applied = write.apply(local, local, None, DotKind::Offer, route, check, cx).ok()?;
+        self.round = self.round.min(cx.gc.own_round(route.partition));
+        let offer = SentOffer::send(self.op, write, applied, base, self.round, route, cx);
+        (self.stage, self.offer) = (Stage::Offering, Some(Box::new(offer)));
+        self.add_to_base(Arc::new(local.clone()));
+        self.timer.reset(due, &mut cx.env);
+        Some(Status::Running)
+    }
+
+    fn give_up_offer(&mut self, cx: &mut Context) -> Status {
+        if let Some(offer) = &mut self.offer {
+            (0..offer.calls.len()).for_each(|target| offer.cancel(target, cx));
+        }
+        let outcome =
+            if self.may_be_stored() { OfferOutcome::Abandoned } else { OfferOutcome::Refused };
+        cx.epochs.offers.on_outcome(self.route.partition, outcome, &cx.env);
+        if self.digest.is_none() {
+            return self.read_instead(cx);
+        }
+        self.check = MajorityCheck::Passed;
+        self.timer.reset(self.write.deadline, &mut cx.env);
+        self.start_applying(cx)
+    }
+
+    fn read_instead(&mut self, cx: &mut Context) -> Status {
+        let due = majority_read_due(&self.route, self.key(), self.deadline(), cx);
+        self.read_policy.majority_due = due;
+        self.start_read(cx)
     }
 }

@@ -28,7 +28,7 @@ use super::acks::{Acks, Ask, AskState, WriteProgress};
 use super::origin::Origin;
 use super::timing::{SILENCE_MAX, silence_ends};
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{PlacementTag, Refusal, WriteAnswer};
+use crate::protocol::message::{CallId, PlacementTag, Refusal, WriteAnswer};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::Versions;
 use crate::protocol::quorum::Consistency;
@@ -82,15 +82,7 @@ impl Replication {
     /// The caller writes the local copy: see [`Self::local_write`].
     pub fn start(plan: ReplicationPlan, up_to_date: &[usize], cx: &mut Context) -> Self {
         let route = plan.route.clone();
-        let mut this = Self {
-            sealed: plan.record.seal(route.partition, &plan.key),
-            acks: Acks::new(route.clone(), plan.consistency, plan.strict, plan.min_zones),
-            plan,
-            fallbacks: None,
-            hints_full: false,
-            store_refused: false,
-        };
-        this.acks.update_retired(&cx.env);
+        let mut this = Self::new(plan, &cx.env);
         let me = route.view.me;
         for (at, target) in route.targets.iter().enumerate() {
             match target.node {
@@ -114,6 +106,39 @@ impl Replication {
             }
         }
         this.seek_second_zone(cx);
+        this
+    }
+
+    /// Continues a matched offer, and merges it into the local copy. `calls` are its open ones.
+    pub fn after_offer(plan: ReplicationPlan, calls: &[Option<CallId>], cx: &mut Context) -> Self {
+        let route = plan.route.clone();
+        let mut this = Self::new(plan, &cx.env);
+        for (at, target) in route.targets.iter().enumerate() {
+            this.acks.add(at, target.node.unwrap_or(route.view.me), false, target.versions);
+        }
+        for (ask, call) in calls.iter().enumerate() {
+            if route.own_target == Some(ask) {
+                let (incoming, waiter) = this.local_write_for(ask);
+                let id = RecordId::own(route.partition, &this.plan.key);
+                cx.store.submit(id, Task::Merge(incoming, waiter));
+            } else if call.is_none() {
+                this.retry(ask, cx);
+            }
+        }
+        this.seek_second_zone(cx);
+        this
+    }
+
+    fn new(plan: ReplicationPlan, env: &Env) -> Self {
+        let mut this = Self {
+            sealed: plan.record.seal(plan.route.partition, &plan.key),
+            acks: Acks::new(plan.route.clone(), plan.consistency, plan.strict, plan.min_zones),
+            plan,
+            fallbacks: None,
+            hints_full: false,
+            store_refused: false,
+        };
+        this.acks.update_retired(env);
         this
     }
 

@@ -16,7 +16,9 @@ use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer};
+use crate::protocol::message::{
+    OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer,
+};
 use crate::protocol::op::{Failure, Op, Reason};
 use crate::protocol::record::Record;
 use crate::protocol::scan::ScanQuery;
@@ -251,6 +253,14 @@ impl Coordinator {
         self.update_put(op, cx, PutRequest::on_record_unreadable);
     }
 
+    /// A peer that does not match an offer that is already decided is sent the record.
+    pub fn on_offer_reply(&mut self, op: OpId, ask: usize, answer: &OfferAnswer, cx: &mut Context) {
+        if !answer.is_match() {
+            self.retry_replica(op, ask, cx);
+        }
+        self.update_offer(op, ask, answer, cx);
+    }
+
     pub fn on_replicate_reply(
         &mut self,
         op: OpId,
@@ -266,6 +276,10 @@ impl Coordinator {
         {
             replication.drop_local_hints(ask, hash, cx);
         }
+        // This reply may have overtaken the match.
+        let is_stored = matches!(answer, WriteAnswer::Stored(_));
+        let implied = if is_stored { OfferAnswer::Matched } else { OfferAnswer::Declined };
+        self.update_offer(op, ask, &implied, cx);
         self.update_replication(op, cx, |it, cx| it.on_reply(ask, theirs, answer, cx));
     }
 
@@ -280,6 +294,7 @@ impl Coordinator {
 
     pub fn on_replicate_late(&mut self, op: OpId, ask: usize, cx: &mut Context) {
         self.update_replication(op, cx, |it, cx| it.on_late(ask, cx));
+        self.update_offer(op, ask, &OfferAnswer::Declined, cx);
     }
 
     pub fn on_replicate_overdue(&mut self, op: OpId, ask: usize, cx: &mut Context) {
@@ -288,6 +303,7 @@ impl Coordinator {
 
     pub fn on_replicate_failed(&mut self, op: OpId, ask: usize, cx: &mut Context) {
         self.update_replication(op, cx, |it, cx| it.on_failed(ask, cx));
+        self.update_offer(op, ask, &OfferAnswer::Declined, cx);
     }
 
     pub fn retry_replica(&mut self, op: OpId, ask: usize, cx: &mut Context) {
@@ -493,6 +509,10 @@ impl Coordinator {
         });
     }
 
+    fn update_offer(&mut self, op: OpId, ask: usize, answer: &OfferAnswer, cx: &mut Context) {
+        self.update_put(op, cx, |put, cx| put.on_offer_reply(ask, answer, cx));
+    }
+
     fn update_put(
         &mut self,
         op: OpId,
@@ -550,6 +570,7 @@ impl Coordinator {
                 self.insert(op, Request::Put(Box::new(put)), status, cx);
             }
             Some(Request::Put(put)) => {
+                put.close_offer(cx);
                 self.puts -= 1;
                 if let Some((key, count @ 2..)) = self.putting.remove_entry(put.key()) {
                     self.putting.insert(key, count - 1);

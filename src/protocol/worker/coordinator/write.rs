@@ -1,6 +1,7 @@
 //! A client's write, and the record that results from applying it.
 //!
-//! Each write gets exactly one dot. A retry that finds its first attempt reuses that dot.
+//! A write gets one dot, and another only in place of an offer. A retry that finds its first attempt
+//! reuses that dot.
 
 use super::majority_check::MajorityCheck;
 use crate::protocol::context::ContextError;
@@ -40,6 +41,15 @@ pub struct Applied {
     pub replaced: bool,
 }
 
+/// How a new dot relates to offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DotKind {
+    Plain,
+    Offer,
+    /// It supersedes this offer of the same write.
+    After(Dot),
+}
+
 impl ClientWrite {
     /// Whether the write is meant to replace every earlier write of its key.
     pub fn needs_majority_check(&self) -> bool {
@@ -77,6 +87,7 @@ impl ClientWrite {
         local: &Record,
         base: &Record,
         digest: Option<&Digest>,
+        kind: DotKind,
         route: &Route,
         check: &mut MajorityCheck,
         cx: &mut Context,
@@ -101,12 +112,12 @@ impl ClientWrite {
             cx.epochs.check_own_actor(route.partition, local.seen(), context, &mut cx.env);
             cx.epochs.check_own_actor(route.partition, local.seen(), seen, &mut cx.env);
         }
-        let dot = self.new_dot(seen, context, route, cx);
+        let dot = self.new_dot(seen, context, kind, route, cx);
         let content = self.put.value.clone().map_or(Content::Tombstone, Content::Value);
         let sibling = Sibling { dot, content, expiry, request: self.put.request };
         // History in a record proves that the level has risen, even before this node hears of it.
         let (level, checked) = (route.view.feature_level(), *check == MajorityCheck::Passed);
-        let record = if cx.env.has(Defect::LoseContext) {
+        let mut record = if cx.env.has(Defect::LoseContext) {
             base.write(&VersionVector::default(), sibling)
         } else if let Some(digest) = digest {
             digest.overwrite(checked, sibling)
@@ -115,6 +126,11 @@ impl ClientWrite {
         } else {
             base.write(context, sibling)
         };
+        if let DotKind::After(offer) = kind {
+            let mut covered = VersionVector::default();
+            covered.add(offer);
+            record = record.merge(&Record::only_seen(covered));
+        }
         check_limits(base, &record, &cx.env.config.tuning)?;
         Ok(Applied { record, dot, replaced: false })
     }
@@ -148,14 +164,19 @@ impl ClientWrite {
         &self,
         seen: &VersionVector,
         context: &VersionVector,
+        kind: DotKind,
         route: &Route,
         cx: &mut Context,
     ) -> Dot {
         let actor = match route.own_target {
+            Some(_) if kind == DotKind::Offer => {
+                cx.epochs.actor_for_offer(route.partition, &mut cx.env)
+            }
             Some(_) => cx.epochs.actor_for_write(route.partition, &cx.env),
             None => cx.epochs.actor_for_fallback_write(&self.key, seen, &mut cx.env),
         };
-        let dot = match cx.env.clock.stamp(cx.env.now, seen.highest().max(context.highest())) {
+        let last = if let DotKind::After(offer) = kind { offer.stamp } else { context.highest() };
+        let dot = match cx.env.clock.stamp(cx.env.now, seen.highest().max(last)) {
             Some(stamp) => Dot::new(actor, stamp),
             // No higher stamp is left, so only the actor can make the dot unique.
             None => Dot::new(Actor(cx.env.random()), Stamp(u64::MAX)),

@@ -59,6 +59,9 @@ impl Worker {
             PeerMessage::Write(write) => {
                 self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
             }
+            PeerMessage::Offer(offer) => {
+                self.replica.on_offer(sender, partition, *offer, self.rebalance.acked(), cx);
+            }
             PeerMessage::Scan(scan) => {
                 replica::scan::on_scan(sender, partition, scan, ScanFilter::default(), cx);
             }
@@ -103,6 +106,7 @@ impl Worker {
             PeerMessage::Oversized(..)
             | PeerMessage::ReadReply(..)
             | PeerMessage::WriteReply(..)
+            | PeerMessage::OfferReply(..)
             | PeerMessage::PassReply(..)
             | PeerMessage::ZoneFailure(..)
             | PeerMessage::ScanReply(..)
@@ -132,6 +136,16 @@ impl Worker {
             PeerMessage::WriteReply(call, answer) => {
                 if let Some(purpose) = answered(call) {
                     self.on_write_reply(sender, purpose, answer);
+                }
+            }
+            PeerMessage::OfferReply(call, answer) => {
+                if let Some(&Purpose::Replicate { op, ask }) =
+                    cx.rpc.on_first_answer(from, call, &cx.env)
+                {
+                    if !answer.is_match() {
+                        cx.rpc.cancel(call, &mut cx.env);
+                    }
+                    coordinator.on_offer_reply(op, ask, &answer, cx);
                 }
             }
             PeerMessage::PassReply(call, answer) => {

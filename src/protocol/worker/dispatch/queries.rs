@@ -58,6 +58,11 @@ impl Worker {
         all.collect()
     }
 
+    /// How many offers were matched, refused and abandoned.
+    pub(crate) fn offers(&self) -> [u64; 3] {
+        self.cx.epochs.offers.counts
+    }
+
     pub(crate) fn register_stats(&self) -> RegisterStats {
         self.registers.stats()
     }

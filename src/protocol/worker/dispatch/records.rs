@@ -7,7 +7,7 @@ use smallvec::smallvec;
 
 use super::Worker;
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{Refusal, WriteAnswer};
+use crate::protocol::message::{OfferAnswer, Refusal, WriteAnswer};
 use crate::protocol::record::Record;
 use crate::protocol::step::{Change, CommitId, ReadFailed};
 use crate::protocol::worker::anti_entropy::AntiEntropy;
@@ -16,6 +16,7 @@ use crate::protocol::worker::continuation::{
 };
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::replica::merge::{self, Staged};
+use crate::protocol::worker::replica::{offer, reply};
 use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
 use crate::protocol::worker::tombstone_gc;
 
@@ -125,6 +126,12 @@ impl Worker {
                 return self.notify(waiter, Some(id), true);
             }
             Task::Merge(incoming, waiter) => return self.merge(id, &record, incoming, waiter),
+            Task::Offer(it) => {
+                let Some((new, waiter)) = offer::on_loaded(*it, id.partition, &record, cx) else {
+                    return;
+                };
+                return self.merge(id, &record, new, waiter);
+            }
             Task::DropHint(hash) => {
                 let unchanged = record.seal(id.partition, &id.key).hash() == hash;
                 let delete =
@@ -164,6 +171,9 @@ impl Worker {
             Task::Write(op, _) => self.coordinator.on_record_unreadable(op, cx),
             Task::Consult(op) => self.coordinator.on_local_hint(op, &Record::default(), cx),
             Task::Merge(_, waiter) => self.notify(waiter, Some(id), false),
+            Task::Offer(it) => {
+                offer::answer(it.sender, id.partition, it.write.call, OfferAnswer::Declined, cx);
+            }
             Task::DropHint(_) => {}
             Task::Look { look, at, .. } => self.gc.on_looked(look, at, None, cx),
             Task::Cut(_) => self.gc.on_commit(id.partition, Durable::Cut, false, cx),
@@ -211,6 +221,7 @@ impl Worker {
         let value = update.stored.clone();
         let mut changes = vec![Change { space: id.space(), key: id.store_key(), value }];
         let tree = id.hint_for.is_none().then(|| {
+            cx.epochs.offers.on_stored(id.partition, &id.key, record.seen());
             self.gc.on_record_changed(id.partition, &record, &cx.env);
             self.trees.on_write(id, update.hash_before, update.hash_after, &mut changes, cx)
         });
@@ -237,7 +248,11 @@ impl Worker {
         if durable
             && !matches!(
                 waiter,
-                Waiter::None | Waiter::Freed | Waiter::RecordRebuilt(_) | Waiter::Serve(..)
+                Waiter::None
+                    | Waiter::Freed
+                    | Waiter::RecordRebuilt(_)
+                    | Waiter::Serve(..)
+                    | Waiter::Refusal(_)
             )
             && let Some(id) = id.filter(|id| id.hint_for.is_none())
         {
@@ -253,6 +268,7 @@ impl Worker {
             (Waiter::Peer(peer) | Waiter::HintHolder(peer), Some(id)) => {
                 merge::acknowledge(peer, id.partition, durable, cx);
             }
+            (Waiter::Refusal(it), Some(id)) if durable => reply(it.0, id.partition, it.1, cx),
             (Waiter::Synced(partition, peer), _) => {
                 merge::acknowledge(peer, partition, durable, cx);
             }
@@ -276,7 +292,7 @@ impl Worker {
                     (!record.is_empty()).then(|| record.seal(*partition, key).stored().clone());
                 AntiEntropy::on_served_key(*asked, durable.then_some(stored).ok_or(ReadFailed), cx);
             }
-            (Waiter::None, _)
+            (Waiter::None | Waiter::Refusal(_), _)
             | (
                 Waiter::Peer(_)
                 | Waiter::HintHolder(_)

@@ -4,6 +4,7 @@
 //! this node stores for another replica.
 
 pub mod merge;
+pub mod offer;
 pub mod scan;
 
 use std::collections::BTreeSet;
@@ -11,13 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaRead, Task, Waiter};
+use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaOffer, ReplicaRead, Task, Waiter};
 use super::services::{Context, Env, RecordId, Sender};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{
-    Known, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest, Refusal, WriteAnswer,
-    WriteRequest,
+    Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
+    Refusal, WriteAnswer, WriteRequest,
 };
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, Sealed};
@@ -33,6 +34,7 @@ const MISLED_BY_MAX: usize = 256;
 pub struct Replica {
     /// Peers that have sent a hint for a node that is not a member. Each is reported once.
     misled_by: BTreeSet<NodeId>,
+    offers: offer::RecentOffers,
 }
 
 impl Replica {
@@ -131,6 +133,32 @@ impl Replica {
         let waiter = if needs_fsync { Waiter::HintHolder(peer) } else { Waiter::Peer(peer) };
         let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
         cx.store.submit(RecordId { hint_for, partition, key }, Task::Merge(incoming, waiter));
+    }
+
+    /// Queues an offer. If it is declined, an ordinary write follows and learns why.
+    pub fn on_offer(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        Offer { write, base }: Offer,
+        acked: Option<PlacementTag>,
+        cx: &mut Context,
+    ) {
+        if !self.offers.insert(sender.from, write.call) {
+            return;
+        }
+        if acked == Some(sender.placement)
+            && write.hint_for.is_none()
+            && !cx.store.is_backlogged(&cx.env)
+            && let Ok(record) = self.check_write(sender.from, partition, &write, cx)
+            && let Ok(base) = Digest::open(&base, partition, &write.key)
+        {
+            let (id, round) = (RecordId::own(partition, &write.key), cx.gc.own_round(partition));
+            let offer = ReplicaOffer { sender, write, record, base, round };
+            cx.store.submit(id, Task::Offer(Box::new(offer)));
+        } else {
+            offer::answer(sender, partition, write.call, OfferAnswer::Declined, cx);
+        }
     }
 
     /// Decodes the record of a write, if this node may store it.

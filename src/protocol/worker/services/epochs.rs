@@ -13,8 +13,10 @@
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
+use super::offer_epochs::OfferEpochs;
 use crate::protocol::defect::Defect;
 use crate::protocol::record::VersionVector;
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{Actor, Dot, Key, Partition};
 
@@ -24,6 +26,8 @@ const FALLBACK_KEYS_MAX: usize = 4096;
 /// The actors that this node writes under.
 #[derive(Debug, Default)]
 pub struct ActorEpochs {
+    /// Each of these lies within an epoch of `actors`, and ends with it.
+    pub offers: OfferEpochs,
     actors: FxHashMap<Partition, Actor>,
     /// Epochs begun by this process. It makes each actor unique.
     begun: u64,
@@ -61,8 +65,18 @@ impl ActorEpochs {
         })
     }
 
+    /// The actor for an offer.
+    pub fn actor_for_offer(&mut self, partition: Partition, env: &mut Env) -> Actor {
+        let first = self.actor_for_write(partition, env);
+        if env.has_register_defect(RegisterDefect::OfferSharesActor) {
+            return first;
+        }
+        self.offers.actor(partition).unwrap_or_else(|| Actor(env.random()))
+    }
+
     /// Ends the partition's epoch, so that the next write uses a new actor.
     pub fn end(&mut self, partition: Partition, why: &'static str, env: &mut Env) {
+        self.offers.end(partition);
         if self.actors.remove(&partition).is_some() {
             env.event(WorkerEvent::TenureEnded(partition, why));
         }
@@ -82,7 +96,8 @@ impl ActorEpochs {
             || env.has(Defect::KeepActorAfterRefusal)
             || env.has(Defect::KeepActorAfterLoss);
         let is_ahead = |actor| theirs.of(actor) > ours.of(actor);
-        if !disabled && self.actor(partition).is_some_and(is_ahead) {
+        let has_lost_offer = self.offers.has_lost_write(partition, ours, theirs);
+        if !disabled && (has_lost_offer || self.actor(partition).is_some_and(is_ahead)) {
             self.end(partition, "a peer knows more of this actor than is held here", env);
         }
     }

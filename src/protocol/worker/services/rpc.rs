@@ -111,6 +111,13 @@ impl Rpc {
         Some(call.purpose)
     }
 
+    /// Like [`Self::on_answer`], but the call stays open for another answer.
+    pub fn on_first_answer(&mut self, from: NodeId, call: CallId, env: &Env) -> Option<&Purpose> {
+        let call = self.calls.get(&call).filter(|call| call.to == from)?;
+        self.peers.observe_distance(from, call.sent, env.now.mono);
+        Some(&call.purpose)
+    }
+
     pub fn cancel(&mut self, call: CallId, env: &mut Env) -> Option<Call> {
         let call = self.calls.remove(&call)?;
         env.timers.cancel(call.timer);

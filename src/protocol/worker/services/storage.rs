@@ -145,6 +145,7 @@ fn peer_write_bytes(task: &Task) -> usize {
         Task::Merge(Incoming { sealed: Some(sealed), .. }, Waiter::Peer(_)) => {
             COMMIT_OVERHEAD_BYTES + sealed.stored().len()
         }
+        Task::Offer(it) => COMMIT_OVERHEAD_BYTES + it.write.record.stored().len(),
         Task::Vote(asked) => match &asked.question {
             Question::Accept { state, .. } => COMMIT_OVERHEAD_BYTES + state.stored().len(),
             _ => 0,

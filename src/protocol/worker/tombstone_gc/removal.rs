@@ -30,7 +30,8 @@ pub fn collect(
     // come from a clock that was far ahead. Without the record the next dot might not be new, so
     // the epoch ends. If part of the record stays, it is enough to raise the clock, unless the
     // stamp is in the future: clocks do not follow those.
-    match cx.epochs.actor(id.partition).and_then(|actor| record.seen().of(actor)) {
+    let actors = [cx.epochs.actor(id.partition), cx.epochs.offers.actor(id.partition)];
+    match actors.into_iter().filter_map(|actor| record.seen().of(actor?)).max() {
         Some(stamp) if kept.is_empty() || stamp.wall() > cx.env.now.wall => {
             cx.epochs.end(id.partition, "a record that it wrote was collected", &mut cx.env);
         }

@@ -1,0 +1,130 @@
+//! Offers: the majority read and the replication of a write in one round trip, for N = 3.
+//!
+//! The coordinator applies the write to its own copy, the *base*, and sends the result to both peers.
+//! A peer whose copy the base contains *matches* and stores it: reading that peer first would have
+//! given the same record. Until then the coordinator stores nothing, because the write may be a late
+//! attempt that only the peers can recognise.
+//!
+//! | Answers | The write continues with |
+//! |---|---|
+//! | One match | the offered record |
+//! | Two refusals | their digests, as its majority read |
+//! | Neither in time | one digest, or an ordinary read |
+//!
+//! In the last case a peer may store the offer. The write keeps that record if the read shows it, or
+//! shows nothing new. Otherwise a checked write supersedes the offer, which then cannot surface later.
+
+use super::write::{Applied, ClientWrite};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{CallId, Offer, PeerMessage, WriteRequest};
+use crate::protocol::quorum::Consistency;
+use crate::protocol::record::Record;
+use crate::protocol::record::digest::Digest;
+use crate::protocol::register::RegisterDefect;
+use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Task, Waiter};
+use crate::protocol::worker::services::{Context, Route};
+use crate::types::{Dot, Mono, RoundNumber};
+
+const REPLICAS: usize = 3;
+/// A refused value is sent twice, which for a larger one can cost more than a round trip.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// An offer that has been sent.
+#[derive(Debug)]
+pub struct SentOffer {
+    pub record: Record,
+    pub dot: Dot,
+    /// The calls that are still open, by target.
+    pub calls: [Option<CallId>; REPLICAS],
+    pub refusals: usize,
+    base: Digest,
+}
+
+/// Until when an offer of this write would be awaited; none if it must not be made, or would not pay.
+pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mono> {
+    let (peers, env, put) = (&cx.rpc.peers, &cx.env, &write.put);
+    let third = write.deadline.micros_since(env.now.mono) / 3;
+    let (longest, mut wait) = (env.config.tuning.replica_timeout.min(third), 0);
+    for node in route.others() {
+        let node = node.filter(|&it| (1..longest * 7 / 8).contains(&peers.distance(it)))?;
+        if !peers.is_reachable(node) || peers.is_either_slow(node, env) {
+            return None;
+        }
+        wait = longest.min(2 * peers.patience(node)).max(wait);
+    }
+    let is_plain = write.consistency == Consistency::Quorum
+        && !(write.strict || write.again || write.is_last_resort)
+        && put.request.is_some()
+        && put.context.is_none()
+        && put.value.as_ref().is_none_or(|it| it.len() <= VALUE_BYTES_MAX);
+    let may_offer = is_plain
+        && route.view.feature_level() >= FeatureLevel::RESILIENCE
+        && route.view.live().len() == 1
+        && route.targets.len() == REPLICAS
+        && route.own.is_some()
+        && env.conditions.confirmed
+        && !cx.store.is_full
+        && !cx.is_rebuilding(route.partition, &write.key)
+        && cx.epochs.offers.may_open(route.partition, &write.key, env.now.mono);
+    may_offer.then(|| env.now.mono.after_micros(wait))
+}
+
+impl SentOffer {
+    /// Replication takes the calls over after a match, so each has its target's number as its ask.
+    pub fn send(
+        op: OpId,
+        write: &ClientWrite,
+        Applied { record, dot, .. }: Applied,
+        base: Digest,
+        round: RoundNumber,
+        route: &Route,
+        cx: &mut Context,
+    ) -> Self {
+        let (partition, key) = (route.partition, &write.key);
+        let (sealed, digest) = (record.seal(partition, key), base.seal(partition, key));
+        cx.epochs.offers.open(partition, key.clone(), dot);
+        let message = |call| {
+            let (key, record) = (key.clone(), sealed.clone());
+            let write = WriteRequest { call, key, record, hint_for: None, round, from_hint: false };
+            PeerMessage::Offer(Box::new(Offer { write, base: digest.clone() }))
+        };
+        let calls = std::array::from_fn(|ask| {
+            let node = route.targets[ask].node.filter(|&it| it != route.view.me)?;
+            let purpose = Purpose::Replicate { op, ask };
+            Some(cx.rpc.call(node, purpose, partition, write.trace, message, &mut cx.env))
+        });
+        if cx.env.has_register_defect(RegisterDefect::OfferStoredEarly) {
+            let task = Task::Merge(record.clone().into(), Waiter::None);
+            cx.store.submit(RecordId::own(partition, key), task);
+        }
+        Self { record, dot, calls, refusals: 0, base }
+    }
+
+    /// Ignores any further answer of a target.
+    pub fn cancel(&mut self, target: usize, cx: &mut Context) {
+        if let Some(call) = self.calls[target].take() {
+            cx.rpc.cancel(call, &mut cx.env);
+        }
+    }
+
+    pub fn may_be_stored(&self) -> bool {
+        self.refusals < REPLICAS - 1
+    }
+
+    /// The offered write, if what was read since shows that a peer has matched it or would have.
+    /// `digest` is present if it has more than `known`.
+    pub fn confirm(
+        &self,
+        known: &Record,
+        digest: Option<&Digest>,
+        read_majority: bool,
+    ) -> Option<Applied> {
+        let has_matched = digest.map_or(known.seen(), Digest::seen).covers(self.dot);
+        let would_match = read_majority && digest.is_none() && self.base.contains(known);
+        (has_matched || would_match).then(|| {
+            let record = known.merge(&self.record);
+            let replaced = record.siblings().iter().all(|it| it.dot != self.dot);
+            Applied { record, dot: self.dot, replaced }
+        })
+    }
+}

@@ -1,0 +1,77 @@
+//! Answering offers. An offer is a read and a write, and must pass the checks of both.
+//!
+//! A refusal has to be final, because the coordinator then builds another record. So it waits until
+//! the copy is durable, and duplicates are ignored: GC or a refused commit can shrink the copy.
+
+use std::mem;
+
+use rustc_hash::FxHashSet;
+
+use crate::protocol::message::{CallId, OfferAnswer, PeerMessage};
+use crate::protocol::record::Record;
+use crate::protocol::record::digest::Digest;
+use crate::protocol::register::RegisterDefect;
+use crate::protocol::worker::continuation::{Incoming, PeerWaiter, ReplicaOffer, Waiter};
+use crate::protocol::worker::services::{Context, Sender};
+use crate::types::{NodeId, Partition};
+
+/// The calls in one generation of [`RecentOffers`].
+const GENERATION: usize = 1024;
+
+/// The calls of the latest offers, in two generations.
+#[derive(Debug, Default)]
+pub struct RecentOffers([FxHashSet<(NodeId, CallId)>; 2]);
+
+impl RecentOffers {
+    /// Returns false for a duplicate.
+    pub fn insert(&mut self, from: NodeId, call: CallId) -> bool {
+        let [new, old] = &mut self.0;
+        if new.len() >= GENERATION {
+            *old = mem::take(new);
+        }
+        !old.contains(&(from, call)) && new.insert((from, call))
+    }
+}
+
+/// Compares an offer with the local copy, and returns what to merge into that.
+pub fn on_loaded(
+    offer: ReplicaOffer,
+    partition: Partition,
+    held: &Record,
+    cx: &mut Context,
+) -> Option<(Incoming, Waiter)> {
+    let ReplicaOffer { sender, write, record, base, round } = offer;
+    let (call, round) = (write.call, round.min(cx.gc.own_round(partition)));
+    // Storing the record decides the offer, so the coordinator cannot discount this copy afterwards.
+    let counts = cx.env.conditions.confirmed
+        && cx
+            .env
+            .view()
+            .is_some_and(|it| it.live().len() == 1 && it.newest().tag() == sender.placement)
+        && round >= write.round
+        && !cx.is_rebuilding(partition, &write.key)
+        && cx.accepts(partition, &write.key, false, write.round);
+    let Some(dot) = record.siblings().last().map(|it| it.dot).filter(|_| counts) else {
+        answer(sender, partition, call, OfferAnswer::Declined, cx);
+        return None;
+    };
+    let has = |defect| cx.env.has_register_defect(defect);
+    let is_match = base.contains(held)
+        && (!has(RegisterDefect::OfferNeedsEqualCopy) || base.is_within(held))
+        || held.siblings().iter().any(|it| it.dot == dot)
+        || has(RegisterDefect::CoveredOfferMatches) && held.seen().covers(dot);
+    if !is_match {
+        let refusal = OfferAnswer::Refused(Digest::of(held).seal(partition, &write.key), round);
+        let reply = Box::new((sender, PeerMessage::OfferReply(call, refusal)));
+        return Some((Record::default().into(), Waiter::Refusal(reply)));
+    }
+    answer(sender, partition, call, OfferAnswer::Matched, cx);
+    let peer = PeerWaiter { to: sender.from, call, trace: sender.trace, hash: write.record.hash() };
+    let incoming =
+        Incoming { record: record.into(), sealed: Some(write.record), round: write.round };
+    Some((incoming, Waiter::Peer(peer)))
+}
+
+pub fn answer(to: Sender, partition: Partition, call: CallId, it: OfferAnswer, cx: &mut Context) {
+    cx.env.send(to.from, partition, to.trace, PeerMessage::OfferReply(call, it));
+}

@@ -1,0 +1,99 @@
+//! The second actor of a partition, under which this node makes offers.
+//!
+//! An offer is *open* until the local copy covers its dot. A later dot of its actor would erase it
+//! unseen, so other writes use another actor, and a key has one open offer at most. If a request ends
+//! with its offer still open, the epoch ends.
+
+use rustc_hash::FxHashMap;
+
+use super::env::Env;
+use crate::protocol::record::VersionVector;
+use crate::protocol::register::RegisterDefect;
+use crate::types::{Actor, Dot, Key, Mono, Partition};
+
+/// Replica timeouts without offers in a partition after one has not matched, because its key may be hot.
+const PAUSE_TIMEOUTS: u64 = 4;
+
+#[derive(Debug, Default)]
+pub struct OfferEpochs {
+    epochs: FxHashMap<Partition, Epoch>,
+    /// How many offers have had each [`OfferOutcome`].
+    pub counts: [u64; 3],
+}
+
+#[derive(Debug)]
+struct Epoch {
+    actor: Actor,
+    open: Vec<(Key, Dot)>,
+    paused_until: Mono,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OfferOutcome {
+    Matched,
+    /// Both peers have refused it.
+    Refused,
+    /// A peer may have stored it.
+    Abandoned,
+}
+
+impl OfferEpochs {
+    pub fn actor(&self, partition: Partition) -> Option<Actor> {
+        self.epochs.get(&partition).map(|it| it.actor)
+    }
+
+    pub fn may_open(&self, partition: Partition, key: &Key, now: Mono) -> bool {
+        let allows = |it: &Epoch| now >= it.paused_until && it.open.iter().all(|it| it.0 != *key);
+        self.epochs.get(&partition).is_none_or(allows)
+    }
+
+    /// Begins an epoch for the dot's actor if there is none.
+    pub fn open(&mut self, partition: Partition, key: Key, dot: Dot) {
+        let new = Epoch { actor: dot.actor, open: Vec::new(), paused_until: Mono::default() };
+        self.epochs.entry(partition).or_insert(new).open.push((key, dot));
+    }
+
+    pub fn on_outcome(&mut self, partition: Partition, outcome: OfferOutcome, env: &Env) {
+        self.counts[outcome as usize] += 1;
+        if outcome != OfferOutcome::Matched
+            && let Some(epoch) = self.epochs.get_mut(&partition)
+        {
+            let pause = PAUSE_TIMEOUTS * env.config.tuning.replica_timeout;
+            epoch.paused_until = env.now.mono.after_micros(pause);
+        }
+    }
+
+    /// The local copy of a key now covers `seen`.
+    pub fn on_stored(&mut self, partition: Partition, key: &Key, seen: &VersionVector) {
+        if let Some(epoch) = self.epochs.get_mut(&partition) {
+            epoch.open.retain(|it| it.0 != *key || !seen.covers(it.1));
+        }
+    }
+
+    pub fn on_request_ended(&mut self, partition: Partition, dot: Dot, env: &Env) {
+        if env.has_register_defect(RegisterDefect::OfferKeepsActor) {
+            self.epochs.entry(partition).and_modify(|it| it.open.clear());
+        } else if self.is_open(partition, dot) {
+            self.end(partition);
+        }
+    }
+
+    /// Whether `theirs` shows a later write of the actor than `ours`, other than an open offer.
+    pub(super) fn has_lost_write(
+        &self,
+        partition: Partition,
+        ours: &VersionVector,
+        theirs: &VersionVector,
+    ) -> bool {
+        let last = self.actor(partition).and_then(|it| Some(Dot::new(it, theirs.of(it)?)));
+        last.is_some_and(|dot| !ours.covers(dot) && !self.is_open(partition, dot))
+    }
+
+    pub(super) fn end(&mut self, partition: Partition) {
+        self.epochs.remove(&partition);
+    }
+
+    fn is_open(&self, partition: Partition, dot: Dot) -> bool {
+        self.epochs.get(&partition).is_some_and(|epoch| epoch.open.iter().any(|it| it.1 == dot))
+    }
+}
