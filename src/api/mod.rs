@@ -20,6 +20,7 @@ pub mod codec;
 mod data;
 mod dispatch;
 pub(crate) mod error;
+pub(crate) mod full_reply;
 pub(crate) mod operator;
 pub(crate) mod register_error;
 mod request;

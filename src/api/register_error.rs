@@ -56,6 +56,10 @@ pub(crate) fn register_failed_as(
                 ),
             )
         }
+        RegisterError::NotStarted(Refusal::UncertainClock) => refused(
+            Reason::NotConfirmed,
+            "TTLs are unavailable until the nodes' clocks agree (see `coterie status`)",
+        ),
         RegisterError::NotStarted(Refusal::Zones(why)) => {
             error::refused_for_zones(why, format!("{why}{NOTHING_CHANGED}"))
         }

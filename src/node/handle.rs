@@ -23,6 +23,7 @@ use super::wires::{Completions, Switchboard};
 use super::{availability, inspect, inspect_register, vitals};
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
+use crate::api::full_reply::FullReply;
 use crate::api::operator::admin;
 use crate::config::{Config, Seed};
 use crate::gossip::{ControlCore, Outlet};
@@ -250,7 +251,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         let begun = stream::once(self.requests(timeout).begin_reads(ops, trace));
         begun.flat_map(move |replies| {
             let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
-                let Reply { outcome, .. } = reply.await;
+                let FullReply { outcome, .. } = reply.await;
                 self.0.meters.calls.count_keys_read(std::iter::once(&outcome));
                 (at, outcome)
             });
@@ -259,6 +260,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     async fn write(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Reply {
+        Reply::of(self.put(op, timeout, trace).await)
+    }
+
+    async fn put(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> FullReply {
         self.requests(timeout).one(op, trace).await
     }
 
@@ -268,6 +273,15 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         timeout: Duration,
         trace: Option<TraceContext>,
     ) -> Vec<Reply> {
+        self.put_many(ops, timeout, trace).await.into_iter().map(Reply::of).collect()
+    }
+
+    async fn put_many(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> Vec<FullReply> {
         let replies = self.requests(timeout).many(ops, trace).await;
         self.0.meters.calls.count_keys_written(replies.iter().map(|reply| &reply.outcome));
         replies

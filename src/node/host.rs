@@ -37,7 +37,7 @@ pub use super::compat::DataCore;
 use super::hosted::HostedWorker;
 use super::script_pool::ScriptPool;
 use super::slow_nodes::SlowNodes;
-use crate::api::backend::Reply;
+use crate::api::full_reply::FullReply;
 use crate::config::budget::Threads;
 use crate::peers::quiet::Quiet;
 use crate::protocol::allowance::Allowance;
@@ -543,7 +543,7 @@ impl<C> Host<C> {
 }
 
 /// The reply to a request that got no room.
-pub(super) fn overloaded() -> Reply {
+pub(super) fn overloaded() -> FullReply {
     Outcome::Failed(Failure::before(Reason::Overloaded)).into()
 }
 

@@ -10,7 +10,7 @@ use super::host::{Attempt, Host, overloaded};
 use super::hosted::HostedWorker;
 use super::window::{CALL_BYTES_MAX, Turn, Window};
 use crate::api::admission::caller::Caller;
-use crate::api::backend::Reply;
+use crate::api::full_reply::FullReply;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::op::{Action, Op, Outcome};
 use crate::protocol::register::{
@@ -38,7 +38,7 @@ impl<W> Clone for Requests<'_, W> {
 impl<W> Copy for Requests<'_, W> {}
 
 impl<'a, W: HostedWorker> Requests<'a, W> {
-    pub async fn one(self, op: Op, trace: Trace) -> Reply {
+    pub async fn one(self, op: Op, trace: Trace) -> FullReply {
         let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
         let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace).await;
         drop(turn);
@@ -46,7 +46,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     }
 
     /// Returns the replies in order.
-    pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<Reply> {
+    pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<FullReply> {
         let Some(turn) = self.enter(&ops).await else {
             return ops.iter().map(|_| overloaded()).collect();
         };
@@ -64,7 +64,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         self,
         ops: Vec<Op>,
         trace: Trace,
-    ) -> Vec<impl Future<Output = Reply> + use<'a, W>> {
+    ) -> Vec<impl Future<Output = FullReply> + use<'a, W>> {
         let turn = self.window.enter_reads(ops.len());
         let begun =
             self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
@@ -78,7 +78,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         begun: Vec<F>,
         turn: Turn<'a>,
         trace: Trace,
-    ) -> Vec<impl Future<Output = Reply> + use<'a, W, F>> {
+    ) -> Vec<impl Future<Output = FullReply> + use<'a, W, F>> {
         let turn = Arc::new(turn);
         let replies = ops.into_iter().zip(begun).map(|(op, first)| {
             let turn = turn.clone();
@@ -144,7 +144,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         self.window.enter(ops.len(), writes, self.left()).await
     }
 
-    async fn finish(self, op: Op, first: Attempt, trace: Trace) -> Reply {
+    async fn finish(self, op: Op, first: Attempt, trace: Trace) -> FullReply {
         let reply = match first {
             Ok(reply) => reply,
             Err(size) => {

@@ -288,7 +288,7 @@ impl Default for Tuning {
             replica_timeout: 250_000,
             hedge_min: 5_000,
             hint_bytes_max: 4 << 30,
-            replay_window: 1024,
+            replay_window: 128,
             recent_bytes_max: 16 << 20,
             in_flight_max: 16_384,
             commit_bytes_max: 64 << 20,

@@ -20,8 +20,8 @@ use tonic_types::StatusExt;
 
 use super::convert::{self, Answering};
 use crate::api::admission::access::Grant;
-use crate::api::backend::Reply;
 use crate::api::error;
+use crate::api::full_reply::FullReply;
 use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::op::{Op, Outcome};
@@ -160,7 +160,7 @@ impl Batch {
 
     pub(crate) fn written(
         self,
-        replies: Vec<Reply>,
+        replies: Vec<FullReply>,
         cluster: ClusterId,
     ) -> Vec<proto::BatchSetResult> {
         use proto::batch_set_result::Result as Is;

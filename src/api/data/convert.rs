@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use tonic::Status;
 
-use crate::api::backend::Reply;
 use crate::api::error;
+use crate::api::full_reply::FullReply;
 use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::context::Context;
@@ -120,7 +120,7 @@ pub(super) fn shown(
 
 /// The context and the receipt of a write.
 pub(super) fn written(
-    reply: Reply,
+    reply: FullReply,
     cluster: ClusterId,
     asked: &Answering,
 ) -> Result<(Bytes, proto::Receipt), Status> {

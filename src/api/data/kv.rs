@@ -153,7 +153,7 @@ impl<B: Backend> KvService<B> {
         })?;
         let asked = Answering::of(&op);
         unless_given_up().await;
-        let reply = self.backend.write(op, call.timeout, call.traced.context()).await;
+        let reply = self.backend.put(op, call.timeout, call.traced.context()).await;
         call.traced.note_outcomes([&reply.outcome]);
         call.unchecked = reply.unchecked.then(|| MetadataValue::from_static("true"));
         let (context, receipt) = written(reply, cluster, &asked)?;
@@ -200,7 +200,7 @@ impl<B: Backend> KvService<B> {
         let mut batch = Batch::of_sets(message.entries, common, &call.grant);
         unless_given_up().await;
         let ops = std::mem::take(&mut batch.ops);
-        let replies = self.backend.write_many(ops, call.timeout, call.traced.context()).await;
+        let replies = self.backend.put_many(ops, call.timeout, call.traced.context()).await;
         let unchecked = replies.iter().filter(|reply| reply.unchecked).count();
         call.unchecked = (unchecked > 0).then(|| unchecked.into());
         call.note_batch(replies.iter().map(|reply| &reply.outcome));

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 
 use super::surroundings::Surroundings;
-use crate::api::backend::Reply;
+use crate::api::full_reply::FullReply;
 use crate::metrics::Limit;
 use crate::node::events;
 use crate::node::hosted::HostedWorker;
@@ -38,7 +38,7 @@ use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
 pub(super) const NEVER: u64 = u64::MAX;
 
 /// The reply to a request, unless it exceeds its allowance.
-pub(in crate::node) type Attempt = Result<Reply, Oversized>;
+pub(in crate::node) type Attempt = Result<FullReply, Oversized>;
 
 /// The workers, and what their turns share.
 pub(super) struct Shared<C> {
@@ -267,12 +267,12 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         match effect {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.host.unchecked.fetch_add(1, Ordering::Relaxed);
-                let reply = Reply::from(Outcome::Written(receipt));
-                self.reply(ticket, Ok(Reply { unchecked: true, ..reply }));
+                let reply = FullReply::from(Outcome::Written(receipt));
+                self.reply(ticket, Ok(FullReply { unchecked: true, ..reply }));
             }
             WorkerEffect::ZoneFailure(ticket, why, failure) => {
-                let reply = Reply::from(Outcome::Failed(failure));
-                self.reply(ticket, Ok(Reply { zone_shortage: Some(why), ..reply }));
+                let reply = FullReply::from(Outcome::Failed(failure));
+                self.reply(ticket, Ok(FullReply { zone_shortage: Some(why), ..reply }));
             }
             WorkerEffect::RegisterReply(ticket, result) => {
                 if result == Err(RegisterError::NotStarted(Refusal::Overloaded)) {

@@ -136,7 +136,7 @@ const STATUSES: [Status; 3] = [Status::Unchanged, Status::Changed, Status::Condi
 /// A forward's `may_relay` and `min_zones`. The last two are sent from feature level 4.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
-const ERRORS: [RegisterError; 13] = [
+const ERRORS: [RegisterError; 14] = [
     RegisterError::Unknown,
     RegisterError::NotAnInteger,
     RegisterError::Overflow,
@@ -150,6 +150,7 @@ const ERRORS: [RegisterError; 13] = [
     RegisterError::NotStarted(Refusal::UpgradeRequired),
     RegisterError::NotStarted(Refusal::ShuttingDown),
     RegisterError::NotStarted(Refusal::Zones(ZoneShortage::Unreachable)),
+    RegisterError::NotStarted(Refusal::UncertainClock),
 ];
 
 impl RegisterMessage {

@@ -21,6 +21,7 @@ mod slow_replicas;
 mod sync;
 mod transfers;
 mod trees;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
