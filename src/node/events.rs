@@ -16,7 +16,7 @@ pub(super) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
             tracing::debug!(%partition, why, "started a new actor epoch");
         }
         WorkerEvent::PassedAgain(_) => {
-            tracing::debug!("forwarding a write again: the first replica is gone");
+            tracing::debug!("repeating a write: a replica that may have it did not answer");
         }
         WorkerEvent::HintUnknown { from, name, target } => {
             let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);

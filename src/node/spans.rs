@@ -386,6 +386,8 @@ fn part(message: &PeerMessage) -> Part {
             Part::Question("peer keep hint", request.call)
         }
         PeerMessage::Write(request) => Part::Question("peer write", request.call),
+        PeerMessage::Offer(offer) => Part::Question("peer write", offer.write.call),
+        PeerMessage::OfferReply(call, answer) if !answer.is_match() => Part::Answer(*call, true),
         PeerMessage::Limited(_, message) => part(message),
         PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) => {
             Part::Question("peer coordinate", pass.call)
@@ -409,6 +411,7 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::Sync(..)
         | PeerMessage::SyncReply(..)
         | PeerMessage::Round(_)
+        | PeerMessage::OfferReply(..)
         | PeerMessage::Heartbeat(_)
         | PeerMessage::Register(_) => Part::Other,
     }

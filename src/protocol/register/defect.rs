@@ -80,6 +80,20 @@ pub(crate) enum RegisterDefect {
     HintStaysInZone,
     /// A register write ignores `min_zones` once a majority has accepted it.
     MajorityInOneZone,
+    /// A peer refuses an offer unless its copy equals the base.
+    OfferNeedsEqualCopy,
+    /// The coordinator stores its offer before a peer has matched it.
+    OfferStoredEarly,
+    /// One refusal of an offer counts for both peers.
+    FirstRefusalDecides,
+    /// Offers use the actor of the other writes.
+    OfferSharesActor,
+    /// The actor of an abandoned offer is used again.
+    OfferKeepsActor,
+    /// A peer matches an offer whose dot it only covers.
+    CoveredOfferMatches,
+    /// The record that is built after an offer does not supersede it.
+    OfferNotSuperseded,
 }
 
 impl RegisterDefect {
