@@ -102,6 +102,11 @@ impl AntiEntropy {
         self.schedule.request(goal, node, cx);
     }
 
+    /// This worker serves a request, as its coordinator or as a replica. Transfers yield to those.
+    pub fn on_foreground(&mut self, cx: &Context) {
+        self.limit.on_foreground(&cx.env);
+    }
+
     /// Schedules a comparison with a peer that has come back.
     pub fn compare_soon(&mut self, node: NodeId, cx: &mut Context) {
         self.schedule.compare_soon(node, cx);

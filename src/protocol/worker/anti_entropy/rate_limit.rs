@@ -1,22 +1,40 @@
 //! The rate limit for anti-entropy, transfers and rebuilds.
 //!
 //! A page reserves its share of the rate before it starts, as if it were full, and returns what it
-//! did not use. Pages therefore start evenly, however many sessions wait. The limit does not depend
-//! on client load, so a transfer always makes progress.
+//! did not use. Pages therefore start evenly, however many sessions wait.
+//!
+//! Small partitions cost round trips, scans and fsyncs but few bytes, so their transfer can take all
+//! CPU time within the rate. While the worker serves requests, that [`Overhead`] counts too. It is
+//! fixed for each partition, so a transfer finishes under any load.
 
 use super::page::PAGE_BYTES;
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::continuation::Goal;
+use crate::protocol::worker::services::Env;
 use crate::types::Mono;
 
 /// What a record counts as at least, because a smaller one costs more in overhead than in bytes.
 const RECORD_BYTES_MIN: u64 = 1 << 10;
+/// A node is busy for this long after a request. Each worker sees only its share of the requests.
+const BUSY_MS: u64 = 100;
+/// Overhead takes no longer than at this rate for the node, because a lower one already spreads the work.
+const OVERHEAD_RATE_MIN: u64 = 16 << 20;
+
+/// A step of a transfer that costs the same for a partition of any size.
+#[derive(Clone, Copy, Debug)]
+pub enum Overhead {
+    /// Comparing leaves with one replica.
+    Leaves,
+    /// Starting to send to a replica that differs.
+    Walk,
+}
 
 /// When the next page may start.
 #[derive(Debug, Default)]
 pub struct RateLimit {
     /// Rebuilds and catch-ups share their own rate, and do not wait for anything else.
     free_at: [Mono; 2],
+    busy_until: Mono,
 }
 
 /// The time that a page has reserved, in microseconds.
@@ -41,6 +59,23 @@ fn cost(tuning: &Tuning, goal: Goal, bytes: u64) -> u64 {
 }
 
 impl RateLimit {
+    pub fn on_foreground(&mut self, env: &Env) {
+        self.busy_until = env.now.mono.after_millis(BUSY_MS * env.config.workers as u64);
+    }
+
+    /// Delays the next steps if this one is a transfer's and competes with requests.
+    pub fn charge(&mut self, goal: Goal, overhead: Overhead, env: &Env) {
+        if matches!(goal, Goal::Transfer(_)) && env.now.mono < self.busy_until {
+            let bytes = match overhead {
+                Overhead::Leaves => 8 << 10,
+                Overhead::Walk => 128 << 10,
+            };
+            let least = OVERHEAD_RATE_MIN / env.config.workers as u64;
+            let rate = env.config.tuning.sync_bytes_per_second.max(least);
+            self.take(env.now.mono, goal, duration(bytes, rate));
+        }
+    }
+
     /// Reserves time to compare the leaves of a partition, and returns when that may start.
     pub fn reserve_leaves(&mut self, now: Mono, tuning: &Tuning, goal: Goal) -> Mono {
         self.take(now, goal, cost(tuning, goal, RECORD_BYTES_MIN))
@@ -89,6 +124,7 @@ impl RateLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::worker::services::Context;
     use crate::types::Partition;
 
     const GOAL: Goal = Goal::Transfer(Partition(1));
@@ -118,6 +154,25 @@ mod tests {
             Mono(90_000),
             "no credit builds up"
         );
+    }
+
+    #[test]
+    fn only_transfers_pay_overhead_and_only_soon_after_a_request() {
+        for (goal, quiet_ms, rate, micros) in [
+            (GOAL, 0, 16 << 20, 7_812),
+            (GOAL, 0, 1 << 20, 7_812),
+            (GOAL, 0, 32 << 20, 3_906),
+            (GOAL, BUSY_MS, 16 << 20, 0),
+            (Goal::Rebuild(Partition(1)), 0, 16 << 20, 0),
+        ] {
+            let (mut limit, mut env) = (RateLimit::default(), Context::for_test(1).env);
+            env.config.tuning.sync_bytes_per_second = rate;
+            limit.on_foreground(&env);
+            env.now.mono = env.now.mono.after_millis(quiet_ms);
+            limit.charge(goal, Overhead::Walk, &env);
+            let delay = limit.free_at(goal).micros_since(env.now.mono);
+            assert_eq!(delay, micros, "{goal:?} at {rate} B/s, {quiet_ms} ms after a request");
+        }
     }
 
     #[test]

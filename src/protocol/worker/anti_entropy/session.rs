@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::overlap::Overlap;
 use super::page::{LocalPage, open_records};
-use super::rate_limit::{RateLimit, Reservation, weight};
+use super::rate_limit::{Overhead, RateLimit, Reservation, weight};
 use super::schedule::{Schedule, may_answer};
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
@@ -207,6 +207,8 @@ impl Session {
                 }
                 if leaves.is_empty() {
                     self.note_synced(partition);
+                } else {
+                    limit.charge(self.goal, Overhead::Walk, &cx.env);
                 }
                 self.walk = (!leaves.is_empty()).then(|| Box::new(Walk::new(partition, leaves)));
                 self.advance(limit, cx)
@@ -307,6 +309,7 @@ impl Session {
         } else if matches!(self.goal, Goal::Transfer(_)) && !self.todo.is_empty() {
             // Thousands of partitions in a row may be equal, because another replica sent them.
             start = limit.reserve_leaves(now, tuning, self.goal);
+            limit.charge(self.goal, Overhead::Leaves, &cx.env);
         }
         if start > now {
             self.stage = Stage::Paused;
