@@ -14,6 +14,7 @@
 //! afterwards. Transfers to this node thus compare against a copy that no longer shrinks.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -29,6 +30,8 @@ const RETRY_MICROS: u64 = RETRY_MS * 1_000;
 #[derive(Debug, Default)]
 pub struct Cleanup {
     pending: BTreeSet<Partition>,
+    /// The view epoch in which `pending` is known to hold no partition that has returned.
+    pruned_in: Option<u64>,
     /// The last partition that could not be read. Those after it are tried first.
     unreadable: Option<Partition>,
     active: Option<ActivePage>,
@@ -60,6 +63,7 @@ impl Cleanup {
     /// Schedules the deletion of a partition.
     pub fn add(&mut self, partition: Partition, cx: &mut Context) {
         self.pending.insert(partition);
+        self.pruned_in = None;
         self.schedule(RETRY_MICROS, &mut cx.env);
     }
 
@@ -67,7 +71,10 @@ impl Cleanup {
     pub fn on_timer(&mut self, trees: &MerkleTrees, cx: &mut Context) {
         self.is_armed = false;
         let Some(view) = cx.env.view() else { return };
-        self.pending.retain(|partition| !view.is_home(*partition));
+        let epoch = cx.env.view_epoch();
+        if self.pruned_in.replace(epoch) != Some(epoch) {
+            self.pending.retain(|partition| !view.is_home(*partition));
+        }
         // Saved trees must match the store until all of them are loaded.
         let may_delete = self.active.is_none()
             && trees.is_loaded()
@@ -139,9 +146,8 @@ impl Cleanup {
         let is_idle = |partition: &Partition| {
             !cx.store.in_use().any(|id| id.hint_for.is_none() && id.partition == *partition)
         };
-        let (first, last): (Vec<Partition>, Vec<Partition>) =
-            self.pending.iter().partition(|partition| Some(**partition) > self.unreadable);
-        first.into_iter().chain(last).find(is_idle)
+        let after = self.unreadable.map_or(Bound::Unbounded, Bound::Excluded);
+        self.pending.range((after, Bound::Unbounded)).chain(&self.pending).copied().find(is_idle)
     }
 
     fn schedule(&mut self, micros: u64, env: &mut Env) {
