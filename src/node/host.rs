@@ -28,6 +28,7 @@ use std::vec::Drain;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
+use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 
 pub use self::surroundings::{Commits, Surroundings};
@@ -171,7 +172,7 @@ impl<C: HostedWorker> Host<C> {
         allowance: Allowance,
         timeout_micros: u64,
         trace: Option<TraceContext>,
-    ) -> Vec<impl Future<Output = Attempt> + Unpin + use<C>> {
+    ) -> Vec<impl Future<Output = Attempt> + use<C>> {
         let partitions = self.partitions();
         let mut replies = Vec::with_capacity(ops.len());
         let mut groups: Vec<Vec<_>> = self.0.workers.iter().map(|_| Vec::new()).collect();
@@ -219,12 +220,12 @@ impl<C: HostedWorker> Host<C> {
     /// share a turn.
     pub(super) fn begin_registers(
         &self,
-        requests: Vec<(Request, Option<TraceContext>)>,
+        requests: SmallVec<[(Request, Option<TraceContext>); 1]>,
         timeout_micros: u64,
-    ) -> Vec<impl Future<Output = RegisterResult> + Unpin + use<C>> {
+    ) -> SmallVec<[impl Future<Output = RegisterResult> + use<C>; 1]> {
         let partitions = self.partitions();
-        let mut results = Vec::with_capacity(requests.len());
-        let mut unstarted = Vec::with_capacity(requests.len());
+        let mut results = SmallVec::<[_; 1]>::with_capacity(requests.len());
+        let mut unstarted = SmallVec::<[_; 1]>::with_capacity(requests.len());
         for (request, trace) in requests {
             let (answer, answered) = oneshot::channel();
             let cut_off = match partitions {
@@ -234,10 +235,16 @@ impl<C: HostedWorker> Host<C> {
             };
             results.push(answered.unwrap_or_else(move |_| -> RegisterResult { Err(cut_off) }));
             let index = partitions.map(|it| self.index(request.key.partition(it)));
-            unstarted.extend(index.map(|index| (index, request, trace, answer)));
+            if let Some(index) = index {
+                unstarted.push((index, request, trace, answer));
+            }
         }
-        while let Some(&(index, ..)) = unstarted.first() {
-            let mut own = unstarted.extract_if(.., |it| it.0 == index);
+        // The sort is stable, so the requests of a key keep their order.
+        unstarted.sort_by_key(|it| it.0);
+        let mut rest = unstarted.into_iter();
+        while let Some(&(index, ..)) = rest.as_slice().first() {
+            let count = rest.as_slice().partition_point(|it| it.0 == index);
+            let mut own = rest.by_ref().take(count);
             self.0.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 for (_, request, trace, answer) in own.by_ref() {

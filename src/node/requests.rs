@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{Either, Ready, join_all, ready};
+use futures_util::future::{Either, join_all, ready};
+use smallvec::SmallVec;
 
 use super::host::{Attempt, Host, overloaded};
 use super::hosted::HostedWorker;
@@ -17,9 +18,6 @@ use crate::protocol::register::{
     Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request,
 };
 use crate::types::TraceContext;
-
-/// For this long, a batch awaits its first attempts in order, which is cheaper than tracking each.
-const IN_ORDER_FOR: Duration = Duration::from_millis(50);
 
 type Trace = Option<TraceContext>;
 
@@ -50,13 +48,9 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         let Some(turn) = self.enter(&ops).await else {
             return ops.iter().map(|_| overloaded()).collect();
         };
-        let mut begun =
+        let begun =
             self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
-        let attempts = self.await_prompt(&mut begun).await;
-        if attempts.len() == ops.len() && attempts.iter().all(Result::is_ok) {
-            return attempts.into_iter().flatten().collect();
-        }
-        join_all(self.finish_each(ops, resume(attempts, begun), turn, trace)).await
+        join_all(self.finish_each(ops, begun, turn, trace)).await
     }
 
     /// Starts reads together, and returns their future replies in order.
@@ -94,44 +88,26 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     /// Returns the results in order. It repeats only the first few oversized requests, because the caller
     /// gets all results at once. The others keep that refusal, as do watches that get no room in time.
     pub async fn registers(self, requests: Vec<(Request, Trace)>) -> Vec<RegisterResult> {
-        let (turn, mut begun) = self.begin_registers(&requests).await;
-        let mut results = self.await_prompt(&mut begun).await;
-        if results.len() < requests.len() || results.iter().any(|it| oversized(it).is_some()) {
-            let (turn, bytes) = (Arc::new(turn), &AtomicUsize::new(0));
-            let mut chained = Vec::with_capacity(requests.len());
-            for (request, first) in requests.into_iter().zip(resume(results, begun)) {
-                let turn = turn.clone();
-                chained.push(async move {
-                    let result = first.await;
-                    drop(turn);
-                    match oversized(&result) {
-                        Some(size) if bytes.fetch_add(size.bytes(), Relaxed) < CALL_BYTES_MAX => {
-                            Box::pin(self.retry_register(request, size)).await
-                        }
-                        _ => result,
+        let (turn, begun) = self.begin_registers(&requests).await;
+        let (turn, bytes) = (Arc::new(turn), &AtomicUsize::new(0));
+        let mut chained = Vec::with_capacity(requests.len());
+        for (request, first) in requests.into_iter().zip(begun) {
+            let turn = turn.clone();
+            chained.push(async move {
+                let result = first.await;
+                drop(turn);
+                match oversized(&result) {
+                    Some(size) if bytes.fetch_add(size.bytes(), Relaxed) < CALL_BYTES_MAX => {
+                        Box::pin(self.retry_register(request, size)).await
                     }
-                });
-            }
-            drop(turn);
-            results = join_all(chained).await;
+                    _ => result,
+                }
+            });
         }
+        drop(turn);
+        let results = join_all(chained).await;
         Caller::note_read(results.iter().flatten().map(|answer| answer.value.len()).sum());
         results
-    }
-
-    /// Awaits first attempts in order, until one holds up the others.
-    async fn await_prompt<T, F: Future<Output = T> + Unpin>(self, begun: &mut [F]) -> Vec<T> {
-        if let [only] = begun {
-            return vec![only.await];
-        }
-        let mut ended = Vec::with_capacity(begun.len());
-        let in_order = async {
-            for first in begun {
-                ended.push(first.await);
-            }
-        };
-        let _ = tokio::time::timeout(IN_ORDER_FOR.min(self.left() / 4), in_order).await;
-        ended
     }
 
     async fn enter(self, ops: &[Op]) -> Option<Turn<'a>> {
@@ -165,7 +141,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     async fn begin_registers(
         self,
         requests: &[(Request, Trace)],
-    ) -> (Turn<'a>, Vec<impl Future<Output = RegisterResult> + Unpin + use<W>>) {
+    ) -> (Turn<'a>, SmallVec<[impl Future<Output = RegisterResult> + use<W>; 1]>) {
         let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
         let writes = total(
             (requests.iter().filter(|it| it.0.operation.is_write()))
@@ -187,7 +163,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
             })
             .collect();
         let mut begun = self.host.begin_registers(admitted, micros(self.left())).into_iter();
-        let mut results = Vec::with_capacity(requests.len());
+        let mut results = SmallVec::<[_; 1]>::with_capacity(requests.len());
         for (request, _) in requests {
             results.push(match runs(request).then(|| begun.next()).flatten() {
                 Some(result) => Either::Left(result),
@@ -208,7 +184,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
             *micros = 0;
         }
         let attempt = |allowance, left| {
-            let requests = vec![(Request { allowance, ..request.clone() }, trace)];
+            let requests = SmallVec::from_buf([(Request { allowance, ..request.clone() }, trace)]);
             let result = self.host.begin_registers(requests, micros(left)).remove(0);
             async move {
                 let result = result.await;
@@ -229,12 +205,6 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
 
 pub(super) fn micros(timeout: Duration) -> u64 {
     u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// Replaces the leading attempts, which have ended, with their results.
-fn resume<T, F>(ended: Vec<T>, begun: Vec<F>) -> Vec<Either<Ready<T>, F>> {
-    let pending = begun.into_iter().skip(ended.len()).map(Either::Right);
-    ended.into_iter().map(ready).map(Either::Left).chain(pending).collect()
 }
 
 /// The number and the sum of the sizes.
