@@ -86,7 +86,13 @@ impl Reply {
     }
 
     pub(super) fn encoded(&self, protocol: Protocol) -> Bytes {
-        let mut out = Vec::with_capacity(self.size());
+        // A vector without spare capacity becomes `Bytes` without another allocation.
+        let digits = |length: usize| length.max(1).ilog10() as usize + 1;
+        let mut out = Vec::with_capacity(match self {
+            Self::Status(text) => "+\r\n".len() + text.len(),
+            Self::Bulk(bytes) => "$\r\n\r\n".len() + digits(bytes.len()) + bytes.len(),
+            _ => self.size(),
+        });
         self.encode(protocol, &mut out);
         out.into()
     }

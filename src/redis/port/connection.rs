@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -177,9 +177,12 @@ impl Output<'_> {
 
     async fn write_some(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
-            if self.writer.write_buf(&mut self.buffer).await? == 0 {
+            // `write_buf` would call `writev`, which takes a longer path through the kernel.
+            let written = self.writer.write(&self.buffer).await?;
+            if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+            self.buffer.advance(written);
             self.needs_flush = true;
         }
         if self.buffer.is_empty() {

@@ -47,6 +47,8 @@ struct Queued {
     reply_bytes: usize,
 }
 
+type Round = SmallVec<[Request; 1]>;
+
 /// The tasks of one key in a round.
 pub(super) struct Request {
     pub(super) key: Option<RegisterKey>,
@@ -103,12 +105,12 @@ impl Pipeline {
         }
     }
 
-    pub(super) fn next_round(&self) -> Vec<Request> {
+    pub(super) fn next_round(&self) -> Round {
         // Replies that wait for an earlier one must not pile up.
         let is_ahead =
             self.queue.iter().skip(1).map(|it| it.reply_bytes).sum::<usize>() > ROUND_BYTES;
         let width = if is_ahead { 1 } else { self.width.min(self.width_max) };
-        let (mut round, mut positions) = (Vec::<Request>::new(), BTreeMap::new());
+        let (mut round, mut positions) = (Round::new(), BTreeMap::new());
         for (place, task) in self.waiting() {
             let at = match round.first() {
                 Some(first) if first.key != task.key => {
@@ -149,7 +151,7 @@ impl Pipeline {
         Operation::Run(Program { code, writes: tasks().any(|task| task.writes) })
     }
 
-    pub(super) fn end_round(&mut self, round: Vec<Request>, returned: Vec<Returned>) {
+    pub(super) fn end_round(&mut self, round: Round, returned: Vec<Returned>) {
         let size = |it: &Returned| match it {
             Returned::Output(bytes) | Returned::Value(Some(bytes)) => bytes.len(),
             Returned::Failed(Failure { cause: Cause::Oversized(bytes), .. }) => *bytes,
