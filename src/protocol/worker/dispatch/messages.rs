@@ -2,7 +2,9 @@
 
 use super::Worker;
 use crate::protocol::allowance::Allowance;
-use crate::protocol::message::{CallId, PeerMessage, ProbeAnswer, SyncAnswer, WriteAnswer};
+use crate::protocol::message::{
+    CallId, PeerMessage, ProbeAnswer, RegisterMessage, SyncAnswer, WriteAnswer,
+};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
@@ -18,6 +20,18 @@ impl Worker {
         partition: Partition,
         message: PeerMessage,
     ) {
+        // A replica may have no clients of its own.
+        if matches!(
+            message,
+            PeerMessage::Limited(..)
+                | PeerMessage::Read(_)
+                | PeerMessage::ReadDigest(_)
+                | PeerMessage::Write(_)
+                | PeerMessage::Offer(_)
+                | PeerMessage::Register(RegisterMessage::Forward(..))
+        ) {
+            self.anti_entropy.on_foreground(&self.cx);
+        }
         if self.hears(sender.from) && self.cx.trusts_gc_state(sender, partition, &message) {
             self.route_message(sender, partition, message, Allowance::UNLIMITED);
         }

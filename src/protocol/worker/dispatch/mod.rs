@@ -83,6 +83,9 @@ impl Worker {
                 | WorkerInput::Register { .. }
                 | WorkerInput::ScanPage { .. }
         );
+        if is_request {
+            self.anti_entropy.on_foreground(&self.cx);
+        }
         self.cx.rpc.peers.note_start(now.mono);
         let mut next = self.clock_gate.admit(input, now.mono);
         while let Some(input) = next.take().or_else(|| self.clock_gate.release(now.mono)) {
