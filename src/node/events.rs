@@ -15,7 +15,7 @@ pub(super) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
         WorkerEvent::TenureEnded(partition, why) => {
             tracing::debug!(%partition, why, "started a new actor epoch");
         }
-        WorkerEvent::PassedAgain(_) => {
+        WorkerEvent::PassedAgain(_) | WorkerEvent::OfferRetried(_) => {
             tracing::debug!("repeating a write: a replica that may have it did not answer");
         }
         WorkerEvent::HintUnknown { from, name, target } => {

@@ -176,6 +176,7 @@ fn released_event(event: WorkerEvent) -> Event {
             RecordRebuilt(a, b), PartitionRebuilt(a, b), RoundOver(a, b), RoundWaits(a, b),
             CaughtUp(a), SetAside(a), KeptAll(a)
         ],
+        WorkerEvent::OfferRetried(request) => Event::PassedAgain(request),
     )
 }
 

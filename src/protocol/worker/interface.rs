@@ -168,6 +168,8 @@ pub enum WorkerEvent {
     TenureEnded(Partition, &'static str),
     /// A write is forwarded again, because its first coordinator is gone.
     PassedAgain(RequestId),
+    /// A write gets a second record, because a peer that may store its offer has not answered.
+    OfferRetried(RequestId),
 
     // Hinted handoff.
     /// Hint replay to this node has started.

@@ -275,6 +275,7 @@ pub(crate) fn event(event: &WorkerEvent, nodes: &[SimNode]) -> String {
     match event {
         WorkerEvent::RecordLost(_, k) => format!("finds its copy of {} corrupt", key(k)),
         WorkerEvent::RecordRebuilt(_, k) => format!("has rebuilt {}", key(k)),
+        WorkerEvent::OfferRetried(_) => "writes again: its offer was not answered".into(),
         WorkerEvent::PassedAgain(_) => {
             "forwards a write to another replica: the first one is gone".into()
         }

@@ -60,8 +60,10 @@ pub(crate) struct Observer {
     written: BTreeMap<RequestId, BTreeSet<Dot>>,
     /// A retry, and a write with a lower dot that had replaced an earlier attempt of its request.
     replaced_retries: BTreeSet<(Dot, Dot)>,
-    /// How often a request was passed to another home after one that is gone.
+    /// How often a node retried a request, after an unanswered forward or offer.
     passed_again: BTreeMap<RequestId, usize>,
+    /// The requests that had a second coordinator. Only such a retry excuses a late attempt.
+    pub(crate) forwarded_twice: BTreeSet<RequestId>,
     /// All that a node has ever durably held of a key for a home, or what superseded it.
     held: BTreeMap<Key, BTreeMap<(NodeName, usize), VersionVector>>,
     /// Writes that were acknowledged.
@@ -95,6 +97,7 @@ impl Observer {
             written: BTreeMap::new(),
             replaced_retries: BTreeSet::new(),
             passed_again: BTreeMap::new(),
+            forwarded_twice: BTreeSet::new(),
             held: BTreeMap::new(),
             acked: BTreeSet::new(),
             hinted: BTreeMap::new(),

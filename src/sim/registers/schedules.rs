@@ -20,6 +20,15 @@ macro_rules! schedules {
                 RegisterDefect::HintStaysInZone | RegisterDefect::MajorityInOneZone => {
                     unreachable!("`scenarios/zones.rs` has the schedule for {defect:?}")
                 }
+                RegisterDefect::OfferNeedsEqualCopy
+                | RegisterDefect::OfferStoredEarly
+                | RegisterDefect::FirstRefusalDecides
+                | RegisterDefect::OfferSharesActor
+                | RegisterDefect::OfferKeepsActor
+                | RegisterDefect::CoveredOfferMatches
+                | RegisterDefect::OfferNotSuperseded => {
+                    unreachable!("`scenarios/offers.rs` has the schedule for {defect:?}")
+                }
             }
         }
 

@@ -171,7 +171,8 @@ impl Write {
     fn of(world: &World, op: usize) -> Self {
         let record = &world.history.ops[op];
         let Action::Put(put) = &record.op.action else { unreachable!("these clients only write") };
-        let forwarded_twice = put.request.is_some_and(|id| world.observer.passes_again(id) > 0);
+        let forwarded_twice =
+            put.request.is_some_and(|id| world.observer.forwarded_twice.contains(&id));
         Self {
             value: put.value.clone(),
             may_expire: put.ttl_ms == Some(TTLS_MS[0]),

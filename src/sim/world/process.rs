@@ -343,8 +343,10 @@ impl World {
             WorkerEffect::Event(event) => {
                 match event {
                     WorkerEvent::RoundOver(..) => self.counts.rounds += 1,
+                    WorkerEvent::OfferRetried(request) => self.observer.passed_again(request),
                     WorkerEvent::PassedAgain(request) => {
                         self.observer.passed_again(request);
+                        self.observer.forwarded_twice.insert(request);
                     }
                     _ => {}
                 }

@@ -539,7 +539,7 @@ impl PutRequest {
                     && !base.seen().covers(applied.dot)
                     && let Some(request) = self.write.put.request
                 {
-                    cx.env.event(WorkerEvent::PassedAgain(request));
+                    cx.env.event(WorkerEvent::OfferRetried(request));
                 }
                 self.replicate(applied, cx)
             }
