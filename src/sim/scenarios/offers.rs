@@ -276,6 +276,17 @@ fn a_match_is_not_an_acknowledgement() {
 }
 
 #[test]
+fn offers_pause_although_a_refused_retry_has_ended_the_epoch() {
+    let mut s = cluster(config(), None);
+    starve(&mut s, &[0], Tap::Pass);
+    written(&mut s, 1, Op { strict: true, ..set(1) });
+    written(&mut s, 0, set(1));
+    s.run(100);
+    written(&mut s, 0, set(2));
+    assert_eq!(s.world.offers(), REFUSED);
+}
+
+#[test]
 fn near_replicas_get_no_offers() {
     let mut s = Scenario::new(3);
     for id in 0..5 {

@@ -17,6 +17,8 @@ const PAUSE_TIMEOUTS: u64 = 4;
 #[derive(Debug, Default)]
 pub struct OfferEpochs {
     epochs: FxHashMap<Partition, Epoch>,
+    /// A pause outlasts the epoch, so that failing offers cannot add an actor with each write.
+    paused_until: FxHashMap<Partition, Mono>,
     /// How many offers have had each [`OfferOutcome`].
     pub counts: [u64; 3],
 }
@@ -25,7 +27,6 @@ pub struct OfferEpochs {
 struct Epoch {
     actor: Actor,
     open: Vec<(Key, Dot)>,
-    paused_until: Mono,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,23 +44,22 @@ impl OfferEpochs {
     }
 
     pub fn may_open(&self, partition: Partition, key: &Key, now: Mono) -> bool {
-        let allows = |it: &Epoch| now >= it.paused_until && it.open.iter().all(|it| it.0 != *key);
+        let allows = |it: &Epoch| it.open.iter().all(|it| it.0 != *key);
         self.epochs.get(&partition).is_none_or(allows)
+            && self.paused_until.get(&partition).is_none_or(|&until| now >= until)
     }
 
     /// Begins an epoch for the dot's actor if there is none.
     pub fn open(&mut self, partition: Partition, key: Key, dot: Dot) {
-        let new = Epoch { actor: dot.actor, open: Vec::new(), paused_until: Mono::default() };
+        let new = Epoch { actor: dot.actor, open: Vec::new() };
         self.epochs.entry(partition).or_insert(new).open.push((key, dot));
     }
 
     pub fn on_outcome(&mut self, partition: Partition, outcome: OfferOutcome, env: &Env) {
         self.counts[outcome as usize] += 1;
-        if outcome != OfferOutcome::Matched
-            && let Some(epoch) = self.epochs.get_mut(&partition)
-        {
+        if outcome != OfferOutcome::Matched {
             let pause = PAUSE_TIMEOUTS * env.config.tuning.replica_timeout;
-            epoch.paused_until = env.now.mono.after_micros(pause);
+            self.paused_until.insert(partition, env.now.mono.after_micros(pause));
         }
     }
 
