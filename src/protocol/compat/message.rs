@@ -119,10 +119,11 @@ impl DataMessage {
         Some(convert!(message, PeerMessage => Self,
             [
                 Read(a), ReadDigest(a), ReadReply(a, b, c), Write(a), WriteReply(a, b),
-                OpenSession(a), Session(a), Pass(a), PassReply(a, b), Scan(a), FilteredScan(a, b),
+                OpenSession(a), Session(a), PassReply(a, b), Scan(a), FilteredScan(a, b),
                 ScanReply(a, b), Probe(a, b), ProbeReply(a, b), Sync(a, b), SyncReply(a, b),
                 Round(a)
             ],
+            PeerMessage::Pass(pass) => Self::Pass(*pass),
             PeerMessage::Limited(_, message) => return Self::of(*message),
             PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |
@@ -136,10 +137,11 @@ impl From<DataMessage> for PeerMessage {
         convert!(message, DataMessage => Self,
             [
                 Read(a), ReadDigest(a), ReadReply(a, b, c), Write(a), WriteReply(a, b),
-                OpenSession(a), Session(a), Pass(a), PassReply(a, b), Scan(a), FilteredScan(a, b),
+                OpenSession(a), Session(a), PassReply(a, b), Scan(a), FilteredScan(a, b),
                 ScanReply(a, b), Probe(a, b), ProbeReply(a, b), Sync(a, b), SyncReply(a, b),
                 Round(a)
             ],
+            DataMessage::Pass(pass) => Self::Pass(Box::new(pass)),
         )
     }
 }

@@ -33,12 +33,12 @@ pub enum PeerMessage {
     // Forwarding.
     OpenSession(OpenSession),
     Session(Session),
-    Pass(Pass),
+    Pass(Box<Pass>),
     PassReply(CallId, PassAnswer),
 
     // Zones. Sent from feature level 4.
     /// A `Pass` from a node with `replication.min_zones = 2`.
-    TwoZonePass(Pass),
+    TwoZonePass(Box<Pass>),
     /// Fails such a call for lack of a second zone.
     ZoneFailure(CallId, ZoneShortage, Failure),
 

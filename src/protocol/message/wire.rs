@@ -116,7 +116,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             nonce: r.u64()?,
             now: Mono(r.u64()?),
         }),
-        7 => PeerMessage::Pass(decode_pass(r)?),
+        7 => PeerMessage::Pass(Box::new(decode_pass(r)?)),
         8 => PeerMessage::PassReply(CallId(r.u64()?), decode_pass_answer(r)?),
         9 => PeerMessage::Scan(decode_scan(r)?),
         10 => PeerMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
@@ -129,7 +129,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         Heartbeat::TAG => PeerMessage::Heartbeat(Heartbeat::decode(r)?),
         43 => PeerMessage::Limited(Allowance(r.u32()?), decode_limited(r)?.into()),
         44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
-        45 => PeerMessage::TwoZonePass(decode_pass(r)?),
+        45 => PeerMessage::TwoZonePass(Box::new(decode_pass(r)?)),
         46 => PeerMessage::ZoneFailure(
             CallId(r.u64()?),
             if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },

@@ -402,7 +402,7 @@ impl Forwarder {
                     MinZones::Two => PeerMessage::TwoZonePass,
                 };
                 let message = |call| {
-                    kind(Pass {
+                    kind(Box::new(Pass {
                         call,
                         session,
                         sequence,
@@ -412,7 +412,7 @@ impl Forwarder {
                         consistency,
                         strict,
                         again,
-                    })
+                    }))
                     .limited(allowance)
                 };
                 let (purpose, env) = (Purpose::Forward { op }, &mut cx.env);

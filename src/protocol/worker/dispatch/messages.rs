@@ -96,7 +96,7 @@ impl Worker {
                 forwarder.on_session(from, partition, session, coordinator, cx);
             }
             PeerMessage::Pass(write) | PeerMessage::TwoZonePass(write) => {
-                let write = (write, if is_two_zone { MinZones::Two } else { MinZones::One });
+                let write = (*write, if is_two_zone { MinZones::Two } else { MinZones::One });
                 forwarder.on_forwarded_write(sender, partition, write, allowance, coordinator, cx);
             }
             PeerMessage::Sync(call, ask) => {
