@@ -129,6 +129,12 @@ impl Rows<'_> {
             ("redis SET", Workload::Set, shape.clients),
             (many.as_str(), Workload::Set, MANY_CONNECTIONS),
         ] {
+            // A GET reads one copy, so only writes warm the caches of the other replicas.
+            for (system, target) in cases.iter().filter(|_| name == "redis SET") {
+                if let Some(failure) = target.load().await.first() {
+                    anyhow::bail!("cannot warm the caches of {system}: {}", failure.message());
+                }
+            }
             let shape = Shape { clients, ..shape };
             let run = async |at: usize| cases[at].1.drive(&shape, workload, QUORUM).await;
             outcomes.extend(self.series(name, Figure::Rate, cases, run).await);
