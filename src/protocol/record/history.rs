@@ -18,8 +18,11 @@ use super::vector::VersionVector;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::types::{Actor, Dot, RequestId, Stamp, Wall};
 
-/// Requests that a write lists. A retry is recognised across this many later writes.
+/// A retry is recognised across this many later writes.
 pub(crate) const REPLACES_MAX: usize = 8;
+/// Requests that a write lists. An attempt that comes too late is written again, and takes the spare
+/// place instead of that of a request which is still in time.
+const LISTED_MAX: usize = REPLACES_MAX + 1;
 /// Requests that the decoder accepts, so that a later release can list more in the same format.
 const REPLACES_DECODED_MAX: u8 = 32;
 /// The first byte of a history holds its [`Basis`] in these bits, and its length in the others.
@@ -246,8 +249,8 @@ impl<'a> Lineage<'a> {
         let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
         for request in newest_first().filter_map(|it| self.request_of(it)).chain(inherited) {
-            if replaces.len() < REPLACES_MAX && !replaces.contains(&request) {
-                replaces.reserve_exact(REPLACES_MAX - replaces.len());
+            if replaces.len() < LISTED_MAX && !replaces.contains(&request) {
+                replaces.reserve_exact(LISTED_MAX - replaces.len());
                 replaces.push(request);
             }
         }
@@ -258,7 +261,7 @@ impl<'a> Lineage<'a> {
 /// Interleaves lists that are each newest first. A request that several lists share ranks as old as
 /// the list that knows most writes after it, so a stale list cannot displace newer requests.
 fn merge_lists(lists: &[&[Fingerprint]]) -> impl Iterator<Item = Fingerprint> {
-    let mut ages = SmallVec::<[(Fingerprint, usize); REPLACES_MAX]>::new();
+    let mut ages = SmallVec::<[(Fingerprint, usize); LISTED_MAX]>::new();
     // The second pass applies to the first lists what the later ones have shown.
     for list in lists.iter().chain(lists) {
         let mut age = 0;
@@ -319,10 +322,10 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_listed_across_eight_writes_and_no_more() {
+    fn a_request_is_listed_across_nine_writes_and_no_more() {
         let after = |later: u8| plain((1..=1 + later).map(|id| attempt(id, id.into(), "v")));
-        assert!(lists(&after(8), 1, "v"));
-        assert!(!lists(&after(9), 1, "v"));
+        assert!(lists(&after(9), 1, "v"));
+        assert!(!lists(&after(10), 1, "v"));
         assert!(!lists(&after(8), 1, "other content"));
     }
 
@@ -332,7 +335,7 @@ mod tests {
         let orphan = plain(chain(1..=9).chain([attempt(10, 99, "v")]));
         let merged = plain(chain(1..=17)).merge(&orphan);
         let next = merged.write_with_history(None, true, attempt(18, 100, "v"));
-        assert!((10..=17).all(|id| lists(&next, id, "v")));
+        assert!((9..=17).all(|id| lists(&next, id, "v")));
     }
 
     #[test]
@@ -341,7 +344,7 @@ mod tests {
         let slow = plain(chain(1..=8).chain([attempt(50, 50, "v")]));
         let next =
             plain(chain(1..=15)).merge(&slow).write_with_history(None, true, attempt(51, 51, "v"));
-        assert!((9..=15).chain([50]).all(|id| lists(&next, id, "v")));
+        assert!((8..=15).chain([50]).all(|id| lists(&next, id, "v")));
     }
 
     #[test]

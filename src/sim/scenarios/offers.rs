@@ -83,7 +83,7 @@ fn finally(s: &mut Scenario) -> Vec<String> {
 #[test]
 fn a_late_attempt_at_a_stale_coordinator_is_recognised_across_eight_writes() {
     catches(Defect::OfferStoredEarly, |defect| {
-        for (last, shown, attempts) in [(2, "2", 1), (9, "9", 1), (10, "1", 2)] {
+        for (last, shown, attempts) in [(2, "2", 1), (9, "9", 1), (11, "1", 2)] {
             let mut s = cluster(config(), defect);
             starve(&mut s, &[0], Tap::Pass);
             for id in 1..=last {
@@ -125,10 +125,10 @@ fn an_offer_whose_match_was_lost_never_returns() {
         written(&mut s, 1, write(KEY, put(1), Consistency::One));
         written(&mut s, 0, set(2));
         assert_eq!((s.world.offers(), dots(&s, 2), s.was_unchecked()), (ABANDONED, 2, false));
-        for id in 3..=11 {
+        for id in 3..=12 {
             written(&mut s, 0, Op { strict: true, ..set(id) });
         }
-        assert_eq!(finally(&mut s), ["11"]);
+        assert_eq!(finally(&mut s), ["12"]);
     });
 }
 
@@ -300,4 +300,9 @@ fn random_runs_make_offers() {
     let runs = [0, 1, 2].map(|seed| check_offers(seed, TraceMode::Hash));
     assert!(runs.iter().all(|it| it.failures.is_empty()), "{runs:?}");
     assert!(runs.iter().any(|it| it.covered["offers matched"] > 0), "{runs:?}");
+}
+
+#[test]
+fn an_attempt_that_is_nine_writes_late_does_not_let_a_newer_retry_through() {
+    assert_eq!(check_offers(1_200_610, TraceMode::Hash).failures, []);
 }
