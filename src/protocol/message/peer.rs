@@ -45,7 +45,7 @@ pub enum PeerMessage {
     // Admission. Sent from feature level 4.
     /// A `Read` or a `Pass` with its request's allowance.
     Limited(Allowance, Box<Self>),
-    /// Refuses such a call.
+    /// Refuses such a call, or a bounded page of a scan.
     Oversized(CallId, Oversized),
 
     // Scans.

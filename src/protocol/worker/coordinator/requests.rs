@@ -321,6 +321,10 @@ impl Coordinator {
         self.update_scan(op, cx, |scan, cx| scan.on_reply(from, answer, cx));
     }
 
+    pub fn on_scan_oversized(&mut self, op: OpId, cx: &mut Context) {
+        self.update_scan(op, cx, |scan, _| scan.on_oversized());
+    }
+
     pub fn on_scan_late(&mut self, op: OpId, node: NodeId, cx: &mut Context) {
         self.update_scan(op, cx, |scan, _| scan.on_late(node));
     }

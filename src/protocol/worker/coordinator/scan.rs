@@ -150,8 +150,7 @@ impl PageScan {
         self.stop_awaiting(from);
         let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
         if exceeds(&entries, bound_of(self.query.bytes_max)) {
-            self.is_declined = true;
-            return;
+            return self.on_oversized();
         }
         let partition = self.route.partition;
         if self.is_last_resort {
@@ -182,8 +181,12 @@ impl PageScan {
                 self.pages.push(ReplicaPage { entries, done, from });
             }
             ScanAnswer::Page { .. } => cx.rpc.peers.reject_record(from, SCAN_PAGE, &mut cx.env),
-            ScanAnswer::NotMine => self.is_declined = bound_of(self.query.bytes_max).is_some(),
+            ScanAnswer::NotMine => {}
         }
+    }
+
+    pub fn on_oversized(&mut self) {
+        self.is_declined = true;
     }
 
     pub fn on_late(&mut self, node: NodeId) {

@@ -140,6 +140,7 @@ impl Worker {
                     coordinator.on_read_failed(op, ask, cx);
                 }
                 Some(Purpose::Forward { op }) => forwarder.on_oversized(op, size, &mut cx.env),
+                Some(Purpose::Scan { op }) => coordinator.on_scan_oversized(op, cx),
                 _ => {}
             },
             PeerMessage::ReadReply(call, round, answer) => {

@@ -1,6 +1,7 @@
 //! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
 
 use super::{is_retired, reply};
+use crate::protocol::allowance::Oversized;
 use crate::protocol::message::{CallId, PeerMessage, ProbeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::record::Sealed;
 use crate::protocol::scan::{ScanFilter, bound_of, exceeds};
@@ -43,12 +44,16 @@ pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &m
         if let Some(bytes) = omit_values_above {
             omit_values(partition, &mut entries, bytes as usize);
         }
-        if exceeds(&entries, bound) {
-            return ScanAnswer::NotMine;
-        }
         ScanAnswer::Page { entries, done, round }
     });
-    reply(sender, partition, PeerMessage::ScanReply(call, answer), cx);
+    let message = match answer {
+        ScanAnswer::Page { entries, .. } if exceeds(&entries, bound) => {
+            let bytes: usize = entries.iter().map(|(_, it)| it.stored().len()).sum();
+            PeerMessage::Oversized(call, Oversized(u32::try_from(bytes).unwrap_or(u32::MAX)))
+        }
+        answer => PeerMessage::ScanReply(call, answer),
+    };
+    reply(sender, partition, message, cx);
 }
 
 /// Starts looking for a prefix in some partitions of the lane of `partition`.
