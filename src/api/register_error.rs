@@ -57,7 +57,7 @@ pub(crate) fn register_failed_as(
             )
         }
         RegisterError::NotStarted(Refusal::UncertainClock) => refused(
-            Reason::NotConfirmed,
+            Reason::QuorumNotReached,
             "TTLs are unavailable until the nodes' clocks agree (see `coterie status`)",
         ),
         RegisterError::NotStarted(Refusal::Zones(why)) => {
