@@ -298,7 +298,11 @@ impl Write {
             Output::Json => term::json(&WrittenDocument::new(&written, id, unchecked))?,
             Output::Text => {
                 let receipt = &written.receipt;
-                let homes = receipt.homes.join(", ");
+                let homes = if receipt.homes.is_empty() {
+                    "no replica".to_owned()
+                } else {
+                    receipt.homes.join(", ")
+                };
                 let hints = if receipt.hints.is_empty() {
                     String::new()
                 } else {
