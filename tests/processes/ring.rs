@@ -14,6 +14,8 @@ use crate::process::{Said, Signal, coterie};
 
 /// A change of a small ring is over within this.
 const CHANGED_WITHIN: Duration = Duration::from_secs(60);
+/// At the default rate, moving every partition beside a load takes over half a minute.
+const FAST_TRANSFERS: &str = "[anti_entropy]\nbytes_per_second = \"48MiB\"\n";
 
 /// A client that is told of the first three nodes, and learns of the others.
 fn client(cluster: &Cluster, options: Options) -> Client {
@@ -68,7 +70,7 @@ async fn changed(cluster: &mut Cluster, members_wanted: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: four ring changes under load take over a minute"]
 async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing_is_lost() {
-    let mut cluster = Cluster::start_part(3, 6, Threads::Mixed, "").await;
+    let mut cluster = Cluster::start_part(3, 6, Threads::Mixed, FAST_TRANSFERS).await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "ring");
     load.progress(200).await;
     let began = Instant::now();
@@ -146,7 +148,7 @@ async fn two_nodes_join_five_and_leave_again_under_forty_clients_and_no_addition
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: copies every partition twice under load"]
 async fn three_copies_become_five_and_three_again_under_load_and_nothing_is_lost() {
-    let mut cluster = Cluster::start_part(5, 5, Threads::Mixed, "").await;
+    let mut cluster = Cluster::start_part(5, 5, Threads::Mixed, FAST_TRANSFERS).await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "copies");
     load.progress(200).await;
     let began = Instant::now();
