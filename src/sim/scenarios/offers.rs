@@ -304,5 +304,6 @@ fn random_runs_make_offers() {
 
 #[test]
 fn an_attempt_that_is_nine_writes_late_does_not_let_a_newer_retry_through() {
-    assert_eq!(check_offers(1_200_610, TraceMode::Hash).failures, []);
+    let failures = check_offers(1_200_610, TraceMode::Hash).failures;
+    assert!(failures.is_empty(), "{failures:?}");
 }
