@@ -350,7 +350,7 @@ fn a_queued_repair_prevents_settling(s: &mut Script) {
 fn a_partition_is_compared_again_after_corruption_or_gc() {
     let (collect_interval, collect_rest, skew_ms_max) = (2 * SECOND, 1_000, 1_000);
     let uncached = Tuning { recent_bytes_max: 0, ..Tuning::default() };
-    let tuning = Tuning { collect_interval, collect_rest, skew_ms_max, ..uncached };
+    let tuning = Tuning { skew_ms_max, collect_interval, collect_rest, ..uncached };
     let mut s = Script::new(false, tuning, None);
     for damaged in [Some(A), Some(B), None] {
         settle(&mut s);

@@ -164,7 +164,7 @@ fn a_refused_offer_stays_refused_after_a_later_offer_or_gc() {
         for value in [put(3).value, None] {
             let (collect_interval, collect_rest, skew_ms_max) = (500_000, 1_000, 1_000);
             let tuning =
-                Tuning { collect_interval, collect_rest, skew_ms_max, ..Tuning::default() };
+                Tuning { skew_ms_max, collect_interval, collect_rest, ..Tuning::default() };
             let mut s = cluster(WorldConfig { tuning, ..config() }, defect);
             starve(&mut s, &[0], Tap::Again(40_000_000));
             written(&mut s, 1, Op { strict: true, ..set(1) });
