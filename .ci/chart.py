@@ -177,6 +177,18 @@ def check_values(helm: str) -> None:
     refuses(helm, "resources.limits.memory=0.8G", ["requests.memory (768Mi) exceeds"])
     refuses(helm, "replicas=2", ["config.replication.replicas=2"])
     refuses(helm, "security.users.shop={read}", ["security.mode is off"])
+    refuses(helm, "config.replication.min_zones=3,config.replication.partitions=16385", ["min_zones", "partitions"])
+    refuses(helm, "config.replication.min_zones=2,zones.enabled=false", ["needs zones.enabled"])
+    refuses(helm, "config.memory.budget=8GiB", ["budget (8GiB) must be below"])
+
+
+def check_target_ports(helm: str) -> None:
+    values = f"{ALL},backup.s3.enabled=true,backup.s3.path=bucket,backup.s3.endpoint=http://minio"
+    for more, expected in ("", [80, 4317]), (",backup.s3.targetPort=9000,tracing.targetPort=4000", [9000, 4000]):
+        objects = render(helm, values + more)
+        policies = [objects[f"NetworkPolicy/coterie-{name}"]["spec"] for name in ("backup-s3", "telemetry")]
+        ports = [policy["egress"][0]["ports"][-1]["port"] for policy in policies]
+        demand(ports == expected, f"the policies allow egress to {ports}, not {expected}")
 
 
 def running(objects: Objects, unready: int | None = None) -> Objects:
@@ -237,7 +249,7 @@ def check_secrets(helm: str) -> None:
 
 def main(rendered: str, *helms: str) -> None:
     with ThreadPoolExecutor(4) as pool:
-        checks = [pool.submit(check_values, helms[-1])]
+        checks = [pool.submit(check, helms[-1]) for check in (check_values, check_target_ports)]
         # With --dry-run=server, Helm 4 needs more of an API server than the mock offers.
         if subprocess.check_output([helms[0], "version", "--short"]).startswith(b"v3."):
             checks += [pool.submit(check, helms[0]) for check in (check_secrets, check_upgrades)]

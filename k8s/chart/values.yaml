@@ -81,6 +81,8 @@ backup:
     provider: AWS
     # A URL. Only AWS needs none.
     endpoint: ""
+    # If the endpoint is a Service that maps its port to another, the NetworkPolicy needs that one too.
+    targetPort: 0
     region: ""
     # Has RCLONE_S3_ACCESS_KEY_ID, RCLONE_S3_SECRET_ACCESS_KEY and any other variables for rclone.
     existingSecret: coterie-backup-s3
@@ -89,6 +91,8 @@ backup:
 tracing:
   # An OTLP/gRPC collector, such as http://otel-collector.monitoring:4317.
   endpoint: ""
+  # Like backup.s3.targetPort.
+  targetPort: 0
   sampleRatio: 0.01
 
 prometheus:

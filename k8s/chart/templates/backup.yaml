@@ -182,5 +182,8 @@ spec:
   egress:
     - ports:
         - {port: {{ $port | default (ternary 80 443 (hasPrefix "http:" $s3.endpoint)) }}, protocol: TCP}
+        {{- with $s3.targetPort }}
+        - {port: {{ . }}, protocol: TCP}
+        {{- end }}
 {{- end }}
 {{- end }}

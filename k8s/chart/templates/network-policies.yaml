@@ -88,6 +88,9 @@ spec:
   egress:
     - ports:
         - {port: {{ $port }}, protocol: TCP}
+        {{- with .Values.tracing.targetPort }}
+        - {port: {{ . }}, protocol: TCP}
+        {{- end }}
 {{- end }}
 {{- if .Values.prometheus.enabled }}
 ---

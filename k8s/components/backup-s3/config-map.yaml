@@ -10,7 +10,7 @@ data:
   REMOTE: ":s3:YOUR..BUCKET/coterie"
   # One of rclone's S3 providers, such as AWS, Ceph, Minio, SeaweedFS or Other.
   RCLONE_S3_PROVIDER: AWS
-  # A URL. Only AWS needs none. If its port is not 443, change network-policy.yaml too.
+  # A URL. Only AWS needs none. If its port, or its Service's targetPort, is not 443, change network-policy.yaml too.
   RCLONE_S3_ENDPOINT: ""
   RCLONE_S3_REGION: ""
   # The key needs no right to create buckets.
