@@ -258,6 +258,7 @@ step_load() {
         fail "applications are still locked out. Repeat this step; --discard-volumes starts from empty volumes"
     step_open
     echo "Restored $backup. Restart the applications' pods."
+    echo "The ring is new: repeat any 'coterie apply' that changed the replication factor, weights or zones."
 }
 
 step_open() {
