@@ -427,12 +427,8 @@ fn tell(
     for why in &judged.invalid {
         writeln!(out, "invalid: {why}")?;
     }
-    if !judged.never_struck.is_empty() {
-        writeln!(
-            out,
-            "warning: these faults were never injected: {}",
-            judged.never_struck.join(", ")
-        )?;
+    for warning in &judged.warnings {
+        writeln!(out, "warning: {warning}")?;
     }
     if let Some(comparison) = &judged.comparison {
         writeln!(out, "\n{}", comparison.text())?;

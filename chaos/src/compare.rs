@@ -32,7 +32,7 @@ pub async fn run(
     let nodes = Nodes::new(&names.zip(valkey.servers()).collect::<Vec<_>>(), scenario.nodes)?;
     let redis = Redis::new(valkey.servers(), Some(valkey.sentinels()), registers.timeout);
     let recorder = Arc::new(Recorder::create(history)?);
-    let caller = Caller { nodes: Arc::new(nodes), recorder, redis: Some(Arc::new(redis)) };
+    let caller = Caller { redis: Some(Arc::new(redis)), ..Caller::grpc(Arc::new(nodes), recorder) };
     let load = Load::start(registers, caller.clone(), "valkey", seed).await;
     let until = Instant::now() + Duration::from_secs(scenario.seconds.into());
     for (fault, nemesis) in (0..).zip(&scenario.nemesis) {

@@ -44,9 +44,15 @@ impl Credentials {
     /// # Errors
     /// If the token file cannot be read.
     pub fn authorization(&self) -> anyhow::Result<String> {
+        Ok(format!("Bearer {}", self.token()?))
+    }
+
+    /// # Errors
+    /// If the token file cannot be read.
+    pub fn token(&self) -> anyhow::Result<String> {
         let token = std::fs::read_to_string(&self.token_file);
         let token = token.with_context(|| format!("cannot read {}", self.token_file.display()))?;
-        Ok(format!("Bearer {}", token.trim_start_matches('\u{feff}').trim()))
+        Ok(token.trim_start_matches('\u{feff}').trim().to_owned())
     }
 
     /// Opens a TLS connection to `host:port` for an ALPN protocol, without the project's client.

@@ -15,7 +15,7 @@ use crate::compare;
 use crate::credentials::Credentials;
 use crate::fault::Fault;
 use crate::history::comparison::{ValkeyRun, ValkeySettings};
-use crate::history::registers::{Protocol, REDIS_KEYS};
+use crate::history::registers::Protocol;
 use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
 use crate::registers;
@@ -31,9 +31,6 @@ const CALM: Duration = Duration::from_secs(1);
 const AFTER_LONG_FAULT: Duration = Duration::from_secs(10);
 /// How often nodes compare their copies unless they are told otherwise.
 pub const COMPARES_EVERY: Duration = Duration::from_secs(600);
-/// Redis has no GOAWAY, so a command that crosses a node's close has an unknown outcome. Connections
-/// of this age have left a terminating pod before its preStop hook of 5 s ends.
-const POD_CONNECTION_AGE: Duration = Duration::from_secs(2);
 
 /// What is run, and how.
 #[derive(Clone, Debug)]
@@ -201,10 +198,11 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
 
     let compares_every = compares_every(target).await;
     let recorder = Arc::new(Recorder::create(&job.history)?);
-    let redis = redis_client(scenario, target);
-    let caller = registers::Caller { nodes: nodes.clone(), recorder: recorder.clone(), redis };
-    let (redis_keys, redis_caller) = redis_key_clients(scenario, target, &caller).unzip();
-    let header = header(job, target, redis_keys.as_ref());
+    let grpc = registers::Caller::grpc(nodes.clone(), recorder.clone());
+    let groups = scenario.registers.as_ref().map_or_else(Vec::new, |it| {
+        registers::groups(it, &grpc, &target.redis_addresses(), scenario.has(Fault::RollingRestart))
+    });
+    let header = header(job, target, &groups);
     recorder.record(&Event::Run(header.clone()));
     if let Some(valkey) = valkey {
         recorder.record(&Event::Valkey(valkey));
@@ -213,14 +211,11 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let (size, clients) = (scenario.nodes, scenario.clients);
     say(0, &format!("{size} {secured}nodes, {clients} clients, seed {}", job.seed));
     let mut register_loads = Vec::new();
-    if let Some(it) = &scenario.registers {
+    for (it, caller) in &groups {
         register_loads
             .push(registers::Load::start(it, caller.clone(), &header.run, job.seed).await);
     }
-    if let Some((it, caller)) = redis_keys.zip(redis_caller.clone()) {
-        let run = format!("{}/{REDIS_KEYS}", header.run);
-        register_loads.push(registers::Load::start(&it, caller, &run, job.seed).await);
-    }
+    let registers: Vec<_> = groups.into_iter().map(|(_, caller)| caller).collect();
     let mix = Mix {
         run: header.run,
         clients: scenario.clients,
@@ -233,7 +228,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     tokio::time::sleep(CALM).await;
     let choices = (scenario.replicas(), job.seed);
     let mut director = Director::new(target, &nodes, &watch, &recorder, choices);
-    director.redis.clone_from(&caller.redis);
+    director.redis = registers.first().and_then(|main| main.redis.clone());
     director.run(scenario, until - CALM).await;
     let crashes = std::mem::take(&mut director.crashes);
     tokio::time::sleep_until(
@@ -257,8 +252,8 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
         target.shape(None).await?;
     }
     let replicas = scenario.replicas();
-    let settle = Settle { nodes, watch, recorder, registers: caller, replicas, compares_every };
-    verify(job, target, &settle, redis_caller, crashes).await
+    let settle = Settle { nodes, watch, recorder, registers, replicas, compares_every };
+    verify(job, target, &settle, crashes).await
 }
 
 /// Clients must keep writing to a zone that is cut off, so they then know only their own zone.
@@ -269,52 +264,17 @@ fn client_groups(scenario: &Scenario, nodes: &Arc<Nodes>) -> anyhow::Result<Vec<
     }
 }
 
-/// `None` if the register clients use gRPC. Every Coterie node is also a sentinel.
-fn redis_client(scenario: &Scenario, target: &impl Target) -> Option<Arc<registers::Redis>> {
-    let settings = scenario.registers.as_ref().filter(|it| it.protocol != Protocol::Grpc)?;
-    let servers = target.redis_addresses();
-    let sentinels = (settings.protocol == Protocol::Sentinel).then(|| servers.clone());
-    Some(Arc::new(registers::Redis::new(servers, sentinels, settings.timeout)))
-}
-
-/// The Redis clients that run beside the gRPC clients, if the scenario has them and the nodes allow it.
-fn redis_key_clients(
-    scenario: &Scenario,
-    target: &impl Target,
-    grpc: &registers::Caller,
-) -> Option<(registers::Settings, registers::Caller)> {
-    let settings = scenario.registers.clone().filter(|it| it.redis_keys)?;
-    let servers = target.redis_addresses();
-    let is_secured = grpc.nodes.credentials().is_some() || scenario.has(Fault::EnableSecurity);
-    if servers.is_empty() || is_secured {
-        say(0, "Redis keys are NOT CHECKED: the nodes have no plaintext Redis port");
-        return None;
-    }
-    let mut redis = registers::Redis::new(servers, None, settings.timeout);
-    if scenario.target == TargetKind::Kubernetes {
-        redis = redis.with_max_age(POD_CONNECTION_AGE);
-    }
-    let caller = registers::Caller { redis: Some(Arc::new(redis)), ..grpc.clone() };
-    Some((registers::Settings { protocol: Protocol::Redis, ..settings }, caller))
-}
-
 /// Records the cluster's final state, and then that of a restored backup.
 async fn verify(
     job: &Job,
     target: &mut impl Target,
     settle: &Settle,
-    redis_keys: Option<registers::Caller>,
     crashes: Vec<String>,
 ) -> anyhow::Result<()> {
     let recorder = &settle.recorder;
     recorder.finish()?;
-    let mut history = History::read(&job.history)?;
-    let redis_history = history.register_part(true);
-    history.registers.retain(|op| !op.is_of_redis_keys());
+    let history = History::read(&job.history)?;
     let mut settled = settle.run(&history).await;
-    if let Some(caller) = &redis_keys {
-        registers::read_back(caller, &redis_history).await;
-    }
     if let Err(error) = target.look_for_ends().await {
         settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
     }
@@ -358,7 +318,11 @@ async fn compares_every(target: &impl Target) -> Duration {
     })
 }
 
-fn header(job: &Job, target: &impl Target, redis_keys: Option<&registers::Settings>) -> Header {
+fn header(
+    job: &Job,
+    target: &impl Target,
+    groups: &[(registers::Settings, registers::Caller)],
+) -> Header {
     let scenario = &job.scenario;
     let weights = scenario.workloads.iter();
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -380,7 +344,9 @@ fn header(job: &Job, target: &impl Target, redis_keys: Option<&registers::Settin
         nemeses: scenario.nemesis.iter().map(|nemesis| nemesis.fault.to_string()).collect(),
         workloads: weights.filter(|(_, weight)| **weight > 0).map(|(kind, _)| *kind).collect(),
         registers: scenario.registers.as_ref().map(registers::Settings::setup),
-        redis_keys: redis_keys.map(|it| Box::new(it.setup())),
+        groups: groups.iter().skip(1).map(|(it, caller)| (caller.group, it.setup())).collect(),
+        lacks_redis_port: scenario.registers.as_ref().is_some_and(|it| it.redis_keys)
+            && target.redis_addresses().is_empty(),
     }
 }
 

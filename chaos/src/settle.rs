@@ -43,8 +43,8 @@ pub struct Settle {
     pub watch: Watch,
     /// Where it is written down.
     pub recorder: Arc<Recorder>,
-    /// Reads registers as their clients do.
-    pub registers: registers::Caller,
+    /// One for each group of register clients, to read its keys as they do.
+    pub registers: Vec<registers::Caller>,
     /// How many homes each key has.
     pub replicas: usize,
     /// How often these compare what they hold.
@@ -69,7 +69,9 @@ impl Settle {
         // Every TTL must have expired, so that a value hidden behind one would surface.
         tokio::time::sleep_until((began + Duration::from_millis(2 * TTL_MS)).into()).await;
         self.read_back(history, Event::Final).await;
-        registers::read_back(&self.registers, history).await;
+        for caller in &self.registers {
+            registers::read_back(caller, history).await;
+        }
         let after_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         for node in self.nodes.members() {
             self.recorder.record(&Event::Node(self.state(node).await));

@@ -337,14 +337,18 @@ fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
 fn enabling_security_and_rotating_every_secret_fails_no_request() {
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 6\nclients = 10\nrate = 150\n\
                  limits = { failed_percent = 0.0 }\n\
+                 [registers]\nredis_keys = true\n\
                  [[nemesis]]\nfault = 'enable-security'\nfor = '0s'\npause = '200ms'\n\
                  [[nemesis]]\nfault = 'rotate-secrets'\nfor = '2s'\npause = '0s'\n";
     let output = Run::new().scenario(short, &coterie(), &[]);
     let text = said(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
-    for seen in
-        ["every node enforces security", "client certificate are denied", "availability  0 of"]
-    {
+    for seen in [
+        "every node enforces security",
+        "client certificate are denied",
+        "availability  0 of",
+        "K1  held",
+    ] {
         assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
     }
 }

@@ -86,9 +86,12 @@ pub struct Header {
     /// The register clients, if the run has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registers: Option<registers::Setup>,
-    /// The Redis clients that ran beside them, if any did.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub redis_keys: Option<Box<registers::Setup>>,
+    /// The groups of clients that ran beside them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<(registers::Group, registers::Setup)>,
+    /// Whether the scenario has Redis clients, but the nodes have no Redis port.
+    #[serde(default)]
+    pub lacks_redis_port: bool,
 }
 
 /// What an operation does.

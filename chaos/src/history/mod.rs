@@ -129,9 +129,9 @@ impl Op {
 }
 
 impl History {
-    /// What the register checkers need: either of the `redis_keys` clients, or of the others.
-    pub fn register_part(&self, redis_keys: bool) -> Self {
-        let ops = self.registers.iter().filter(|op| op.is_of_redis_keys() == redis_keys);
+    /// The faults, and the register calls of one group.
+    pub fn of_group(&self, group: registers::Group) -> Self {
+        let ops = self.registers.iter().filter(|op| op.call.group == group);
         Self {
             header: self.header.clone(),
             faults: self.faults.clone(),

@@ -4,8 +4,19 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// A path segment in the keys of the Redis clients that run beside gRPC clients.
-pub const REDIS_KEYS: &str = "redis-keys";
+/// Clients that have their own keys. Each group is judged alone, so that its failures cannot hide
+/// among the successes of another.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Group {
+    /// Uses the scenario's protocol.
+    #[default]
+    Main,
+    /// Redis clients that renew their connections, and so leave a pod before its node stops.
+    Redis,
+    /// Redis clients that hold each connection until the node closes it, as stock clients do.
+    HeldRedis,
+}
 
 /// What register clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,6 +63,8 @@ pub struct Call {
     pub t_us: u64,
     /// Its number, unique in the run.
     pub op: u64,
+    #[serde(default)]
+    pub group: Group,
     pub workload: Workload,
     pub purpose: Purpose,
     pub node: String,
@@ -155,6 +168,17 @@ pub struct Op {
     pub reply: Option<Reply>,
 }
 
+impl Group {
+    /// Follows the run's ID in the group's keys.
+    pub fn key_segment(self) -> &'static str {
+        match self {
+            Self::Main => "",
+            Self::Redis => "/redis",
+            Self::HeldRedis => "/held-redis",
+        }
+    }
+}
+
 impl Workload {
     /// As scenarios spell it. Its keys begin with this.
     pub fn name(self) -> &'static str {
@@ -182,10 +206,6 @@ impl From<Version> for String {
 }
 
 impl Op {
-    pub fn is_of_redis_keys(&self) -> bool {
-        self.call.key.contains(REDIS_KEYS)
-    }
-
     pub fn answer(&self) -> Option<&Answer> {
         match &self.reply.as_ref()?.response {
             Response::Answer(answer) => Some(answer),

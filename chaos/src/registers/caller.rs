@@ -16,7 +16,8 @@ use super::redis::Redis;
 use super::settings::DEADLINE;
 use crate::caller::Nodes;
 use crate::history::registers::{
-    Answer, Call, Condition, Error, Outcome, Purpose, Reply, Request, Response, Version, Workload,
+    Answer, Call, Condition, Error, Group, Outcome, Purpose, Reply, Request, Response, Version,
+    Workload,
 };
 use crate::history::{Event, Recorder};
 use crate::stock::{Stock, causes, detail, never_connected};
@@ -28,6 +29,7 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
 pub struct Caller {
     pub nodes: Arc<Nodes>,
     pub recorder: Arc<Recorder>,
+    pub group: Group,
     /// Set if the calls go to the Redis port.
     pub redis: Option<Arc<Redis>>,
 }
@@ -41,6 +43,10 @@ pub struct Route {
 }
 
 impl Caller {
+    pub fn grpc(nodes: Arc<Nodes>, recorder: Arc<Recorder>) -> Self {
+        Self { nodes, recorder, group: Group::Main, redis: None }
+    }
+
     /// Returns the call's number and its response.
     pub async fn call(&self, route: &Route, purpose: Purpose, request: Request) -> (u64, Response) {
         let node = match &self.redis {
@@ -51,6 +57,7 @@ impl Caller {
         self.recorder.record(&Event::RegisterCall(Call {
             t_us: self.recorder.now_us(),
             op,
+            group: self.group,
             workload: route.workload,
             purpose,
             node: self.nodes.name(node.or(self.master()).unwrap_or(route.node)).to_owned(),
@@ -58,7 +65,7 @@ impl Caller {
             request: request.clone(),
         }));
         let response = match &self.redis {
-            Some(redis) => redis.send(node, &route.key, &request).await,
+            Some(redis) => redis.send(node, self.nodes.credentials(), &route.key, &request).await,
             None => send(self.nodes.stock(route.node), &route.key, request).await,
         };
         let reply = Reply { t_us: self.recorder.now_us(), op, response: response.clone() };

@@ -108,9 +108,10 @@ impl Load {
     }
 }
 
-/// Reads every register that a client has used. Returns whether all could be read.
+/// Reads every register that the caller's group has used. Returns whether all could be read.
 pub async fn read_back(caller: &Caller, history: &History) -> bool {
-    let keys = history.registers.iter().map(|op| (op.call.key.clone(), op.call.workload));
+    let ops = history.registers.iter().filter(|op| op.call.group == caller.group);
+    let keys = ops.map(|op| (op.call.key.clone(), op.call.workload));
     // If nothing can be read, the keys must not use up their retries one after the other.
     let has_failed = Arc::new(AtomicBool::new(false));
     let read = |caller: Caller, route: Route| {
@@ -164,7 +165,7 @@ async fn probe(caller: Caller, route: Route, request: Request) {
 
 impl Shared {
     fn key(&self, workload: Workload, rest: impl Display) -> String {
-        format!("{}/{}/{rest}", workload.name(), self.run)
+        format!("{}/{}{}/{rest}", workload.name(), self.run, self.caller.group.key_segment())
     }
 }
 

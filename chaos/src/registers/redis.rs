@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::resp::{Connection, Value};
 use super::sentinel::Sentinels;
+use crate::credentials::Credentials;
 use crate::history::registers::{Answer, Condition, Error, Outcome, Request, Response, Version};
 
 /// Runs a command if the key has the value `ARGV[1]`. Returns 1 if so, and otherwise the value.
@@ -55,11 +56,17 @@ impl Redis {
         tokio::time::timeout(self.timeout, sentinels.find(&self.servers)).await.ok()
     }
 
-    pub async fn send(&self, node: Option<usize>, key: &str, request: &Request) -> Response {
+    pub async fn send(
+        &self,
+        node: Option<usize>,
+        credentials: Option<&Credentials>,
+        key: &str,
+        request: &Request,
+    ) -> Response {
         let Some(node) = node else {
             return Response::Error(error(Outcome::NotSent, "NoMaster", "no master was found"));
         };
-        let error = match self.call(node, &command(key, request)).await {
+        let error = match self.call(node, credentials, &command(key, request)).await {
             Ok(Value::Error(text)) => refusal(&text),
             Ok(reply) => return Response::Answer(answer(request, reply)),
             Err(error) => error,
@@ -73,14 +80,20 @@ impl Redis {
         Response::Error(error)
     }
 
-    async fn call(&self, node: usize, command: &[String]) -> Result<Value, Error> {
+    async fn call(
+        &self,
+        node: usize,
+        credentials: Option<&Credentials>,
+        command: &[String],
+    ) -> Result<Value, Error> {
         let failed = |outcome, cause| error(outcome, "Connection", &format!("{cause:#}"));
         let idle = std::iter::from_fn(|| self.idle()[node].pop())
-            .find(|(connection, opened)| connection.is_open() && opened.elapsed() < self.max_age);
+            .filter(|(_, opened)| opened.elapsed() < self.max_age)
+            .find_map(|mut idle| idle.0.is_open().then_some(idle));
         let (mut connection, opened) = match idle {
             Some(idle) => idle,
             None => {
-                let new = Connection::open(&self.servers[node], self.timeout).await;
+                let new = Connection::open(&self.servers[node], credentials, self.timeout).await;
                 (new.map_err(|cause| failed(Outcome::NotSent, cause))?, Instant::now())
             }
         };
@@ -184,7 +197,7 @@ mod tests {
             received
         });
         let outcome =
-            async |redis: &Redis| match redis.send(Some(0), "k", &Request::Increment).await {
+            async |redis: &Redis| match redis.send(Some(0), None, "k", &Request::Increment).await {
                 Response::Error(error) => error.outcome,
                 Response::Answer(answer) => panic!("nobody has answered {answer:?}"),
             };

@@ -1,12 +1,21 @@
 //! A minimal RESP2 client. It shares no code with the store's Redis port.
 
-use std::io::ErrorKind;
+use std::fmt::Debug;
+use std::pin::pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use anyhow::{Context as _, bail, ensure};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::credentials::Credentials;
+
+/// How the error begins if the connection stays open but no reply arrives.
+pub const TIMED_OUT: &str = "no reply within";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -19,7 +28,11 @@ pub enum Value {
 }
 
 #[derive(Debug)]
-pub struct Connection(BufReader<TcpStream>);
+pub struct Connection(BufReader<Box<dyn Stream>>);
+
+trait Stream: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Unpin> Stream for T {}
 
 impl Value {
     /// The elements of an array. Other values have none.
@@ -39,21 +52,34 @@ impl Value {
 
 /// Sends one command on a connection of its own. `None` if no reply arrives in time.
 pub async fn ask(address: &str, command: &[&str], limit: Duration) -> Option<Value> {
-    Connection::open(address, limit).await.ok()?.call(command, limit).await.ok()
+    Connection::open(address, None, limit).await.ok()?.call(command, limit).await.ok()
 }
 
 impl Connection {
+    /// With credentials, it uses TLS and logs in with the token.
+    ///
     /// # Errors
-    /// If the connection is refused, or not accepted in time.
-    pub async fn open(address: &str, limit: Duration) -> anyhow::Result<Self> {
-        let stream = timeout(limit, TcpStream::connect(address)).await??;
-        stream.set_nodelay(true)?;
-        Ok(Self(BufReader::new(stream)))
+    /// If the connection or the login is refused, or takes too long.
+    pub async fn open(
+        address: &str,
+        credentials: Option<&Credentials>,
+        limit: Duration,
+    ) -> anyhow::Result<Self> {
+        let Some(credentials) = credentials else {
+            let stream = timeout(limit, TcpStream::connect(address)).await??;
+            stream.set_nodelay(true)?;
+            return Ok(Self(BufReader::new(Box::new(stream))));
+        };
+        let stream = timeout(limit, credentials.connect(address, "redis")).await??;
+        let mut connection = Self(BufReader::new(Box::new(stream)));
+        let reply = connection.call(&["AUTH", &credentials.token()?], limit).await?;
+        ensure!(matches!(reply, Value::Status(_)), "AUTH failed: {reply:?}");
+        Ok(connection)
     }
 
     /// False if the server closed the connection while it was idle.
-    pub fn is_open(&self) -> bool {
-        self.0.get_ref().try_read(&mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock)
+    pub fn is_open(&mut self) -> bool {
+        pin!(self.0.fill_buf()).poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
     /// # Errors
@@ -63,9 +89,10 @@ impl Connection {
         let request = format!("*{}\r\n{}", words.len(), words.concat());
         let exchange = async {
             self.0.write_all(request.as_bytes()).await?;
+            self.0.flush().await?;
             self.read().await
         };
-        timeout(limit, exchange).await.with_context(|| format!("no reply within {limit:?}"))?
+        timeout(limit, exchange).await.with_context(|| format!("{TIMED_OUT} {limit:?}"))?
     }
 
     async fn read(&mut self) -> anyhow::Result<Value> {

@@ -22,7 +22,7 @@ const REDIS_DEADLINE: Duration = Duration::from_secs(5);
 pub struct Settings {
     #[serde(deserialize_with = "keyword")]
     pub protocol: Protocol,
-    /// Adds as many Redis clients, with the same rate and workloads but keys of their own.
+    /// Adds groups of Redis clients, each of the same size and rate but with keys of its own.
     pub redis_keys: bool,
     /// How long a Redis client waits for a master, a connection or a reply.
     #[serde(deserialize_with = "span")]

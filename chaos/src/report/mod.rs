@@ -86,10 +86,8 @@ fn head(history: &History, judged: &Judged) -> String {
         }
         text += "</ul>\n";
     }
-    if !judged.never_struck.is_empty() {
-        let kinds = judged.never_struck.join(", ");
-        let _ =
-            writeln!(text, "<p>Warning: these faults were never injected: {}</p>", escaped(&kinds));
+    for warning in &judged.warnings {
+        let _ = writeln!(text, "<p>Warning: {}</p>", escaped(warning));
     }
     text + "</header>\n"
 }

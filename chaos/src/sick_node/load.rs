@@ -44,7 +44,7 @@ impl Load {
         redis_addresses: Vec<String>,
         seconds: u32,
     ) -> Self {
-        let grpc = registers::Caller { nodes, recorder, redis: None };
+        let grpc = registers::Caller::grpc(nodes, recorder);
         let client = Redis::new(redis_addresses, None, Settings::default().timeout);
         let redis = registers::Caller { redis: Some(Arc::new(client)), ..grpc.clone() };
         Self { grpc, redis, requests: seconds * RATE }

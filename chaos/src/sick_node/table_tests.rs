@@ -34,7 +34,16 @@ fn call(key: &str, purpose: Purpose, t_us: u64, count: Option<u64>) -> Op {
         None => Response::Error(registers::Error { outcome, reason, message }),
     };
     let (workload, node, key) = (Workload::Counter, "n0".to_owned(), key.to_owned());
-    let call = Call { t_us, op: 0, workload, purpose, node, key, request };
+    let call = Call {
+        t_us,
+        op: 0,
+        group: crate::history::registers::Group::Main,
+        workload,
+        purpose,
+        node,
+        key,
+        request,
+    };
     Op { call, reply: Some(Reply { t_us: t_us + 1, op: 0, response }) }
 }
 

@@ -132,7 +132,7 @@ impl Trial<'_> {
             nodes: self.nodes.clone(),
             watch: self.watch.clone(),
             recorder: self.recorder.clone(),
-            registers: self.load.grpc.clone(),
+            registers: Vec::new(),
             replicas: self.plan.replicas,
             compares_every: COMPARES_EVERY,
         };

@@ -38,6 +38,8 @@ pub struct Judged {
     /// Kinds of faults that were to strike, and for which there was no time: of those it tells nothing.
     #[serde(rename = "never_injected")]
     pub never_struck: Vec<String>,
+    /// What the scenario asks for, but the run did not test.
+    pub warnings: Vec<String>,
     /// How requests fared while a quorum lived.
     pub availability: Availability,
     /// Writes by what became of them.
@@ -89,11 +91,13 @@ impl Judged {
         let writes = writes(history, &judgements);
         let struck: BTreeSet<&String> = history.faults.iter().map(|event| &event.kind).collect();
         let never_struck = history.header.nemeses.iter().filter(|kind| !struck.contains(kind));
+        let never_struck: Vec<String> = never_struck.cloned().collect();
         Self {
             verdict,
             judgements,
             invalid,
-            never_struck: never_struck.cloned().collect(),
+            warnings: warnings(history, &never_struck),
+            never_struck,
             availability: availability(history),
             writes,
             comparison: Comparison::of(history),
@@ -149,6 +153,17 @@ fn invalid(history: &History) -> Vec<String> {
         why.push("no write was acknowledged".to_owned());
     }
     why
+}
+
+fn warnings(history: &History, never_struck: &[String]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !never_struck.is_empty() {
+        warnings.push(format!("these faults were never injected: {}", never_struck.join(", ")));
+    }
+    if history.header.lacks_redis_port {
+        warnings.push("Redis keys were not checked: the nodes have no Redis port".to_owned());
+    }
+    warnings
 }
 
 /// The promises that clients were to put to the test, and have not.
@@ -241,6 +256,11 @@ mod tests {
         let mut history = history([ops, fault(&["n1"], 2, 5, Some("seen")), at_rest()]);
         history.header.nemeses = ["kill", "wipe"].map(str::to_owned).into();
         assert_eq!(Judged::of(&history).never_struck, ["wipe"]);
+        history.header.lacks_redis_port = true;
+        let [faults, redis] = &Judged::of(&history).warnings[..] else {
+            panic!("not two warnings")
+        };
+        assert!(faults.ends_with(": wipe") && redis.starts_with("Redis keys were not checked"));
     }
 
     #[test]

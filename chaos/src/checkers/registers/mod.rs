@@ -7,6 +7,7 @@ mod calls;
 mod claims;
 mod counters;
 mod failover;
+mod held;
 mod linearizable;
 mod progress;
 mod refusals;
@@ -18,9 +19,9 @@ mod tests;
 pub use self::sentinel::tally;
 use super::judgement::Judgement;
 use crate::history::History;
-use crate::history::registers::{Protocol, Setup, Workload};
+use crate::history::registers::{Group, Protocol, Setup, Workload};
 
-/// Each checker's ID, and its ID and invariant when it judges the `redis_keys` clients.
+/// Each checker's ID, and its ID and invariant when it judges [`Group::Redis`].
 const FOR_REDIS_KEYS: [(&str, &str, &str); 7] = [
     ("R1", "K1", "the history of every Redis key is linearizable"),
     ("R2", "K2", "every Redis counter is exact, and no two increments return the same number"),
@@ -28,23 +29,31 @@ const FOR_REDIS_KEYS: [(&str, &str, &str); 7] = [
     ("R4", "K4", "a Redis write that failed with a known outcome had no effect"),
     ("R5", "K5", "while a quorum is up, Redis commands through healthy nodes succeed"),
     ("R6", "K6", "Redis commands that are sent after a node has failed succeed in time"),
-    ("R7", "K7", "a graceful rolling restart causes no unknown outcome of a Redis command"),
+    ("R7", "K7", "a rolling restart causes no unknown outcome on renewed Redis connections"),
 ];
 
 /// Runs the checkers that apply to the history. None does if it has no register clients.
 pub fn judge(history: &History) -> Vec<Judgement> {
-    let Some(setup) = &history.header.registers else { return Vec::new() };
-    let Some(redis) = &history.header.redis_keys else { return judge_clients(history, setup) };
-    // Judged apart, so that the successes of one protocol cannot hide the failures of the other.
-    let mut judgements = judge_clients(&history.register_part(false), setup);
-    for mut judgement in judge_clients(&history.register_part(true), redis) {
-        if let Some(&(_, id, promise)) = FOR_REDIS_KEYS.iter().find(|it| it.0 == judgement.id) {
-            (judgement.id, judgement.promise) = (id, promise);
+    let main = history.header.registers.clone().map(|setup| (Group::Main, setup));
+    let judge_group = |(group, setup): &(Group, Setup)| {
+        let history = history.of_group(*group);
+        match group {
+            Group::Main => judge_clients(&history, setup),
+            Group::Redis => judge_clients(&history, setup).into_iter().map(for_redis).collect(),
+            Group::HeldRedis => vec![for_redis(held::judge(&history, setup))],
         }
-        judgement.inconclusive.iter_mut().for_each(|why| why.insert_str(0, "Redis keys: "));
-        judgements.push(judgement);
+    };
+    main.iter().chain(&history.header.groups).flat_map(judge_group).collect()
+}
+
+fn for_redis(mut judgement: Judgement) -> Judgement {
+    if let Some(&(_, id, promise)) = FOR_REDIS_KEYS.iter().find(|it| it.0 == judgement.id) {
+        (judgement.id, judgement.promise) = (id, promise);
     }
-    judgements
+    for why in &mut judgement.inconclusive {
+        *why = format!("{}: {why}", judgement.id);
+    }
+    judgement
 }
 
 fn judge_clients(history: &History, setup: &Setup) -> Vec<Judgement> {

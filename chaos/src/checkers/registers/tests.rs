@@ -19,6 +19,8 @@ struct Script {
     faults: Vec<Event>,
     workloads: Vec<Workload>,
     protocol: Protocol,
+    /// The group of the next calls.
+    group: Group,
 }
 
 impl Script {
@@ -27,7 +29,7 @@ impl Script {
         let workload = serde_json::from_value(key.into()).unwrap_or(Workload::Probe);
         let purpose = if t_us == END { Purpose::Final } else { Purpose::Load };
         let (op, node, key) = (self.ops.len() as u64, "n0".to_owned(), key.to_owned());
-        let call = Call { t_us, op, workload, purpose, node, key, request };
+        let call = Call { t_us, op, group: self.group, workload, purpose, node, key, request };
         self.ops.push(Op { call, reply: Some(Reply { t_us: t_us + 5, op, response }) });
         self
     }
@@ -68,6 +70,11 @@ impl Script {
             workloads: self.workloads.iter().copied().collect(),
             ..crate::registers::Settings::default().setup()
         });
+        if self.group != Group::Main {
+            let setup = history.header.registers.clone().unwrap();
+            history.header.groups =
+                vec![(self.group, Setup { protocol: Protocol::Redis, ..setup })];
+        }
         history
     }
 
@@ -139,19 +146,38 @@ fn a_redis_history_needs_no_versions_but_shows_a_lost_write() {
 
 #[test]
 fn redis_keys_beside_registers_are_judged_by_themselves() {
-    let violated = |key: &str, total: &str| {
-        let script = counted(1).ends("counter", 1, "1");
-        let script = script.call(key, 20, Request::Increment, wrote(1, "1"));
-        let script = script.call(key, 30, Request::Increment, wrote(1, "2"));
-        let mut history = script.ends(key, 1, total).history();
-        let setup = history.header.registers.clone().unwrap();
-        history.header.redis_keys = Some(Box::new(Setup { protocol: Protocol::Redis, ..setup }));
-        let broken = judge(&history).into_iter().filter(|it| !it.violations.is_empty());
-        broken.map(|it| it.id).collect::<Vec<_>>().join(" ")
+    let violated = |group, total: &str| {
+        let script = Script { group, ..counted(1).ends("counter", 1, "1") };
+        let script = script.call("probe", 20, Request::Increment, wrote(1, "1"));
+        let script = script.call("probe", 30, Request::Increment, wrote(1, "2"));
+        script.ends("probe", 1, total).violated()
     };
-    assert_eq!(violated("probe/redis-keys/0", "2"), "");
-    assert_eq!(violated("probe/redis-keys/0", "1"), "K1 K2");
-    assert_eq!(violated("probe/0", "2"), "R1", "over gRPC, versions must still rise");
+    assert_eq!(violated(Group::Redis, "2"), "");
+    assert_eq!(violated(Group::Redis, "1"), "K1 K2");
+    assert_eq!(violated(Group::Main, "2"), "R1", "over gRPC, versions must still rise");
+}
+
+#[test]
+fn a_command_that_crosses_a_graceful_close_must_have_no_effect() {
+    use Group::{HeldRedis, Redis};
+    use Outcome::{Broken, Unknown};
+    let (restart, timed_out) = ("rolling-restart", crate::registers::resp::TIMED_OUT);
+    for (group, fault, outcome, message, total, violated) in [
+        (HeldRedis, restart, Broken, "closed", "1", ""),
+        (HeldRedis, restart, Broken, "closed", "2", "K8"),
+        (HeldRedis, restart, Broken, timed_out, "1", "K8"),
+        (HeldRedis, restart, Unknown, "", "1", "K8"),
+        (HeldRedis, "kill", Broken, "closed", "2", ""),
+        (Redis, restart, Broken, "closed", "1", "K7"),
+    ] {
+        let error = Error { outcome, reason: String::new(), message: message.to_owned() };
+        let script = Script { group, ..script() }
+            .call("counter", 0, Request::Increment, wrote(1, "1"))
+            .fault(fault, &["n0"], 10, 100)
+            .call("counter", 20, Request::Increment, Response::Error(error))
+            .ends("counter", 1, total);
+        assert_eq!(script.violated(), violated, "{group:?} {fault} {outcome:?} {message} {total}");
+    }
 }
 
 #[test]
