@@ -83,7 +83,7 @@ impl Coordinator {
             if newest.member(name).is_some() || cluster.fenced.contains_key(&id) || has_left {
                 continue;
             }
-            if let Some(why) = check_zone(cx.env, cx.topology, name, zone) {
+            if let Some(why) = check_zone(cx.env, cx.peers, cx.topology, name, zone) {
                 warnings.insert(format!("{name} will not join automatically: {why}"));
                 continue;
             }

@@ -121,3 +121,25 @@ fn a_detected_zone_needs_no_confirmation_but_never_enters_a_ring_without_zones()
         assert_eq!(world.view(0).newest().placement.members[3].zone, expected);
     }
 }
+
+#[test]
+fn a_detected_zone_waits_while_the_ring_has_other_names_for_the_zones() {
+    let (mut world, detected) = (founded(311, ["a", "b", "c"]), ["east", "west", "north"]);
+    for (at, zone) in detected.into_iter().enumerate() {
+        move_to(&mut world, at, zone);
+    }
+    let d = add_in(&mut world, "node-3", "east");
+    for node in &mut world.nodes {
+        node.control.as_mut().unwrap().use_detected_zones();
+    }
+    world.run_ms(JOINED_MS);
+    assert_eq!(newest(&world, 0).number, 1, "east and a would count as two zones");
+    let said = waits_for(&world, d);
+    assert!(said.contains("`coterie apply --configured-zones`"), "{said}");
+
+    let rezoned = world.nodes.iter().map(|it| it.name.clone()).zip(detected.map(String::from));
+    let change = Change { rezoned: rezoned.collect(), ..Change::default() };
+    let order = Order::Apply { expected: newest(&world, 0), change };
+    give(&mut world, 0, order);
+    settles(&mut world, &[0, 1, 2, d]);
+}

@@ -128,7 +128,7 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
         if ring.own.left {
             return Some(format!("{me} {HAS_LEFT} and is handing off its remaining data"));
         }
-        let how = check_zone(env, topology, me, &env.config.zone);
+        let how = check_zone(env, peers, topology, me, &env.config.zone);
         let how = how.unwrap_or_else(|| {
             if env.config.auto_join {
                 "it joins once no node has connected or disconnected for membership.settle"
@@ -162,14 +162,28 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
 /// failure domain, so an operator must confirm a new one. An initial member may return to its own.
 pub(crate) fn check_zone(
     env: &Env,
+    peers: &Peers,
     topology: &Topology,
     name: &NodeName,
     zone: &str,
 ) -> Option<String> {
     let newest = topology.newest()?;
     let zones: BTreeSet<&str> = newest.members.iter().map(|m| m.zone.as_str()).collect();
-    if env.zones_are_detected || zone.is_empty() || zones.contains("") || zones.contains(zone) {
+    if zone.is_empty() || zones.contains("") || zones.contains(zone) {
         return None;
+    }
+    if env.zones_are_detected {
+        // It has no typo, but an operator may have given the same zone another name.
+        let others = peers.iter().filter(|(_, peer)| peer.is_reachable());
+        let others = others.map(|(_, peer)| &peer.record.descriptor).map(|it| (&it.name, &it.zone));
+        let (member, _) =
+            others.chain([(&env.identity.name, &env.config.zone)]).find(|(name, detected)| {
+                newest.members.iter().any(|it| it.name == **name && it.zone != **detected)
+            })?;
+        return Some(format!(
+            "no member is in its zone {zone:?}, and the ring does not use the detected zone of \
+             {member}: run `coterie apply --configured-zones`"
+        ));
     }
     let is_its_own = |member: &Member| member.name == *name && member.zone == zone;
     if topology.cluster()?.first.members.iter().any(is_its_own) {
