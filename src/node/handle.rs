@@ -13,7 +13,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::collector::{self, Collector, LocalNode};
 use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::hosted::HostedWorker;
-use super::majority::{MajorityLatch, QuorumCache, is_cut_off, missing_members, no_majority};
+use super::majority::{MajorityLatch, QuorumCache, missing_members, no_majority};
 use super::metrics::{self, Meters, OldestHint};
 use super::reports::Reports;
 use super::requests::{Requests, micros};
@@ -165,7 +165,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
 
     /// Times how long the node has been cut off.
     pub(super) fn check_cut_off(&self) {
-        let is_cut = is_cut_off(&self.placements(), &self.members());
+        let is_cut = self.0.quorums.is_cut_off(&self.placements(), &self.members());
         if self.0.cut_off.observe(is_cut, Instant::now()) {
             self.0.cut_off.disconnect.notify_waiters();
         }
@@ -410,13 +410,15 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     fn not_serving(&self) -> Option<String> {
-        let alone = || (!self.has_reached_majority()).then(|| no_majority(self.members()));
+        let alone = || {
+            (!self.has_reached_majority()).then(|| no_majority(&self.placements(), &self.members()))
+        };
         self.obstacle().map(|why| why.text).or_else(alone)
     }
 
     fn disruption(&self) -> Option<String> {
         let NodeStatus { members, rebuilding, .. } = self.status();
-        if !is_cut_off(&self.placements(), &members) {
+        if !self.0.quorums.is_cut_off(&self.placements(), &members) {
             // If all members rebuild, they still accept writes, and clients have no better choice.
             let vitals = || self.collector().calls.vitals();
             rebuilding.filter(|_| has_intact_peer(self.id(), &members, &vitals()))

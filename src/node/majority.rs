@@ -34,27 +34,38 @@ impl MajorityLatch {
     }
 }
 
-/// Caches [`has_most_quorums`], because every refused Redis command asks.
+/// Caches the counting of quorums, because every probe and every refused Redis command asks.
 #[derive(Default)]
-pub(super) struct QuorumCache(Mutex<Option<(Reach, Instant, bool)>>);
+pub(super) struct QuorumCache {
+    has_most: Mutex<Option<(Reach, Instant, bool)>>,
+    is_cut_off: Mutex<Option<(Reach, bool)>>,
+}
 
 /// The live placement versions, and the node IDs of the reachable members.
 type Reach = (Vec<PlacementTag>, Vec<String>);
 
+fn reach(live: &[Arc<Placement>], members: &[MemberStatus]) -> Reach {
+    let up = members.iter().filter(|it| it.home && it.reachable);
+    (live.iter().map(|it| it.tag).collect(), up.map(|it| it.node_id.clone()).collect())
+}
+
 impl QuorumCache {
+    pub(super) fn is_cut_off(&self, live: &[Arc<Placement>], members: &[MemberStatus]) -> bool {
+        let (reach, mut cached) = (reach(live, members), lock(&self.is_cut_off));
+        cached.take_if(|(before, _)| *before != reach);
+        cached.get_or_insert_with(|| (reach, is_cut_off(live, members))).1
+    }
+
     pub(super) fn has_most(
         &self,
         live: &[Arc<Placement>],
         members: Vec<MemberStatus>,
         vitals: impl FnOnce() -> Vec<(NodeId, Vitals)>,
     ) -> bool {
+        let reach = reach(live, &members);
         let (mut up, down): (Vec<_>, Vec<_>) =
             members.into_iter().filter(|it| it.home).partition(|it| it.reachable);
-        let reach: Reach = (
-            live.iter().map(|it| it.tag).collect(),
-            up.iter().map(|it| it.node_id.clone()).collect(),
-        );
-        let mut cached = lock(&self.0);
+        let mut cached = lock(&self.has_most);
         cached.take_if(|(before, at, _)| *before != reach || at.elapsed() > CACHED_FOR);
         let compute = || {
             // A replica that restarts during an outage has no vote until a majority confirms it.
@@ -84,7 +95,7 @@ fn has_most_quorums(live: &[Arc<Placement>], reached: &[String]) -> bool {
 ///
 /// Those may be dead instead. So neither a tie nor the loss of half of the members counts, as long
 /// as this side has a quorum for some partition.
-pub(super) fn is_cut_off(live: &[Arc<Placement>], members: &[MemberStatus]) -> bool {
+fn is_cut_off(live: &[Arc<Placement>], members: &[MemberStatus]) -> bool {
     let missing = missing_members(live, members).len();
     if missing == 0 {
         return false;
@@ -125,16 +136,11 @@ fn count_quorums(live: &[Arc<Placement>], reached: &[String]) -> (usize, usize) 
 }
 
 /// Why a ready node does not pass `/servingz` yet.
-pub(super) fn no_majority(members: Vec<MemberStatus>) -> String {
+pub(super) fn no_majority(live: &[Arc<Placement>], members: &[MemberStatus]) -> String {
     format!(
         "the node has not reached a majority of the members since it started; it cannot reach {}",
-        unreachable(members).join(", ")
+        missing_members(live, members).join(", ")
     )
-}
-
-pub(super) fn unreachable(members: Vec<MemberStatus>) -> Vec<String> {
-    let members = members.into_iter().filter(|member| member.home && !member.reachable);
-    members.map(|member| member.name).collect()
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use super::handle::NodeHandle;
 use super::hosted::HostedWorker;
-use super::majority::unreachable;
+use super::majority::missing_members;
 use super::reports::Reports;
+use crate::api::backend::Backend as _;
 use crate::config::Seed;
 use crate::gossip::ControlCore;
 
@@ -50,11 +51,12 @@ async fn log_progress<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHa
     let after_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
     tracing::info!(after_ms, "ready");
 
-    let mut missing = unreachable(handle.members());
+    let unreachable = || missing_members(&handle.placements(), &handle.members());
+    let mut missing = unreachable();
     while !missing.is_empty() {
         log.note(|| format!("waiting to connect to {}", missing.join(", ")));
         tokio::time::sleep(LOG_AFTER).await;
-        let still = unreachable(handle.members());
+        let still = unreachable();
         missing.retain(|name| still.contains(name));
     }
 }
