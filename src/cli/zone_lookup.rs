@@ -4,7 +4,6 @@
 //! a rollback to an older image. A failure keeps the last zone, and never keeps the pod from starting.
 
 use std::env::var;
-use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -19,6 +18,7 @@ use tokio::net::TcpStream;
 use super::runtime::on_one_thread;
 use crate::config::ZONE_FILE;
 use crate::security::{Roots, client_config, connect};
+use crate::store::replace_file;
 use crate::term;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -90,11 +90,7 @@ fn save(file: &str, zone: &str) -> std::io::Result<()> {
     if std::fs::read_to_string(file).is_ok_and(|old| old == zone) {
         return Ok(());
     }
-    let temporary = format!("{file}.new");
-    let mut new = std::fs::File::create(&temporary)?;
-    new.write_all(zone.as_bytes())?;
-    new.sync_all()?;
-    std::fs::rename(temporary, file)
+    replace_file(file.as_ref(), zone.as_bytes())
 }
 
 #[cfg(test)]

@@ -387,7 +387,7 @@ pub(super) fn visibility_beside(path: &Path) -> Visibility {
 ///
 /// # Errors
 /// If the file system refuses: the file is then as it was, or new, but never half.
-pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = PathBuf::from(temporary);

@@ -61,6 +61,7 @@ pub use self::engine::{
 };
 pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
+pub(crate) use self::folder::replace as replace_file;
 pub use self::folder::{DataFolder, FolderError};
 pub(crate) use self::format::FormatGuard;
 pub use self::journal::JournalError;
