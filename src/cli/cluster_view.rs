@@ -15,6 +15,7 @@ use crate::health::{
     self, Availability, Commits, Counts, Health, Reply, Scope, SecurityNotes, UnderWay,
     ZoneTolerance,
 };
+use crate::proto::identity::{ANY_CLUSTER, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{
     self, CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterHealthRequest, ClusterView,
     CollectRequest, MemberStatus, NodeView, RingResponse,
@@ -31,14 +32,19 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
             ClusterHealthRequest::default(),
             async |mut it, mut request| {
                 request.metadata_mut().insert_bin(proto::ZONES, MetadataValue::from_bytes(b"1"));
-                let response = it.health(request).await;
-                response.map(with_commits).map(with_counts).map(with_zones)
+                request
+                    .metadata_mut()
+                    .insert(EXPECTED_CLUSTER, MetadataValue::from_static(ANY_CLUSTER));
+                it.health(request).await.map(Response::new)
             },
         );
         let answer = answer.await?;
-        let cluster_fingerprint = client.history(&address).await.ok().and_then(|it| it.fingerprint);
-        let (verdict, commits) = match answer {
-            Some((((verdict, commits), Some(counts)), zones))
+        let metadata = answer.as_ref().map(Response::metadata);
+        let cluster_fingerprint =
+            metadata.and_then(|it| it.get(FINGERPRINT)?.to_str().ok()).map(String::from);
+        let zones = metadata.and_then(|it| it.get_bin(proto::ZONES)?.to_bytes().ok());
+        let (verdict, commits) = match answer.map(|it| with_counts(with_commits(it)).into_inner()) {
+            Some(((verdict, commits), Some(counts)))
                 if verdict.view.as_ref().is_some_and(is_complete) =>
             {
                 let zones = match zones.and_then(|json| serde_json::from_slice(&json).ok()) {
@@ -48,7 +54,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
                 let health = Health::new(verdict, Some(counts), &commits);
                 return Ok(Health { cluster_fingerprint, zones, ..health });
             }
-            answer => answer.map(|((answer, _), _)| answer).unzip(),
+            answer => answer.map(|(answer, _)| answer).unzip(),
         };
         let security = verdict.as_ref().map(SecurityNotes::of).unwrap_or_default();
         let view = verdict.and_then(|verdict| verdict.view);
@@ -202,12 +208,6 @@ fn with_counts<T>(response: Response<T>) -> Response<(T, Option<Counts>)> {
     let counts =
         counts.map(|(under_replicated, unavailable)| Counts { under_replicated, unavailable });
     response.map(|message| (message, counts))
-}
-
-/// Adds the JSON about zones in a response's metadata to its message.
-fn with_zones<T>(response: Response<T>) -> Response<(T, Option<bytes::Bytes>)> {
-    let json = response.metadata().get_bin(proto::ZONES).and_then(|value| value.to_bytes().ok());
-    response.map(|message| (message, json))
 }
 
 fn number<T>(response: &Response<T>, key: &str) -> Option<u32> {

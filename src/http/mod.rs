@@ -190,8 +190,7 @@ async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat
             let (verdict, availability, zones) =
                 cluster::verdict(&backend, view, vitals.clone()).await;
             let health = Health::new(verdict, availability.counts(), &Commits::of(&vitals));
-            let fingerprint = backend.view().and_then(|view| view.fingerprint());
-            let cluster_fingerprint = fingerprint.map(|it| format!("{it:032x}"));
+            let cluster_fingerprint = backend.view().and_then(|view| view.fingerprint_text());
             written(&serde_json::json!(Health { cluster_fingerprint, zones, ..health }), asked)
         }
         None => unavailable(NO_PEERS),

@@ -47,8 +47,8 @@ pub(crate) fn check(
     if let Some(expected) = node {
         check_node(backend, expected, view.as_deref())?;
     }
-    let fingerprint = view.filter(|_| asks).and_then(|view| view.fingerprint());
-    Ok(fingerprint.and_then(|it| HeaderValue::try_from(format!("{it:032x}")).ok()))
+    let fingerprint = view.filter(|_| asks).and_then(|view| view.fingerprint_text());
+    Ok(fingerprint.and_then(|it| HeaderValue::try_from(it).ok()))
 }
 
 fn check_node(

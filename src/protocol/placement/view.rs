@@ -271,6 +271,11 @@ impl View {
         self.fingerprint
     }
 
+    /// The fingerprint as clients see it.
+    pub(crate) fn fingerprint_text(&self) -> Option<String> {
+        self.fingerprint.map(|it| format!("{it:032x}"))
+    }
+
     /// The same view with another source of time for expiry.
     #[must_use]
     pub(crate) fn with_expiry_clock(self, expiry_clock: ExpiryClock) -> Self {
