@@ -113,6 +113,8 @@ fn a_lost_zone_is_removed_without_consent_to_a_loss() {
 fn a_detected_zone_needs_no_confirmation_but_never_enters_a_ring_without_zones() {
     for (zones, expected) in [(["east", "west", "north"], "south"), ([""; 3], "")] {
         let mut world = founded(310, zones);
+        // A failed lookup does not contradict the ring.
+        move_to(&mut world, 2, "");
         let d = add_in(&mut world, "node-3", "south");
         for node in &mut world.nodes {
             node.control.as_mut().unwrap().use_detected_zones();

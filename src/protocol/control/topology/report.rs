@@ -178,7 +178,8 @@ pub(crate) fn check_zone(
         let others = others.map(|(_, peer)| &peer.record.descriptor).map(|it| (&it.name, &it.zone));
         let (member, _) =
             others.chain([(&env.identity.name, &env.config.zone)]).find(|(name, detected)| {
-                newest.members.iter().any(|it| it.name == **name && it.zone != **detected)
+                !detected.is_empty()
+                    && newest.members.iter().any(|it| it.name == **name && it.zone != **detected)
             })?;
         return Some(format!(
             "no member is in its zone {zone:?}, and the ring does not use the detected zone of \
