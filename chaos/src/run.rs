@@ -199,9 +199,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let compares_every = compares_every(target).await;
     let recorder = Arc::new(Recorder::create(&job.history)?);
     let grpc = registers::Caller::grpc(nodes.clone(), recorder.clone());
-    let groups = scenario.registers.as_ref().map_or_else(Vec::new, |it| {
-        registers::groups(it, &grpc, &target.redis_addresses(), scenario.has(Fault::RollingRestart))
-    });
+    let groups = registers::groups(scenario, &grpc, &target.redis_addresses());
     let header = header(job, target, &groups);
     recorder.record(&Event::Run(header.clone()));
     if let Some(valkey) = valkey {

@@ -12,7 +12,7 @@ pub enum Group {
     /// Uses the scenario's protocol.
     #[default]
     Main,
-    /// Redis clients that renew their connections, and so leave a pod before its node stops.
+    /// Redis clients. On Kubernetes they renew their connections, and so leave before a node stops.
     Redis,
     /// Redis clients that hold each connection until the node closes it, as stock clients do.
     HeldRedis,
