@@ -178,7 +178,6 @@ def check_values(helm: str) -> None:
     refuses(helm, "replicas=2", ["config.replication.replicas=2"])
     refuses(helm, "security.users.shop={read}", ["security.mode is off"])
     refuses(helm, "config.replication.min_zones=3,config.replication.partitions=16385", ["min_zones", "partitions"])
-    refuses(helm, "config.replication.min_zones=2,zones.enabled=false", ["needs zones.enabled"])
     refuses(helm, "config.memory.budget=8GiB", ["budget (8GiB) must be below"])
 
 

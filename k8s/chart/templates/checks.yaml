@@ -46,9 +46,6 @@
 {{- if and $limit (ge (include "coterie.bytes" (trimSuffix "B" $budget) | int64) (include "coterie.bytes" $limit | int64)) }}
   {{- fail (printf "config.memory.budget (%s) must be below resources.limits.memory (%s), or the pods run out of memory." $budget $limit) }}
 {{- end }}
-{{- if and (not $state) (not .Values.zones.enabled) (eq (dig "config" "replication" "min_zones" 1 .Values.AsMap | int) 2) }}
-  {{- fail "config.replication.min_zones=2 needs zones.enabled, or a new cluster refuses writes." }}
-{{- end }}
 {{- with .Values.security }}
   {{- if and (or .users .hosts) (eq $mode "off") }}
     {{- fail "security.users and security.hosts have no effect while security.mode is off." }}
