@@ -13,8 +13,8 @@ const IF_EQUAL: &str = "local value = redis.call('GET', KEYS[1]) \
                         if value ~= ARGV[1] then return value end \
                         redis.call(unpack(ARGV, 2)) return 1";
 
-/// Idle connections, and when each was opened.
-type Idle = Vec<(Connection, Instant)>;
+/// Idle connections, when each was opened, and with which token.
+type Idle = Vec<(Connection, Instant, Option<String>)>;
 
 #[derive(Debug)]
 pub struct Redis {
@@ -87,11 +87,13 @@ impl Redis {
         command: &[String],
     ) -> Result<Value, Error> {
         let failed = |outcome, cause| error(outcome, "Connection", &format!("{cause:#}"));
+        // A rotation revokes the old token, also on open connections.
+        let token = credentials.and_then(|it| it.token().ok());
         let idle = std::iter::from_fn(|| self.idle()[node].pop())
-            .filter(|(_, opened)| opened.elapsed() < self.max_age)
+            .filter(|(_, opened, used)| opened.elapsed() < self.max_age && *used == token)
             .find_map(|mut idle| idle.0.is_open().then_some(idle));
         let (mut connection, opened) = match idle {
-            Some(idle) => idle,
+            Some((connection, opened, _)) => (connection, opened),
             None => {
                 let new = Connection::open(&self.servers[node], credentials, self.timeout).await;
                 (new.map_err(|cause| failed(Outcome::NotSent, cause))?, Instant::now())
@@ -100,7 +102,7 @@ impl Redis {
         let command: Vec<&str> = command.iter().map(String::as_str).collect();
         let reply = connection.call(&command, self.timeout).await;
         let reply = reply.map_err(|cause| failed(Outcome::Broken, cause))?;
-        self.idle()[node].push((connection, opened));
+        self.idle()[node].push((connection, opened, token));
         Ok(reply)
     }
 
