@@ -4,13 +4,12 @@
 //! then resend it, which is safe only if it had no effect. This checker asserts that: it turns such
 //! commands into refusals, and the history must still pass every register checker.
 
-use super::judge_clients;
 use crate::checkers::Judgement;
-use crate::history::registers::{Outcome, Reply, Response, Setup};
+use crate::history::registers::{Outcome, Reply, Response};
 use crate::history::{History, faults};
 use crate::registers::resp::TIMED_OUT;
 
-pub fn judge(history: &History, setup: &Setup) -> Judgement {
+pub fn judge(history: &History, checkers: impl Fn(&History) -> Vec<Judgement>) -> Judgement {
     let promise = "a rolling restart answers every command that it runs on held Redis connections";
     let mut judgement = Judgement::new("K8", promise);
     let mut restarts = faults(history);
@@ -29,7 +28,7 @@ pub fn judge(history: &History, setup: &Setup) -> Judgement {
             crossed += 1;
         }
     }
-    for part in judge_clients(&assumed, setup) {
+    for part in checkers(&assumed) {
         judgement.violations.extend(part.violations);
         judgement.inconclusive.extend(part.inconclusive);
     }

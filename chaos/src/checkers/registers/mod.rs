@@ -40,7 +40,9 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         match group {
             Group::Main => judge_clients(&history, setup),
             Group::Redis => judge_clients(&history, setup).into_iter().map(for_redis).collect(),
-            Group::HeldRedis => vec![for_redis(held::judge(&history, setup))],
+            Group::HeldRedis => {
+                vec![for_redis(held::judge(&history, |it| judge_clients(it, setup)))]
+            }
         }
     };
     main.iter().chain(&history.header.groups).flat_map(judge_group).collect()
