@@ -150,7 +150,9 @@ fn redis_keys_beside_registers_are_judged_by_themselves() {
         let script = Script { group, ..counted(1).ends("counter", 1, "1") };
         let script = script.call("probe", 20, Request::Increment, wrote(1, "1"));
         let script = script.call("probe", 30, Request::Increment, wrote(1, "2"));
-        script.ends("probe", 1, total).violated()
+        let script = script.ends("probe", 1, total);
+        assert!(script.judgement("R5").violations.is_empty(), "{group:?}");
+        script.violated()
     };
     assert_eq!(violated(Group::Redis, "2"), "");
     assert_eq!(violated(Group::Redis, "1"), "K1 K2");
