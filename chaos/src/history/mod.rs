@@ -21,6 +21,7 @@ mod faults;
 mod recorder;
 pub mod registers;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::path::Path;
@@ -129,15 +130,18 @@ impl Op {
 }
 
 impl History {
-    /// The faults, and the register calls of one group.
-    pub fn of_group(&self, group: registers::Group) -> Self {
+    /// A history for the register checkers that has only this group's calls.
+    pub fn of_group(&self, group: registers::Group) -> Cow<'_, Self> {
+        if self.registers.iter().all(|op| op.call.group == group) {
+            return Cow::Borrowed(self);
+        }
         let ops = self.registers.iter().filter(|op| op.call.group == group);
-        Self {
+        Cow::Owned(Self {
             header: self.header.clone(),
             faults: self.faults.clone(),
             registers: ops.cloned().collect(),
             ..Self::default()
-        }
+        })
     }
 
     /// Reads a history from a file.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Clients that have their own keys. Each group is judged alone, so that its failures cannot hide
 /// among the successes of another.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Group {
     /// Uses the scenario's protocol.
@@ -145,6 +145,9 @@ pub struct Error {
     /// The node's reason, or else the gRPC code. For Redis, the first word of the error.
     pub reason: String,
     pub message: String,
+    /// A Redis connection stayed open, but no reply arrived in time.
+    #[serde(default)]
+    pub timed_out: bool,
 }
 
 /// What a client knows after an error.
@@ -176,6 +179,12 @@ impl Group {
             Self::Redis => "/redis",
             Self::HeldRedis => "/held-redis",
         }
+    }
+}
+
+impl Error {
+    pub fn new(outcome: Outcome, reason: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { outcome, reason: reason.into(), message: message.into(), timed_out: false }
     }
 }
 

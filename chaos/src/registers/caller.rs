@@ -147,7 +147,7 @@ fn classify(status: &Status) -> Error {
         None => Outcome::Broken,
     };
     let reason = info.map_or_else(|| format!("{:?}", status.code()), |it| it.reason);
-    Error { outcome, reason, message: detail(status) }
+    Error::new(outcome, reason, detail(status))
 }
 
 /// Whether HTTP/2 proves that the node never took the request: it was still in the stub's own queue, or

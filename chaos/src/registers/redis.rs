@@ -3,6 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use tokio::time::error::Elapsed;
+
 use super::resp::{Connection, Value};
 use super::sentinel::Sentinels;
 use crate::credentials::Credentials;
@@ -64,7 +66,11 @@ impl Redis {
         request: &Request,
     ) -> Response {
         let Some(node) = node else {
-            return Response::Error(error(Outcome::NotSent, "NoMaster", "no master was found"));
+            return Response::Error(Error::new(
+                Outcome::NotSent,
+                "NoMaster",
+                "no master was found",
+            ));
         };
         let error = match self.call(node, credentials, &command(key, request)).await {
             Ok(Value::Error(text)) => refusal(&text),
@@ -86,7 +92,8 @@ impl Redis {
         credentials: Option<&Credentials>,
         command: &[String],
     ) -> Result<Value, Error> {
-        let failed = |outcome, cause| error(outcome, "Connection", &format!("{cause:#}"));
+        let failed =
+            |outcome, cause: anyhow::Error| Error::new(outcome, "Connection", format!("{cause:#}"));
         // A rotation revokes the old token, also on open connections.
         let token = credentials.and_then(|it| it.token().ok());
         let idle = std::iter::from_fn(|| self.idle()[node].pop())
@@ -101,7 +108,10 @@ impl Redis {
         };
         let command: Vec<&str> = command.iter().map(String::as_str).collect();
         let reply = connection.call(&command, self.timeout).await;
-        let reply = reply.map_err(|cause| failed(Outcome::Broken, cause))?;
+        let reply = reply.map_err(|cause| Error {
+            timed_out: cause.is::<Elapsed>(),
+            ..failed(Outcome::Broken, cause)
+        })?;
         self.idle()[node].push((connection, opened, token));
         Ok(reply)
     }
@@ -166,11 +176,7 @@ fn answer(request: &Request, reply: Value) -> Answer {
 fn refusal(text: &str) -> Error {
     let is_unknown = text.starts_with("ERR outcome unknown");
     let outcome = if is_unknown { Outcome::Unknown } else { Outcome::Known };
-    error(outcome, text.split(' ').next().unwrap_or_default(), text)
-}
-
-fn error(outcome: Outcome, reason: &str, message: &str) -> Error {
-    Error { outcome, reason: reason.to_owned(), message: message.to_owned() }
+    Error::new(outcome, text.split(' ').next().unwrap_or_default(), text)
 }
 
 #[cfg(test)]
@@ -200,15 +206,16 @@ mod tests {
         });
         let outcome =
             async |redis: &Redis| match redis.send(Some(0), None, "k", &Request::Increment).await {
-                Response::Error(error) => error.outcome,
+                Response::Error(error) => (error.outcome, error.timed_out),
                 Response::Answer(answer) => panic!("nobody has answered {answer:?}"),
             };
-        for expected in [Outcome::Known, Outcome::Unknown, Outcome::Broken, Outcome::Broken] {
-            assert_eq!(outcome(&redis).await, expected);
+        for expected in [Outcome::Known, Outcome::Unknown, Outcome::Broken] {
+            assert_eq!(outcome(&redis).await, (expected, false));
         }
+        assert_eq!(outcome(&redis).await, (Outcome::Broken, true));
         assert_eq!(node.await.unwrap(), INCR);
         let (closed, _held) = crate::closed_port::closed_port().await;
         redis.servers[0] = closed.to_string();
-        assert_eq!(outcome(&redis).await, Outcome::NotSent);
+        assert_eq!(outcome(&redis).await, (Outcome::NotSent, false));
     }
 }

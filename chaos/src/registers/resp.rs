@@ -14,9 +14,6 @@ use tokio::time::timeout;
 
 use crate::credentials::Credentials;
 
-/// How the error begins if the connection stays open but no reply arrives.
-pub const TIMED_OUT: &str = "no reply within";
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     Null,
@@ -92,7 +89,7 @@ impl Connection {
             self.0.flush().await?;
             self.read().await
         };
-        timeout(limit, exchange).await.with_context(|| format!("{TIMED_OUT} {limit:?}"))?
+        timeout(limit, exchange).await.with_context(|| format!("no reply within {limit:?}"))?
     }
 
     async fn read(&mut self) -> anyhow::Result<Value> {

@@ -24,14 +24,13 @@ fn verdict_with(at: usize, change: impl FnOnce(&mut Row)) -> Verdict {
 fn call(key: &str, purpose: Purpose, t_us: u64, count: Option<u64>) -> Op {
     let changed = purpose == Purpose::Load;
     let request = if changed { Request::Increment } else { Request::Get };
-    let (outcome, reason, message) = (registers::Outcome::Known, String::new(), "refused".into());
     let response = match count {
         Some(it) => Response::Answer(registers::Answer {
             changed,
             version: Version(it),
             value: it.to_string(),
         }),
-        None => Response::Error(registers::Error { outcome, reason, message }),
+        None => Response::Error(registers::Error::new(registers::Outcome::Known, "", "refused")),
     };
     let (workload, node, key) = (Workload::Counter, "n0".to_owned(), key.to_owned());
     let call = Call {

@@ -4,25 +4,21 @@
 //! then resend it, which is safe only if it had no effect. This checker asserts that: it turns such
 //! commands into refusals, and the history must still pass every register checker.
 
+use super::restarts::restart_filter;
 use crate::checkers::Judgement;
-use crate::history::registers::{Outcome, Reply, Response};
-use crate::history::{History, faults};
-use crate::registers::resp::TIMED_OUT;
+use crate::history::History;
+use crate::history::registers::{Group, Outcome, Reply, Response};
 
 pub fn judge(history: &History, checkers: impl Fn(&History) -> Vec<Judgement>) -> Judgement {
     let promise = "a rolling restart answers every command that it runs on held Redis connections";
     let mut judgement = Judgement::new("K8", promise);
-    let mut restarts = faults(history);
-    restarts.retain(|fault| fault.begin.kind == "rolling-restart");
-    let (mut assumed, mut crossed) = (history.clone(), 0);
-    for op in &mut assumed.registers {
-        if !restarts.iter().any(|restart| restart.overlaps(op.call.t_us, op.ended_us())) {
-            continue;
-        }
+    let meets_restart = restart_filter(history);
+    let (mut assumed, mut crossed) = (history.of_group(Group::HeldRedis).into_owned(), 0);
+    for op in assumed.registers.iter_mut().filter(|op| meets_restart(op)) {
         judgement.judged += 1;
         if let Some(Reply { response: Response::Error(error), .. }) = &mut op.reply
             && error.outcome == Outcome::Broken
-            && !error.message.starts_with(TIMED_OUT)
+            && !error.timed_out
         {
             error.outcome = Outcome::Known;
             crossed += 1;

@@ -36,12 +36,14 @@ const FOR_REDIS_KEYS: [(&str, &str, &str); 7] = [
 pub fn judge(history: &History) -> Vec<Judgement> {
     let main = history.header.registers.clone().map(|setup| (Group::Main, setup));
     let judge_group = |(group, setup): &(Group, Setup)| {
-        let history = history.of_group(*group);
+        let checkers = |history: &History| judge_clients(history, setup);
         match group {
-            Group::Main => judge_clients(&history, setup),
-            Group::Redis => judge_clients(&history, setup).into_iter().map(for_redis).collect(),
+            Group::Main => checkers(&history.of_group(*group)),
+            Group::Redis => {
+                checkers(&history.of_group(*group)).into_iter().map(for_redis).collect()
+            }
             Group::HeldRedis => {
-                vec![for_redis(held::judge(&history, |it| judge_clients(it, setup)))]
+                vec![for_redis(held::judge(history, checkers))]
             }
         }
     };

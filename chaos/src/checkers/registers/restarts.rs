@@ -3,19 +3,22 @@
 
 use super::calls::describe;
 use crate::checkers::Judgement;
-use crate::history::registers::Outcome;
+use crate::history::registers::{Op, Outcome};
 use crate::history::{History, faults};
+
+/// Tells whether a call overlaps a rolling restart.
+pub fn restart_filter(history: &History) -> impl Fn(&Op) -> bool {
+    let mut restarts = faults(history);
+    restarts.retain(|fault| fault.begin.kind == "rolling-restart");
+    move |op| restarts.iter().any(|restart| restart.overlaps(op.call.t_us, op.ended_us()))
+}
 
 pub fn judge(history: &History) -> Judgement {
     let promise = "a graceful rolling restart causes no unknown outcome of a register call";
     let mut judgement = Judgement::new("R7", promise);
-    let mut restarts = faults(history);
-    restarts.retain(|fault| fault.begin.kind == "rolling-restart");
+    let meets_restart = restart_filter(history);
     let (mut not_sent, mut refused, mut unknown) = (0, 0, 0);
-    for op in &history.registers {
-        if !restarts.iter().any(|restart| restart.overlaps(op.call.t_us, op.ended_us())) {
-            continue;
-        }
+    for op in history.registers.iter().filter(|op| meets_restart(op)) {
         judgement.judged += 1;
         match op.outcome() {
             None => {}

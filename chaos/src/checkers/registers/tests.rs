@@ -111,7 +111,7 @@ fn wrote(version: u64, value: &str) -> Response {
 }
 
 fn error(outcome: Outcome) -> Response {
-    Response::Error(Error { outcome, reason: "REASON".to_owned(), message: String::new() })
+    Response::Error(Error::new(outcome, "REASON", ""))
 }
 
 /// A counter after this many acknowledged increments, one every 10 µs.
@@ -163,22 +163,26 @@ fn redis_keys_beside_registers_are_judged_by_themselves() {
 fn a_command_that_crosses_a_graceful_close_must_have_no_effect() {
     use Group::{HeldRedis, Redis};
     use Outcome::{Broken, Unknown};
-    let (restart, timed_out) = ("rolling-restart", crate::registers::resp::TIMED_OUT);
-    for (group, fault, outcome, message, total, violated) in [
-        (HeldRedis, restart, Broken, "closed", "1", ""),
-        (HeldRedis, restart, Broken, "closed", "2", "K8"),
-        (HeldRedis, restart, Broken, timed_out, "1", "K8"),
-        (HeldRedis, restart, Unknown, "", "1", "K8"),
-        (HeldRedis, "kill", Broken, "closed", "2", ""),
-        (Redis, restart, Broken, "closed", "1", "K7"),
+    let restart = "rolling-restart";
+    for (group, fault, outcome, timed_out, total, violated) in [
+        (HeldRedis, restart, Broken, false, "1", ""),
+        (HeldRedis, restart, Broken, false, "2", "K8"),
+        (HeldRedis, restart, Broken, true, "1", "K8"),
+        (HeldRedis, restart, Unknown, false, "1", "K8"),
+        (HeldRedis, "kill", Broken, false, "2", ""),
+        (Redis, restart, Broken, false, "1", "K7"),
     ] {
-        let error = Error { outcome, reason: String::new(), message: message.to_owned() };
+        let error = Error { timed_out, ..Error::new(outcome, "", "") };
         let script = Script { group, ..script() }
             .call("counter", 0, Request::Increment, wrote(1, "1"))
             .fault(fault, &["n0"], 10, 100)
             .call("counter", 20, Request::Increment, Response::Error(error))
             .ends("counter", 1, total);
-        assert_eq!(script.violated(), violated, "{group:?} {fault} {outcome:?} {message} {total}");
+        assert_eq!(
+            script.violated(),
+            violated,
+            "{group:?} {fault} {outcome:?} {timed_out} {total}"
+        );
     }
 }
 
