@@ -95,14 +95,16 @@ impl Redis {
         let failed =
             |outcome, cause: anyhow::Error| Error::new(outcome, "Connection", format!("{cause:#}"));
         // A rotation revokes the old token, also on open connections.
-        let token = credentials.and_then(|it| it.token().ok());
+        let token = credentials.map(Credentials::token).transpose();
+        let token = token.map_err(|cause| failed(Outcome::NotSent, cause))?;
         let idle = std::iter::from_fn(|| self.idle()[node].pop())
             .filter(|(_, opened, used)| opened.elapsed() < self.max_age && *used == token)
             .find_map(|mut idle| idle.0.is_open().then_some(idle));
         let (mut connection, opened) = match idle {
             Some((connection, opened, _)) => (connection, opened),
             None => {
-                let new = Connection::open(&self.servers[node], credentials, self.timeout).await;
+                let login = credentials.zip(token.as_deref());
+                let new = Connection::open(&self.servers[node], login, self.timeout).await;
                 (new.map_err(|cause| failed(Outcome::NotSent, cause))?, Instant::now())
             }
         };

@@ -53,23 +53,23 @@ pub async fn ask(address: &str, command: &[&str], limit: Duration) -> Option<Val
 }
 
 impl Connection {
-    /// With credentials, it uses TLS and logs in with the token.
+    /// With credentials and a token, it uses TLS and logs in.
     ///
     /// # Errors
     /// If the connection or the login is refused, or takes too long.
     pub async fn open(
         address: &str,
-        credentials: Option<&Credentials>,
+        login: Option<(&Credentials, &str)>,
         limit: Duration,
     ) -> anyhow::Result<Self> {
-        let Some(credentials) = credentials else {
+        let Some((credentials, token)) = login else {
             let stream = timeout(limit, TcpStream::connect(address)).await??;
             stream.set_nodelay(true)?;
             return Ok(Self(BufReader::new(Box::new(stream))));
         };
         let stream = timeout(limit, credentials.connect(address, "redis")).await??;
         let mut connection = Self(BufReader::new(Box::new(stream)));
-        let reply = connection.call(&["AUTH", &credentials.token()?], limit).await?;
+        let reply = connection.call(&["AUTH", token], limit).await?;
         ensure!(matches!(reply, Value::Status(_)), "AUTH failed: {reply:?}");
         Ok(connection)
     }
