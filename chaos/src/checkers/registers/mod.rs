@@ -29,7 +29,11 @@ const FOR_REDIS_KEYS: [(&str, &str, &str); 7] = [
     ("R4", "K4", "a Redis write that failed with a known outcome had no effect"),
     ("R5", "K5", "while a quorum is up, Redis commands through healthy nodes succeed"),
     ("R6", "K6", "Redis commands that are sent after a node has failed succeed in time"),
-    ("R7", "K7", "a graceful rolling restart causes no unknown outcome for these Redis clients"),
+    (
+        "R7",
+        "K7",
+        "a rolling restart causes no unknown outcome for Redis clients that reconnect in time",
+    ),
 ];
 
 /// Runs the checkers that apply to the history. None does if it has no register clients.
