@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::way::SICK;
 use crate::caller::{Called, Caller, Nodes, Subject};
-use crate::history::registers::{Protocol, Purpose, Request, Response, Workload};
-use crate::history::{History, Recorder};
+use crate::history::registers::{Group, Protocol, Purpose, Request, Response, Workload};
+use crate::history::{Header, Recorder};
 use crate::registers::{self, Redis, Route, Settings};
 use crate::scenario::WorkloadKind;
 use crate::stock::Change;
@@ -28,7 +28,6 @@ pub const KINDS: [&str; 6] = ["Get", "Set", "Register Get", "Increment", "Redis 
 pub const RATE: u32 = 600;
 /// Requests in flight while the keys are prepared.
 const SWEEP_CALLS: usize = 128;
-const REDIS_PREFIX: &str = "redis/";
 
 #[derive(Clone, Debug)]
 pub struct Load {
@@ -46,7 +45,11 @@ impl Load {
     ) -> Self {
         let grpc = registers::Caller::grpc(nodes, recorder);
         let client = Redis::new(redis_addresses, None, Settings::default().timeout);
-        let redis = registers::Caller { redis: Some(Arc::new(client)), ..grpc.clone() };
+        let redis = registers::Caller {
+            group: Group::Redis,
+            redis: Some(Arc::new(client)),
+            ..grpc.clone()
+        };
         Self { grpc, redis, requests: seconds * RATE }
     }
 
@@ -102,7 +105,7 @@ impl Load {
         let (caller, key) = match kind(number) / 2 {
             0 => return Box::pin(self.send_ordinary(number, node, is_write)).await,
             1 => (&self.grpc, format!("grpc/{number}")),
-            _ => (&self.redis, format!("{REDIS_PREFIX}{number}")),
+            _ => (&self.redis, format!("redis/{number}")),
         };
         let route = Route { workload: Workload::Counter, key, node };
         let request = if is_write { Request::Increment } else { Request::Get };
@@ -135,16 +138,13 @@ pub fn request_of(key: &str) -> Option<(u32, usize)> {
     Some((number, kind(number)))
 }
 
-/// Splits a history into gRPC and Redis, because the register checkers handle one protocol at a time.
-pub fn by_protocol(mut grpc: History) -> [History; 2] {
-    let mut redis = History { faults: grpc.faults.clone(), ..History::default() };
-    (redis.registers, grpc.registers) =
-        grpc.registers.into_iter().partition(|op| op.call.key.starts_with(REDIS_PREFIX));
-    [(grpc, Protocol::Grpc), (redis, Protocol::Redis)].map(|(mut history, protocol)| {
+/// Tells the register checkers about the gRPC and Redis clients.
+pub fn describe_clients(header: &mut Header) {
+    let setup = |protocol| {
         // Requests may fail in the first seconds of a fault. The table judges the later ones.
         let (workloads, failed_percent) = ([(Workload::Counter, 1)].into(), 100.0);
-        let settings = Settings { protocol, workloads, failed_percent, ..Settings::default() };
-        history.header.registers = Some(settings.setup());
-        history
-    })
+        Settings { protocol, workloads, failed_percent, ..Settings::default() }.setup()
+    };
+    header.registers = Some(setup(Protocol::Grpc));
+    header.groups = vec![(Group::Redis, setup(Protocol::Redis))];
 }

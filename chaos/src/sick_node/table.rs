@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::load::{KINDS, RATE, by_protocol, request_of};
+use super::load::{KINDS, RATE, describe_clients, request_of};
 use super::way::{SICK_NAME, Way};
 use crate::checkers::judge_writes;
 use crate::history::registers::Purpose;
@@ -50,7 +50,7 @@ impl Row {
     /// `lags` has the number of each request, and how late it started.
     pub fn new(
         way: Way,
-        history: History,
+        mut history: History,
         lags: &[(u32, Duration)],
         statuses: Vec<String>,
     ) -> Self {
@@ -58,7 +58,8 @@ impl Row {
         let unseen = history.faults.iter().filter_map(|event| event.unseen.as_ref());
         let mut invalid: Vec<_> = unseen.map(|why| format!("not confirmed: {why}")).collect();
         let (cells, mut violations, mut lost) = (cells(&history), Vec::new(), 0);
-        for judgement in by_protocol(history).iter().flat_map(judge_writes) {
+        describe_clients(&mut history.header);
+        for judgement in judge_writes(&history) {
             lost += judgement.violations.iter().filter(|it| it.lost).count();
             let shown = judgement.violations.iter().take(SHOWN_MAX);
             violations.extend(shown.map(|it| format!("{} {}: {}", judgement.id, it.key, it.what)));

@@ -1,7 +1,9 @@
 //! The verdict over rows and histories that break one rule each.
 
 use super::*;
-use crate::history::registers::{self, Call, Op, Reply, Request, Response, Version, Workload};
+use crate::history::registers::{
+    self, Call, Group, Op, Reply, Request, Response, Version, Workload,
+};
 use crate::history::testing::{failed, fault, history, last, write};
 
 const NAMED: &str = "DEGRADED: 4,096 under-replicated and 0 unavailable partitions; down: node-2";
@@ -36,7 +38,7 @@ fn call(key: &str, purpose: Purpose, t_us: u64, count: Option<u64>) -> Op {
     let call = Call {
         t_us,
         op: 0,
-        group: crate::history::registers::Group::Main,
+        group: if key.starts_with("redis/") { Group::Redis } else { Group::Main },
         workload,
         purpose,
         node,

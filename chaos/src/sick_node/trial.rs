@@ -8,7 +8,7 @@ use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::load::{Load, by_protocol};
+use super::load::Load;
 use super::table::{GRACE_S, LEAD_IN_S, Row};
 use super::way::{SICK, SICK_NAME, Sickness, Way};
 use crate::caller::Nodes;
@@ -127,7 +127,7 @@ impl Trial<'_> {
     /// Reads every key, also through the healed node, and returns the complete history.
     async fn read_back(&self) -> anyhow::Result<History> {
         let path = self.plan.dir.join(HISTORY);
-        let [grpc, redis] = by_protocol(History::read(&path)?);
+        let history = History::read(&path)?;
         let settle = Settle {
             nodes: self.nodes.clone(),
             watch: self.watch.clone(),
@@ -137,9 +137,9 @@ impl Trial<'_> {
             compares_every: COMPARES_EVERY,
         };
         tokio::join!(
-            settle.read_back(&grpc, Event::Final),
-            registers::read_back(&self.load.grpc, &grpc),
-            registers::read_back(&self.load.redis, &redis),
+            settle.read_back(&history, Event::Final),
+            registers::read_back(&self.load.grpc, &history),
+            registers::read_back(&self.load.redis, &history),
         );
         self.recorder.finish()?;
         History::read(&path)
