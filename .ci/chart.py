@@ -178,7 +178,8 @@ def check_values(helm: str) -> None:
     refuses(helm, "replicas=2", ["config.replication.replicas=2"])
     refuses(helm, "security.users.shop={read}", ["security.mode is off"])
     refuses(helm, "config.replication.min_zones=3,config.replication.partitions=16385", ["min_zones", "partitions"])
-    refuses(helm, "config.memory.budget=8GiB", ["budget (8GiB) must be below"])
+    for budget in "8GiB", "8 gib", "8388608KiB", "8589934592":
+        refuses(helm, f"config.memory.budget={budget}", [f"budget ({budget}) must be below"])
 
 
 def check_target_ports(helm: str) -> None:

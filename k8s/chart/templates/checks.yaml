@@ -42,8 +42,8 @@
 {{- if and $limit (gt (include "coterie.bytes" $request | int64) (include "coterie.bytes" $limit | int64)) }}
   {{- fail (printf "resources.requests.memory (%s) exceeds resources.limits.memory (%s), so no pod could start. Set both." $request $limit) }}
 {{- end }}
-{{- $budget := dig "config" "memory" "budget" "auto" .Values.AsMap | toString }}
-{{- if and $limit (ge (include "coterie.bytes" (trimSuffix "B" $budget) | int64) (include "coterie.bytes" $limit | int64)) }}
+{{- $budget := dig "config" "memory" "budget" "auto" .Values.AsMap | toJson | trimAll "\"" }}
+{{- if and $limit (ge (include "coterie.bytes" $budget | int64) (include "coterie.bytes" $limit | int64)) }}
   {{- fail (printf "config.memory.budget (%s) must be below resources.limits.memory (%s), or the pods run out of memory." $budget $limit) }}
 {{- end }}
 {{- with .Values.security }}
