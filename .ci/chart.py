@@ -180,6 +180,14 @@ def check_values(helm: str) -> None:
     refuses(helm, "config.replication.min_zones=3,config.replication.partitions=16385", ["min_zones", "partitions"])
     for budget in "8GiB", "8 gib", "8388608KiB", "8589934592":
         refuses(helm, f"config.memory.budget={budget}", [f"budget ({budget}) must be below"])
+    refuses(
+        helm,
+        "config.memory.budget=lots,config.hints.max_bytes=auto,config.timeouts.request=5,config.scrub.interval=1M",
+        ["budget", "max_bytes", "request", "interval"],
+    )
+    texts = {key: DEFAULTS[key] for key in offered if isinstance(DEFAULTS[key], str)}
+    render(helm, ",".join(f"config.{key}={value}" for key, value in texts.items()))
+    render(helm, "config.scrub.interval=0,config.collection.interval=1h 30min,config.hints.max_bytes=1.5GB")
 
 
 def check_target_ports(helm: str) -> None:
