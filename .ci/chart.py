@@ -187,7 +187,7 @@ def check_values(helm: str) -> None:
     )
     texts = {key: DEFAULTS[key] for key in offered if isinstance(DEFAULTS[key], str)}
     render(helm, ",".join(f"config.{key}={value}" for key, value in texts.items()))
-    render(helm, "config.scrub.interval=0,config.collection.interval=1h 30min,config.hints.max_bytes=1.5GB")
+    render(helm, "config.scrub.interval=0s,config.collection.interval=1h 30min,config.hints.max_bytes=1.5GB")
 
 
 def check_target_ports(helm: str) -> None:
