@@ -62,6 +62,37 @@ fn requests_avoid_a_single_slow_link() {
 }
 
 #[test]
+fn stalls_of_sound_disks_do_not_hide_a_slow_node() {
+    for sickness in [Sickness::SlowLinks(SECOND / 20), Sickness::SlowCommits(SECOND / 10)] {
+        let mut run = cluster(3);
+        let (slow, sound) = ([run.sick], [1, 2].map(|step| (run.sick + step) % 3));
+        run.world.sicken(run.sick, sickness);
+        for round in 0..8 {
+            let expected = (round * 5 * SECOND >= GRACE).then_some(&slow[..]);
+            for node in sound {
+                run.world.sicken(node, Sickness::SlowCommits(SECOND / 10));
+            }
+            run.load(SECOND, expected).unwrap();
+            for node in sound {
+                run.world.cure(node);
+            }
+            run.load(4 * SECOND, expected).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_node_that_restarts_while_all_slow_down_is_not_slow() {
+    let mut run = cluster(3);
+    run.is_heavy = true;
+    run.world.kill(run.sick);
+    run.load(GRACE, None).unwrap();
+    (0..3).for_each(|node| run.world.sicken(node, Sickness::SlowCommits(SECOND / 25)));
+    run.world.start(run.sick);
+    run.load(2 * GRACE, Some(&[])).unwrap();
+}
+
+#[test]
 fn a_distant_node_is_not_slow() {
     let mut run = cluster(3);
     run.world.kill(run.sick);

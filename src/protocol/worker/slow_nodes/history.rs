@@ -39,11 +39,22 @@ impl History {
         self.samples.retain(|(at, _)| now.micros_since(*at) < WINDOW);
     }
 
+    /// Whether the samples cover the window, which they do not just after a restart.
+    pub fn is_full(&self, now: Mono) -> bool {
+        self.samples.front().is_some_and(|(at, _)| now.micros_since(*at) >= WINDOW - SECOND)
+    }
+
     /// The 90th percentile, if there is a sample.
     pub fn tail(&self) -> Option<u64> {
         let mut times: Vec<u64> = self.samples.iter().map(|(_, micros)| *micros).collect();
         let rank = times.len().checked_sub(1)? - times.len() / 12;
         Some(*times.select_nth_unstable(rank).1)
+    }
+
+    /// The longest time among the fastest `count` consecutive samples, if there are that many.
+    pub fn at_best(&self, count: usize) -> Option<u64> {
+        let peak = |end: usize| self.samples.range(end - count..end).map(|it| it.1).max();
+        (count..=self.samples.len()).filter_map(peak).min()
     }
 
     /// Returns whether the node is a suspect, if samples above `limit` are late.

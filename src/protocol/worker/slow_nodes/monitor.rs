@@ -26,6 +26,10 @@ const OVERLAP_MS: u64 = 500;
 const LATE_FACTOR: u64 = 4;
 /// It must also take this part of the replica timeout. Scheduling alone causes smaller differences.
 const LATE_DIVISOR: u64 = 10;
+/// A node is steadily late if even its best second is late against the others' best three seconds. The
+/// lengths differ by more than [`PROBE_MS`], so a fault of all nodes does not single out the first to notice.
+const STEADY_SAMPLES: usize = 4;
+const CALM_SAMPLES: usize = 12;
 
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -146,21 +150,23 @@ impl Monitor {
     fn suspicions(&mut self, view: &View, env: &Env) -> Vec<Suspicion> {
         let now = env.now.mono;
         self.members.values_mut().for_each(|member| member.history.forget_old(now));
-        let tails = self.members.iter().filter_map(|(id, it)| Some((it.history.tail()?, *id)));
-        let mut tails: Vec<(u64, NodeId)> = tails.collect();
-        tails.sort_unstable();
+        let tails = self.rank(History::tail);
+        let calm = self.rank(|history| history.at_best(CALM_SAMPLES).or(history.tail()));
         let mut distances: Vec<u64> =
             self.members.values().filter_map(|it| it.distance(env)).collect();
         distances.sort_unstable();
         let detour = distances.get(distances.len() / 2).copied().unwrap_or(0);
         self.suspects.clear();
         for (&node, member) in &mut self.members {
-            let others = || tails.iter().filter(|(_, other)| *other != node);
-            let usual = others().nth(others().count() / 2).map_or(u64::MAX, |(tail, _)| *tail);
             // Long links vary more, and avoiding a node must be worth the way to another.
             let margin = member.distance(env).unwrap_or(0).max(detour);
-            let limit = usual.saturating_mul(LATE_FACTOR).max(late_min(env) + margin);
-            if member.history.judge(limit, now) {
+            let limit = |times| {
+                median_without(node, times).saturating_mul(LATE_FACTOR).max(late_min(env) + margin)
+            };
+            // A brief stall raises the others' tails for a whole window, and must not excuse a steady fault.
+            let is_steady = member.history.is_full(now)
+                && member.history.at_best(STEADY_SAMPLES) > Some(limit(&calm));
+            if member.history.judge(limit(if is_steady { &calm } else { &tails }), now) {
                 self.suspects.push(node);
             }
         }
@@ -169,6 +175,14 @@ impl Monitor {
             suspects.iter().map(move |&of| Suspicion { by, of })
         };
         tails.iter().flat_map(raised_by).collect()
+    }
+
+    /// A statistic of each member that has it, in ascending order.
+    fn rank(&self, statistic: impl Fn(&History) -> Option<u64>) -> Vec<(u64, NodeId)> {
+        let times = self.members.iter().filter_map(|(id, it)| Some((statistic(&it.history)?, *id)));
+        let mut times: Vec<_> = times.collect();
+        times.sort_unstable();
+        times
     }
 }
 
@@ -211,6 +225,11 @@ impl Member {
         self.history.add(now, delay.saturating_add(pong.disk_micros));
         self.suspects = pong.suspects;
     }
+}
+
+fn median_without(node: NodeId, ranked: &[(u64, NodeId)]) -> u64 {
+    let others = || ranked.iter().filter(|(_, other)| *other != node);
+    others().nth(others().count() / 2).map_or(u64::MAX, |(time, _)| *time)
 }
 
 fn late_min(env: &Env) -> u64 {
