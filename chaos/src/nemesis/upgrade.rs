@@ -173,7 +173,6 @@ mod tests {
     #[test]
     fn a_refusal_must_name_exactly_the_old_nodes() {
         let asks = |reason: &str, message: &str| {
-            let (reason, message) = (reason.to_owned(), message.to_owned());
             let error = Error::new(Outcome::Known, reason, message);
             asks_for_upgrade(&Response::Error(error), &["node-1", "node-10"], &["node-0"])
         };

@@ -36,7 +36,7 @@ labels:
 
 {{/* The bytes in a quantity such as 1.5Gi, or in a size setting such as 512 MiB. */}}
 {{- define "coterie.bytes" -}}
-{{- $text := toJson . | trimAll "\"" | nospace | upper | trimSuffix "B" }}
+{{- $text := toString . | nospace | upper | trimSuffix "B" }}
 {{- $bytes := regexFind "^[0-9.]+" $text | float64 }}
 {{- range until (get (dict "K" 1 "M" 2 "G" 3 "T" 4 "P" 5) (regexFind "[KMGTP]" $text) | int) }}
   {{- $bytes = mulf $bytes (ternary 1024 1000 (hasSuffix "I" $text)) }}

@@ -151,7 +151,7 @@ impl Monitor {
         let now = env.now.mono;
         self.members.values_mut().for_each(|member| member.history.forget_old(now));
         let tails = self.rank(History::tail);
-        let calm = self.rank(|history| history.at_best(CALM_SAMPLES).or(history.tail()));
+        let calm = self.rank(|history| history.at_best(CALM_SAMPLES).or_else(|| history.tail()));
         let mut distances: Vec<u64> =
             self.members.values().filter_map(|it| it.distance(env)).collect();
         distances.sort_unstable();
