@@ -27,7 +27,7 @@ impl Worker {
     /// Counters since the start, and current gauges.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let (env, hints) = (&self.cx.env, self.hints.usage());
+        let (env, hints) = (&self.cx.env, self.hints.held(&self.cx).total());
         Stats {
             in_flight: (self.coordinator.in_flight()
                 + self.forwarder.in_flight()
@@ -47,7 +47,8 @@ impl Worker {
 
     /// The number and the bytes of the hints for each target that has any.
     pub(crate) fn hint_usage(&self) -> Vec<(NodeName, u64, u64)> {
-        let usage = self.hints.usage_by_target().filter(|(_, usage)| usage.count > 0);
+        let held = self.hints.held(&self.cx);
+        let usage = held.by_target().filter(|(_, usage)| usage.count > 0);
         usage.map(|(target, usage)| (target.clone(), usage.count, usage.bytes)).collect()
     }
 

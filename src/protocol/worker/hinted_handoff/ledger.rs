@@ -12,7 +12,7 @@ pub struct Usage {
 }
 
 /// Accounts for hints by target.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Ledger {
     usage: BTreeMap<NodeName, Usage>,
     /// Targets whose count may be wrong, because a commit was refused or a hint was corrupt.

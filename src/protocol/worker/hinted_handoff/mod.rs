@@ -45,12 +45,19 @@ pub struct HintedHandoff {
 
 /// Accounting.
 impl HintedHandoff {
+    /// The usage once all queued commits are durable.
     pub fn usage(&self) -> Usage {
         self.ledger.total()
     }
 
-    pub fn usage_by_target(&self) -> impl Iterator<Item = (&NodeName, &Usage)> {
-        self.ledger.by_target()
+    /// The hints to report. A delivered one counts until its deletion is durable, because listings
+    /// still show it and a restart would bring it back.
+    pub fn held(&self, cx: &Context) -> Ledger {
+        let mut held = self.ledger.clone();
+        for (target, bytes) in cx.store.hints_being_deleted() {
+            held.record(target, None, Some(bytes));
+        }
+        held
     }
 
     /// Every target for which hints may be stored.

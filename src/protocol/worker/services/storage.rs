@@ -37,7 +37,7 @@ use crate::protocol::worker::continuation::{
     stored_hash,
 };
 use crate::protocol::worker::interface::WorkerEffect;
-use crate::types::{Key, Partition, RecordHash};
+use crate::types::{Key, NodeName, Partition, RecordHash};
 
 /// The largest page of records, whatever size a peer asks for.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -553,6 +553,16 @@ impl Storage {
     /// Bytes of hints that pending commits will free, unless the store refuses them.
     pub fn hint_bytes_freeing(&self) -> u64 {
         self.hint_bytes_freeing
+    }
+
+    /// The target and size of each hint whose newest pending commit deletes it.
+    pub fn hints_being_deleted(&self) -> impl Iterator<Item = (&NodeName, u64)> {
+        self.commits.iter().filter_map(|(id, commit)| {
+            let HintChange { before: Some(bytes), after: None } = commit.hint else { return None };
+            let record = commit.record.as_ref()?;
+            let is_newest = self.loaded(record)?.last_commit == *id;
+            is_newest.then_some((record.hint_for.as_ref()?, bytes))
+        })
     }
 
     /// The key and previous hash of each pending commit of a partition's records, in order.

@@ -369,3 +369,26 @@ fn a_page_that_comes_late_is_not_taken_for_one_of_the_next_replay() {
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.hints(0), 0);
 }
+
+/// `status` reads the gauges and `hints` reads the store, so the gauges must not run ahead.
+#[test]
+fn a_delivered_hint_is_counted_until_its_deletion_is_durable() {
+    let gauges = |cluster: &Cluster| {
+        let stats = cluster.stats(0);
+        (stats.hints_held, stats.hint_bytes, cluster.workers[0].hint_usage())
+    };
+    let mut cluster = Cluster::new(3, 3);
+    cluster.kill(2);
+    cluster.set(0, &key("k"), "v");
+    let before = gauges(&cluster);
+    assert_eq!(before.0, 1);
+
+    cluster.nodes[0].held = true;
+    cluster.restart(2);
+    cluster.pass(2 * SECOND);
+    assert_eq!((cluster.stats(0).hints_replayed, cluster.hints(0)), (1, 1));
+    assert_eq!(gauges(&cluster), before);
+
+    cluster.release(0);
+    assert_eq!((cluster.hints(0), gauges(&cluster)), (0, (0, 0, vec![])));
+}
