@@ -32,7 +32,7 @@ const FOR_REDIS_KEYS: [(&str, &str, &str); 7] = [
     (
         "R7",
         "K7",
-        "a rolling restart causes no unknown Redis outcome (on Kubernetes, clients reconnect every 2 s)",
+        "a rolling restart causes no unknown Redis outcome (on Kubernetes, clients reconnect often)",
     ),
 ];
 
