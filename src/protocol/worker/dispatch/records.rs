@@ -102,9 +102,11 @@ impl Worker {
         if id.hint_for.is_some() {
             cx.env.stats.records_lost += 1;
             cx.env.event(WorkerEvent::RecordLost(id.partition, id.key.clone()));
-            // Its size is unknown, so the target's hints are recounted before the next replay.
-            self.hints.on_change_refused(id, HintChange { before: None, after: Some(0) }, cx);
-            return cx.store.commit(changes, Waiter::None, &mut cx.env);
+            // Its original size is unknown, so its bytes count until a replay finds no hints.
+            let hint = HintChange { before: Some(0), after: None };
+            self.hints.on_uncertain_change(id, hint, cx);
+            let commit = Commit { record: Some(id.clone()), hint, ..Commit::default() };
+            return cx.store.commit_record(commit, changes, &mut cx.env);
         }
         cx.note_record_lost(id);
         // Without the marker in the same commit, a restart would treat the key as absent.

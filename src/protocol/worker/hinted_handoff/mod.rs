@@ -50,8 +50,8 @@ impl HintedHandoff {
         self.ledger.total()
     }
 
-    /// The hints to report. A delivered one counts until its deletion is durable, because listings
-    /// still show it and a restart would bring it back.
+    /// What the gauges report. A hint counts until its deletion is durable, because `coterie hints`
+    /// reads the store, and a restart would bring it back.
     pub fn held(&self, cx: &Context) -> Ledger {
         let mut held = self.ledger.clone();
         for (target, bytes) in cx.store.hints_being_deleted() {
@@ -135,8 +135,13 @@ impl HintedHandoff {
 
     /// Reverts a change whose commit was refused. Ignores records that are not hints.
     pub fn on_change_refused(&mut self, id: &RecordId, change: HintChange, cx: &mut Context) {
+        self.on_uncertain_change(id, HintChange { before: change.after, after: change.before }, cx);
+    }
+
+    /// Accounts for a change after which only a replay can show that the target has no hints left.
+    pub fn on_uncertain_change(&mut self, id: &RecordId, change: HintChange, cx: &mut Context) {
         let Some(target) = &id.hint_for else { return };
-        self.ledger.record(target, change.after, change.before);
+        self.ledger.record(target, change.before, change.after);
         self.ledger.mark_uncertain(target);
         self.schedule(target, cx);
     }

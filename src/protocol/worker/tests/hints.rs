@@ -392,3 +392,27 @@ fn a_delivered_hint_is_counted_until_its_deletion_is_durable() {
     cluster.release(0);
     assert_eq!((cluster.hints(0), gauges(&cluster)), (0, (0, 0, vec![])));
 }
+
+#[test]
+fn a_damaged_hint_is_counted_until_its_deletion_is_durable() {
+    let mut cluster = Cluster::new(3, 3);
+    let key = key("k");
+    cluster.kill(2);
+    cluster.set(0, &key, "v");
+    let hint = RecordId::hint(&name(2), key.partition(64), &key).store_key();
+    cluster.nodes[0].disk.insert((Space::Hints, hint), Bytes::from_static(b"damaged"));
+
+    cluster.nodes[0].held = true;
+    cluster.restart(2);
+    cluster.pass(3 * SECOND);
+    assert_eq!((cluster.stats(0).hints_held, cluster.stats(0).records_lost), (1, 1));
+
+    cluster.nodes[0].refuses = true;
+    cluster.release(0);
+    assert_eq!((cluster.stats(0).hints_held, cluster.hints(0)), (1, 1));
+
+    cluster.nodes[0].refuses = false;
+    cluster.pass(3 * SECOND);
+    let stats = cluster.stats(0);
+    assert_eq!((stats.hints_held, stats.hint_bytes, cluster.hints(0)), (0, 0, 0));
+}
