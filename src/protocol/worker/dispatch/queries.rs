@@ -34,7 +34,10 @@ impl Worker {
                 + self.registers.in_flight()) as u64,
             hints_held: hints.count,
             hint_bytes: hints.bytes,
-            partitions_rebuilding: rebuild::partitions_rebuilding(&self.cx),
+            partitions_rebuilding: rebuild::partitions_rebuilding(
+                &self.rebuild.partitions,
+                &self.cx,
+            ),
             trees_unknown: self.trees.unknown_count() as u64,
             rounds_open: self.gc.open_rounds(),
             round_age_micros_max: self.gc.round_age_micros_max(env.now.mono),
@@ -80,7 +83,7 @@ impl Worker {
 
     /// Which of this worker's partitions are known to be in sync, and since when.
     pub fn repair_report(&mut self) -> RepairReport {
-        rebuild::repair_report(&self.trees, &mut self.cx)
+        rebuild::repair_report(&self.rebuild.partitions, &self.trees, &mut self.cx)
     }
 
     /// The name, length and limit of each anti-entropy queue.

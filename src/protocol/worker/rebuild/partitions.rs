@@ -193,16 +193,21 @@ impl PartitionRebuild {
             let is_unmarking = |it| self.unmarking.contains(&it);
             if ![arc, arc.registers()].into_iter().any(|it| is_due(it, cx) || is_unmarking(it)) {
                 cx.env.stats.partitions_rebuilt += 1;
-                let is_lost = |arc: &Partition| is_due(*arc, cx) || is_due(arc.registers(), cx);
-                let unmarking = self.unmarking.iter().map(|it| it.ordinary());
-                let unmarking: BTreeSet<_> = unmarking.filter(|arc| !is_lost(arc)).collect();
-                let remaining = lost_arc_count(cx) + unmarking.len();
+                let remaining = self.remaining(cx);
                 cx.env.event(WorkerEvent::PartitionRebuilt(arc, remaining));
             }
         } else {
             cx.losses.note_lost(partition);
             self.retry_later(cx);
         }
+    }
+
+    /// The number of partitions that are lost or still marked as lost, in either key space.
+    pub fn remaining(&self, cx: &Context) -> usize {
+        let is_lost = |arc: &Partition| is_due(*arc, cx) || is_due(arc.registers(), cx);
+        let unmarking = self.unmarking.iter().map(|it| it.ordinary());
+        let unmarking: BTreeSet<_> = unmarking.filter(|arc| !is_lost(arc)).collect();
+        lost_arc_count(cx) + unmarking.len()
     }
 
     /// Sends queued notices while there is room.
@@ -315,9 +320,9 @@ impl PartitionRebuild {
 }
 
 /// The number of partitions that wait for a rebuild. A non-member rebuilds nothing.
-pub fn partitions_rebuilding(cx: &Context) -> u64 {
+pub fn partitions_rebuilding(rebuild: &PartitionRebuild, cx: &Context) -> u64 {
     let rebuilds = cx.env.view().is_none_or(|view| view.is_member());
-    if rebuilds { lost_arc_count(cx) as u64 } else { 0 }
+    if rebuilds { rebuild.remaining(cx) as u64 } else { 0 }
 }
 
 /// The ordinary partitions that wait for a rebuild, or whose register partitions do.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::iter;
 
-use super::partitions::lost_arcs;
+use super::partitions::{PartitionRebuild, lost_arcs};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::RepairReport;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
@@ -15,13 +15,17 @@ use crate::protocol::worker::services::Context;
 use crate::types::{NodeName, Partition, Wall};
 
 /// The repair state of one worker's partitions.
-pub fn repair_report(trees: &MerkleTrees, cx: &mut Context) -> RepairReport {
-    let (lost, mut report) = (lost_arcs(cx), RepairReport::default());
-    report.rebuilding = lost.len() as u64;
+pub fn repair_report(
+    rebuild: &PartitionRebuild,
+    trees: &MerkleTrees,
+    cx: &mut Context,
+) -> RepairReport {
+    let mut report =
+        RepairReport { rebuilding: rebuild.remaining(cx) as u64, ..RepairReport::default() };
     // Operators see one partition for both key spaces.
     let has_registers = cx.env.has_level(FeatureLevel::REGISTERS);
     let spaces = |arc: Partition| iter::once(arc).chain(has_registers.then(|| arc.registers()));
-    for arc in lost {
+    for arc in lost_arcs(cx) {
         let awaited: BTreeSet<_> = spaces(arc).flat_map(|it| awaited_replicas(it, cx)).collect();
         for replica in awaited {
             *report.waits_for.entry(replica).or_default() += 1;
