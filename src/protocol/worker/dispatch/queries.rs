@@ -55,11 +55,13 @@ impl Worker {
         usage.map(|(target, usage)| (target.clone(), usage.count, usage.bytes)).collect()
     }
 
-    /// The partitions in which this worker's copy of some key does not count toward a read quorum.
+    /// The partitions in which this worker's copy of some key does not count toward a read quorum,
+    /// or would not after a restart.
     pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
         let all = self.cx.env.view().into_iter().flat_map(|view| view.all_partitions());
-        let all = all.filter(|&it| self.cx.is_any_rebuilding(it) && self.cx.env.is_replica(it));
-        all.collect()
+        let rebuilds =
+            |it| self.cx.is_any_rebuilding(it) || self.rebuild.partitions.is_unmarking(it);
+        all.filter(|&it| rebuilds(it) && self.cx.env.is_replica(it)).collect()
     }
 
     /// How many offers were matched, refused and abandoned.

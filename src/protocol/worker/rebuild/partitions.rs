@@ -190,8 +190,8 @@ impl PartitionRebuild {
             }
             // Operators see one partition for both key spaces.
             let arc = partition.ordinary();
-            let is_unmarking = |it| self.unmarking.contains(&it);
-            if ![arc, arc.registers()].into_iter().any(|it| is_due(it, cx) || is_unmarking(it)) {
+            if ![arc, arc.registers()].into_iter().any(|it| is_due(it, cx) || self.is_unmarking(it))
+            {
                 cx.env.stats.partitions_rebuilt += 1;
                 let remaining = self.remaining(cx);
                 cx.env.event(WorkerEvent::PartitionRebuilt(arc, remaining));
@@ -200,6 +200,11 @@ impl PartitionRebuild {
             cx.losses.note_lost(partition);
             self.retry_later(cx);
         }
+    }
+
+    /// Whether the removal of a partition's marker is not durable yet.
+    pub fn is_unmarking(&self, partition: Partition) -> bool {
+        self.unmarking.contains(&partition)
     }
 
     /// The number of partitions that are lost or still marked as lost, in either key space.

@@ -520,16 +520,18 @@ fn records_that_are_lost_together_share_a_notice() {
 #[test]
 fn a_partition_is_reported_as_rebuilding_until_its_marker_is_removed() {
     let reported = |cluster: &mut Cluster| {
-        (cluster.stats(0).partitions_rebuilding, cluster.workers[0].repair_report().rebuilding)
+        let worker = &mut cluster.workers[0];
+        let listed = worker.incomplete_partitions().len() as u64;
+        [worker.stats().partitions_rebuilding, worker.repair_report().rebuilding, listed]
     };
     let mut cluster = Cluster::new(3, 3).comparing();
     cluster.nodes[0].held = true;
     cluster.lose_while_running(0, Partition(5));
     cluster.deliver();
     while cluster.is_marked(0) {
-        assert_eq!(reported(&mut cluster), (1, 1));
+        assert_eq!(reported(&mut cluster), [1; 3]);
         cluster.flush_one(0);
         cluster.deliver();
     }
-    assert_eq!((reported(&mut cluster), cluster.stats(0).partitions_rebuilt), ((0, 0), 1));
+    assert_eq!((reported(&mut cluster), cluster.stats(0).partitions_rebuilt), ([0; 3], 1));
 }
