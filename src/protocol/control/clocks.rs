@@ -192,7 +192,11 @@ impl Clocks {
         let local = ClockBase::of(now);
         let answer = |peer: &Heard| self.probes.reading(peer.id, now.mono);
         let poll = Poll::new(local, members, members.connected().filter_map(answer).collect());
-        let differs = |peer: &&Heard| peer.clock.distance_ms(local) > TOLERANCE_MS;
+        // A corrected clock differs until it is probed again, because the poll still has its old reading.
+        let differs = |peer: &&Heard| {
+            let probed_ms = answer(peer).map_or(0, |it| it.wall.distance_ms(local));
+            peer.clock.distance_ms(local).max(probed_ms) > TOLERANCE_MS
+        };
         let dissenters = members.connected().filter(differs).count();
         let near = members.connected().count() - dissenters;
         let is_backed = near + usize::from(members.includes_me) >= majority(members.count)
@@ -453,6 +457,34 @@ mod tests {
         };
         assert!(is_unknown(3, &[400]) && is_unknown(3, &[90_000]));
         assert!(!is_unknown(1, &[]) && !is_unknown(3, &[50]) && !is_unknown(3, &[400, 800]));
+    }
+
+    #[test]
+    fn a_starting_node_does_not_adopt_a_clock_that_has_been_corrected_since_its_probe() {
+        let at = |ms: u64| Now { mono: Mono(ms * 1000), wall: Wall(START_MS + ms) };
+        let (id, right) = (NodeId(1), ClockBase::of(at(0)));
+        for wrong in [right.plus(700), right.minus(700)] {
+            let mut clocks = Clocks::new(60_000);
+            let hear = |(ms, clock, is_answer): (u64, ClockBase, bool)| {
+                let now = at(ms);
+                if is_answer {
+                    clocks.probes.on_answer(id, now.mono, now.mono, clock.read(now), None);
+                }
+                let heard = vec![Heard { id, is_connected: true, is_older_build: false, clock }];
+                clocks.compare(now, &Members { count: 3, includes_me: true, heard })
+            };
+            let messages = [
+                (0, wrong, false),
+                (1_500, wrong, true),
+                (1_600, right, false),
+                (2_000, right, true),
+            ];
+            let [_, _, between, last] = messages.map(hear);
+            let now = at(2_000);
+            let range = |clock: ExpiryClock| clock.earliest(now)..=clock.expiry(now, 0);
+            assert!(range(between).contains(&now.wall), "{between:?}");
+            assert_eq!(range(last), now.wall..=now.wall);
+        }
     }
 
     #[test]

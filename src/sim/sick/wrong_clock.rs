@@ -233,6 +233,11 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_that_is_corrected_while_a_restarted_node_disputes_it_changes_no_ttl() {
+        assert!(check_wrong_clock(1_603_913, TraceMode::Hash, None).0.unwrap() > 0);
+    }
+
+    #[test]
     fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
         let run = |seed| {
             check_wrong_clock(seed, TraceMode::Hash, Some(RegisterDefect::TrustLocalClock)).0.err()
