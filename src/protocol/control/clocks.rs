@@ -192,7 +192,7 @@ impl Clocks {
         let local = ClockBase::of(now);
         let answer = |peer: &Heard| self.probes.reading(peer.id, now.mono);
         let poll = Poll::new(local, members, members.connected().filter_map(answer).collect());
-        // A corrected clock differs until it is probed again, because the poll still has its old reading.
+        // A corrected clock still differs while the poll has its old reading.
         let differs = |peer: &&Heard| {
             let probed_ms = answer(peer).map_or(0, |it| it.wall.distance_ms(local));
             peer.clock.distance_ms(local).max(probed_ms) > TOLERANCE_MS
@@ -247,7 +247,8 @@ impl Clocks {
 
     /// Moves the cluster time as far as the poll demands, and decides whether the local clock shows it.
     fn adjust(&mut self, now: Now, mut time: ClockBase, members: &Members, poll: &Poll) {
-        if self.trusted.is_none() {
+        // A time that is only now adopted has not drifted.
+        if self.time.is_some() && self.trusted.is_none() {
             time = poll.without_drift(time);
         }
         if !(members.is_alone() && self.was_doubted_within(BLIP_MS_MAX, now)) {
@@ -484,6 +485,24 @@ mod tests {
             let range = |clock: ExpiryClock| clock.earliest(now)..=clock.expiry(now, 0);
             assert!(range(between).contains(&now.wall), "{between:?}");
             assert_eq!(range(last), now.wall..=now.wall);
+        }
+    }
+
+    #[test]
+    fn a_starting_node_does_not_adopt_a_wrong_clock_that_answers_first() {
+        let now = Now { mono: Mono(0), wall: Wall(START_MS) };
+        let right = ClockBase::of(now);
+        let peer =
+            |id, clock| Heard { id: NodeId(id), is_connected: true, is_older_build: false, clock };
+        for wrong in [right.plus(700), right.minus(700)] {
+            let mut clocks = Clocks::new(60_000);
+            clocks.probes.on_answer(NodeId(1), now.mono, now.mono, wrong.read(now), None);
+            let heard = vec![peer(1, wrong), peer(2, right)];
+            let members = Members { count: 3, includes_me: true, heard };
+            for _ in 0..2 {
+                let clock = clocks.compare(now, &members);
+                assert_eq!((clock.earliest(now), clock.expiry(now, 0)), (now.wall, now.wall));
+            }
         }
     }
 
