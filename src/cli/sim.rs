@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::exit::{Coded, Exit};
-use crate::sim::{self, Limits, Report, RunOptions, RunStats, Story, TraceMode};
+use crate::sim::{self, Limits, Report, RunConfig, RunStats, Story, TraceMode};
 use crate::term::{self, Output, Progress};
 
 /// Test the protocol in a deterministic simulation with injected faults
@@ -176,14 +176,8 @@ pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
     }
 }
 
-fn options(story: Option<Story>, trace: TraceMode, limits: Limits) -> RunOptions {
-    RunOptions {
-        trace,
-        limits,
-        story,
-        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-        defect: crate::node::seeded_defect(),
-    }
+fn options(story: Option<Story>, trace: TraceMode, limits: Limits) -> RunConfig {
+    RunConfig { trace, limits, story, defect: crate::node::seeded_defect() }
 }
 
 fn one(seed: u64, args: &SimArgs) -> anyhow::Result<Exit> {

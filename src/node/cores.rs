@@ -17,11 +17,10 @@ use crate::protocol::control::{
     ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, Identity, NotReady,
     SeedKind, Site,
 };
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
-use crate::protocol::worker::{Worker, WorkerConfig};
+use crate::protocol::worker::{Worker, WorkerOptions};
 use crate::types::{Boot, Mono, NodeId, Now, Stamp, Wall};
 use crate::{api, http, redis};
 
@@ -62,15 +61,14 @@ pub(super) fn worker(
     boot: Boot,
     clock: Stamp,
 ) -> Worker {
-    Worker::new(WorkerConfig {
+    Worker::with_options(WorkerOptions {
         index,
         workers,
         tuning: settings.tuning(workers),
         boot,
         clock,
         seed: rand::random(),
-        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-        defect: seeded_defect(),
+        defects: seeded_defect().into(),
     })
     .with_interpreter(redis::INTERPRETER)
     .with_min_zones(settings.min_zones)
@@ -113,11 +111,12 @@ fn seed_kind(seeds: &[Seed]) -> SeedKind {
 
 /// The defect that the environment asks for, by its variant's name: so that what watches a cluster
 /// from outside can be tested on real processes, too, and any defect hunted by any number of seeds.
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-pub(crate) fn seeded_defect() -> Option<Defect> {
-    let name = std::env::var("COTERIE_SEEDED_DEFECT").ok()?;
-    let found =
-        Defect::ALL.into_iter().find(|defect| format!("{defect:?}").eq_ignore_ascii_case(&name));
+pub(crate) fn seeded_defect() -> Option<SeededDefect> {
+    let name = std::env::var("COTERIE_SEEDED_DEFECT").ok().filter(|_| SeededDefect::ENABLED)?;
+    let found = SeededDefect::ALL
+        .iter()
+        .copied()
+        .find(|defect| format!("{defect:?}").eq_ignore_ascii_case(&name));
     Some(found.unwrap_or_else(|| panic!("there is no defect `{name}`")))
 }
 

@@ -69,7 +69,6 @@ mod wires;
 
 pub use compat::{Cores, RealCores, Serve, Services, Start, run, serve};
 pub(crate) use cores::run_server;
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 pub(crate) use cores::seeded_defect;
 pub use ending::{ComesBack, Ending, Failed};
 pub use handle::NodeHandle;

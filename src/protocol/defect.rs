@@ -1,12 +1,25 @@
-//! Seeded defects: the checkers' own test.
+//! Seeded defects: deliberate bugs that test the checkers.
 //!
-//! Each is a mistake that a real system made. In debug builds, and with the feature `seeded-defects`, a
-//! core can be told to make one of them, and the simulator must notice it within 1,500 seeds (see
-//! `sim::defects`). In any other build no defect can be chosen and the compiler removes the questions.
+//! Debug builds and builds with the feature `seeded-defects` can enable them. The simulator must catch
+//! each one (see `sim::defects`). In other builds, the compiler removes them.
 
-/// A mistake that a core makes on purpose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Defect {
+pub use super::compat::Defect;
+
+macro_rules! seeded_defects {
+    ($($(#[$doc:meta])* $name:ident,)+) => {
+        /// A deliberate bug.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum SeededDefect {
+            $($(#[$doc])* $name,)+
+        }
+
+        impl SeededDefect {
+            pub(crate) const ALL: &[Self] = &[$(Self::$name),+];
+        }
+    };
+}
+
+seeded_defects! {
     /// Acknowledge a write before its commit is durable.
     AckBeforeFsync,
     /// Acknowledge a merge that equals what is queued, before that is durable.
@@ -73,49 +86,104 @@ pub enum Defect {
     TakeUntold,
     /// Let trackers count by the number of a placement version, whatever its hash.
     BareTrackers,
+    /// A replica accepts a state from a ballot below its promise.
+    AcceptIgnoresPromise,
+    /// A replica that never answers an Accept counts as in sync.
+    LostAcceptIgnored,
+    /// A replica votes before its commit is durable.
+    AckBeforeSync,
+    /// The ballot of an Accept is checked on arrival, not when its merge runs.
+    BallotCheckedOnArrival,
+    /// A Prepare for the promised ballot is granted again.
+    GrantEqualBallot,
+    /// The proposer answers a read from its own copy alone.
+    ReadWithoutCheck,
+    /// A read is answered after a check that began before the read arrived.
+    JoinRunningCheck,
+    /// Any promise that comes with a forwarded read counts as a vote.
+    AnyPromiseConfirms,
+    /// Such a vote also counts for the other requests of its batch.
+    ConfirmationShared,
+    /// Such a vote is cast while several placement versions are live.
+    ConfirmDuringRingChange,
+    /// Equal Merkle roots on a majority settle a partition.
+    MajoritySettles,
+    /// A replica reports its Merkle root while commits are queued.
+    RootIgnoresQueue,
+    /// A partition stays settled when a repair or GC changes the proposer's copy.
+    SettledSurvivesRepair,
+    /// A partition stays settled when its replicas change or lose data.
+    SettledSurvivesView,
+    /// The proposer trusts its own copy from an earlier ballot.
+    TrustColdCopy,
+    /// Equal copies on a majority count as final.
+    EqualMeansChosen,
+    /// The proposer keeps its ballot after one of its records is found corrupt.
+    BallotSurvivesLoss,
+    /// An incomplete copy votes.
+    VoteWhileRebuilding,
+    /// A rebuild copies states but not the promise.
+    RebuildSkipsPromise,
+    /// A record is rebuilt without the queued commits of its sources.
+    RebuildIgnoresQueue,
+    /// Any majority is a quorum, without the proposer's own vote.
+    OwnVoteOptional,
+    /// A vote outlives its disk.
+    FencedVoteCounts,
+    /// A round needs a majority of the newest placement version only.
+    NewestVersionOnly,
+    /// A round keeps its old quorum when a placement version is added.
+    RoundSurvivesView,
+    /// A transfer copies states but not the promise.
+    TransferSkipsPromise,
+    /// The proposer continues after reads have left its placement version.
+    LeavingProposer,
+    /// A rebuild keeps its progress when the live placement versions change.
+    RebuildSurvivesView,
+    /// A state from before a closed GC round is merged.
+    AcceptAfterClose,
+    /// A key that only a majority lacks is reported absent without a tombstone.
+    MissIsFinal,
+    /// A Read is answered before the key's queued commits are durable.
+    ReadIgnoresQueue,
+    /// A write that may have started is sent again.
+    ResendUnknown,
+    /// An expired value is reported absent without a tombstone.
+    ExpiryNotAgreed,
+    /// A replica frees the values that have expired by its own clock.
+    FreeByLocalClock,
+    /// A node uses its own wall clock instead of the cluster time, in both key spaces.
+    TrustLocalClock,
+    /// A vote still counts after its replica has reported a loss.
+    LossNoticeIgnored,
+    /// A node that is known to be slow is used like any other.
+    SlowNodeKeepsWork,
+    /// `min_zones` counts a hint for its holder's zone, wherever it will be delivered.
+    HintStaysInZone,
+    /// A register write ignores `min_zones` once a majority has accepted it.
+    MajorityInOneZone,
+    /// A peer refuses an offer unless its copy equals the base.
+    OfferNeedsEqualCopy,
+    /// The coordinator stores its offer before a peer has matched it.
+    OfferStoredEarly,
+    /// One refusal of an offer counts for both peers.
+    FirstRefusalDecides,
+    /// Offers use the actor of the other writes.
+    OfferSharesActor,
+    /// The actor of an abandoned offer is used again.
+    OfferKeepsActor,
+    /// A peer matches an offer whose dot it only covers.
+    CoveredOfferMatches,
+    /// The record that is built after an offer does not supersede it.
+    OfferNotSuperseded,
 }
 
-impl Defect {
-    /// All of them.
-    pub const ALL: [Self; 33] = [
-        Self::AckBeforeFsync,
-        Self::AckEqualMergeEarly,
-        Self::KeepActorAfterRestart,
-        Self::LoneSibling,
-        Self::CountNodeTwice,
-        Self::DeleteChangedHint,
-        Self::AnswerOnlyMissing,
-        Self::RunPassedTwice,
-        Self::ClockBelowLast,
-        Self::LoseContext,
-        Self::RefuseFarStamps,
-        Self::DropHintBeforeAck,
-        Self::KeepLateRead,
-        Self::ScanFirstHome,
-        Self::SkipLeaf,
-        Self::TreeBeforeCommit,
-        Self::CountRebuilding,
-        Self::CollectEarly,
-        Self::AcceptOverRound,
-        Self::ConfirmWithoutBarrier,
-        Self::CutChangedRecord,
-        Self::KeepActorAfterRefusal,
-        Self::KeepActorAfterLoss,
-        Self::FoundWithoutAll,
-        Self::CountHomeAndHint,
-        Self::DeleteHintOnAnyAck,
-        Self::LagRecent,
-        Self::SkipOlderVersion,
-        Self::SyncEarly,
-        Self::KeepActorAfterMove,
-        Self::RetireEarly,
-        Self::TakeUntold,
-        Self::BareTrackers,
-    ];
+impl SeededDefect {
+    /// Whether this build can enable defects.
+    pub(crate) const ENABLED: bool = cfg!(any(test, debug_assertions, feature = "seeded-defects"));
 
     /// Whether it shows only while nodes join or leave.
-    #[must_use]
-    pub fn is_of_the_ring(self) -> bool {
+    pub(crate) fn is_of_the_ring(self) -> bool {
         matches!(
             self,
             Self::SkipOlderVersion
@@ -125,5 +193,47 @@ impl Defect {
                 | Self::TakeUntold
                 | Self::BareTrackers
         )
+    }
+
+    /// Whether loss notices, which are a second defence, would hide it.
+    fn is_masked_by_loss_notices(self) -> bool {
+        matches!(
+            self,
+            Self::RebuildIgnoresQueue
+                | Self::OwnVoteOptional
+                | Self::FencedVoteCounts
+                | Self::LeavingProposer
+                | Self::RebuildSurvivesView
+        )
+    }
+}
+
+/// The defects that are enabled in a state machine, one bit each.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Defects(u128);
+
+const _: () = assert!(SeededDefect::ALL.len() <= u128::BITS as usize);
+
+impl Defects {
+    #[inline]
+    pub(crate) fn has(self, defect: SeededDefect) -> bool {
+        SeededDefect::ENABLED && self.0 & (1 << defect as u8) != 0
+    }
+
+    pub(crate) fn insert(&mut self, defect: SeededDefect) {
+        self.0 |= 1 << defect as u8;
+        if defect.is_masked_by_loss_notices() {
+            self.insert(SeededDefect::LossNoticeIgnored);
+        }
+    }
+}
+
+impl From<Option<SeededDefect>> for Defects {
+    fn from(defect: Option<SeededDefect>) -> Self {
+        let mut defects = Self::default();
+        if let Some(defect) = defect {
+            defects.insert(defect);
+        }
+        defects
     }
 }

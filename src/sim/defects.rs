@@ -3,64 +3,96 @@
 
 use std::sync::Mutex;
 
-use super::run;
-use super::{Check, RunOptions, Story};
-use crate::protocol::defect::Defect;
+use super::registers::schedules::SCHEDULED;
+use super::run::runner::run;
+use super::{Check, RunConfig, Story};
+use crate::protocol::defect::SeededDefect;
 
 /// Seeds that a mistake may survive.
 const BUDGET: u64 = 1500;
 
 /// The checkers, of which one must catch the mistake.
-fn meant_for(defect: Defect) -> &'static [Check] {
+fn meant_for(defect: SeededDefect) -> &'static [Check] {
     use Check::{C1, C2, C3, C4, C6, C7, C8, D1, D2, D3, D4, M, P, R, S, Z};
     match defect {
-        Defect::AckBeforeFsync
-        | Defect::AckEqualMergeEarly
-        | Defect::CountNodeTwice
-        | Defect::CountHomeAndHint => &[Z],
-        Defect::KeepActorAfterRestart
-        | Defect::KeepActorAfterRefusal
-        | Defect::KeepActorAfterLoss
-        | Defect::LoneSibling
-        | Defect::AnswerOnlyMissing => &[C1, C2, C3],
-        Defect::FoundWithoutAll | Defect::RetireEarly | Defect::BareTrackers => &[M],
-        Defect::LagRecent => &[C4, C8, R, D4],
-        Defect::DeleteChangedHint | Defect::DropHintBeforeAck | Defect::DeleteHintOnAnyAck => &[D2],
-        Defect::RunPassedTwice => &[P],
-        Defect::ClockBelowLast => &[D3],
-        Defect::LoseContext => &[C3],
-        Defect::ScanFirstHome => &[S],
-        Defect::SkipLeaf => &[C6],
-        Defect::KeepLateRead | Defect::TreeBeforeCommit | Defect::KeepActorAfterMove => &[D4],
-        Defect::CountRebuilding => &[C1, C2, C3, C4, C8, R],
-        Defect::CollectEarly | Defect::AcceptOverRound | Defect::ConfirmWithoutBarrier => &[C7],
-        Defect::CutChangedRecord => &[D1],
-        Defect::RefuseFarStamps => &[C1, C2, C3, C6],
-        Defect::TakeUntold => &[C1, C2, C3, C7, D1],
-        Defect::SkipOlderVersion | Defect::SyncEarly => &[C1, C2, C3, C4, C8, R, S, Z, M],
+        SeededDefect::AckBeforeFsync
+        | SeededDefect::AckEqualMergeEarly
+        | SeededDefect::CountNodeTwice
+        | SeededDefect::CountHomeAndHint => &[Z],
+        SeededDefect::KeepActorAfterRestart
+        | SeededDefect::KeepActorAfterRefusal
+        | SeededDefect::KeepActorAfterLoss
+        | SeededDefect::LoneSibling
+        | SeededDefect::AnswerOnlyMissing => &[C1, C2, C3],
+        SeededDefect::FoundWithoutAll | SeededDefect::RetireEarly | SeededDefect::BareTrackers => {
+            &[M]
+        }
+        SeededDefect::LagRecent => &[C4, C8, R, D4],
+        SeededDefect::DeleteChangedHint
+        | SeededDefect::DropHintBeforeAck
+        | SeededDefect::DeleteHintOnAnyAck => &[D2],
+        SeededDefect::RunPassedTwice => &[P],
+        SeededDefect::ClockBelowLast => &[D3],
+        SeededDefect::LoseContext => &[C3],
+        SeededDefect::ScanFirstHome => &[S],
+        SeededDefect::SkipLeaf => &[C6],
+        SeededDefect::KeepLateRead
+        | SeededDefect::TreeBeforeCommit
+        | SeededDefect::KeepActorAfterMove => &[D4],
+        SeededDefect::CountRebuilding => &[C1, C2, C3, C4, C8, R],
+        SeededDefect::CollectEarly
+        | SeededDefect::AcceptOverRound
+        | SeededDefect::ConfirmWithoutBarrier => &[C7],
+        SeededDefect::CutChangedRecord => &[D1],
+        SeededDefect::RefuseFarStamps => &[C1, C2, C3, C6],
+        SeededDefect::TakeUntold => &[C1, C2, C3, C7, D1],
+        SeededDefect::SkipOlderVersion | SeededDefect::SyncEarly => {
+            &[C1, C2, C3, C4, C8, R, S, Z, M]
+        }
+        _ => &[],
+    }
+}
+
+#[test]
+fn every_defect_is_hunted_or_has_a_schedule() {
+    // `scenarios/zones.rs` and `scenarios/offers.rs` have the schedules for these.
+    let scenarios = [
+        SeededDefect::HintStaysInZone,
+        SeededDefect::MajorityInOneZone,
+        SeededDefect::OfferNeedsEqualCopy,
+        SeededDefect::OfferStoredEarly,
+        SeededDefect::FirstRefusalDecides,
+        SeededDefect::OfferSharesActor,
+        SeededDefect::OfferKeepsActor,
+        SeededDefect::CoveredOfferMatches,
+        SeededDefect::OfferNotSuperseded,
+    ];
+    for defect in SeededDefect::ALL {
+        let has_schedule = SCHEDULED.contains(defect) || scenarios.contains(defect);
+        assert!(has_schedule || !meant_for(*defect).is_empty(), "nothing tests {defect:?}");
     }
 }
 
 /// Where the search for a rare defect starts, to save time. It wraps around, so a stale seed cannot
 /// fail the test. Run the test with `--nocapture` to see the current ones.
-const KNOWN_SEEDS: [(Defect, u64); 9] = [
-    (Defect::BareTrackers, 29),
-    (Defect::CountRebuilding, 213),
-    (Defect::KeepActorAfterLoss, 36),
-    (Defect::KeepActorAfterRefusal, 140),
-    (Defect::KeepActorAfterRestart, 126),
-    (Defect::KeepLateRead, 451),
-    (Defect::RunPassedTwice, 35),
-    (Defect::ScanFirstHome, 55),
-    (Defect::TakeUntold, 104),
+const KNOWN_SEEDS: [(SeededDefect, u64); 9] = [
+    (SeededDefect::BareTrackers, 29),
+    (SeededDefect::CountRebuilding, 213),
+    (SeededDefect::KeepActorAfterLoss, 36),
+    (SeededDefect::KeepActorAfterRefusal, 140),
+    (SeededDefect::KeepActorAfterRestart, 126),
+    (SeededDefect::KeepLateRead, 451),
+    (SeededDefect::RunPassedTwice, 35),
+    (SeededDefect::ScanFirstHome, 55),
+    (SeededDefect::TakeUntold, 104),
 ];
 
 /// Runs seeds until a checker that is meant for the mistake catches it: the seed, and every
 /// checker that did.
-fn hunt(defect: Defect) -> Option<(u64, Vec<Check>)> {
+fn hunt(defect: SeededDefect) -> Option<(u64, Vec<Check>)> {
     // What a transfer leaves behind is healed by reads and comparisons before many of the random clients miss it.
-    let story = (defect == Defect::SyncEarly).then_some(Story::Riak1754);
-    let options = RunOptions { defect: Some(defect), story, ..RunOptions::default() };
+    let story = (defect == SeededDefect::SyncEarly).then_some(Story::Riak1754);
+    let options = RunConfig { defect: Some(defect), story, ..RunConfig::default() };
     let first = KNOWN_SEEDS.iter().find(|known| known.0 == defect).map_or(0, |known| known.1);
     (first..BUDGET).chain(0..first).find_map(|seed| {
         let violations = run(seed, &options).violations;
@@ -75,7 +107,8 @@ fn hunt(defect: Defect) -> Option<(u64, Vec<Check>)> {
 #[test]
 #[ignore = "soak: up to 1,500 simulation runs for each seeded defect"]
 fn every_mistake_is_caught() {
-    let left = Mutex::new(Defect::ALL.into_iter());
+    let left =
+        Mutex::new(SeededDefect::ALL.iter().copied().filter(|&it| !meant_for(it).is_empty()));
     let missed = Mutex::new(Vec::new());
     let hunter = || {
         while let Some(defect) = { left.lock().unwrap().next() } {

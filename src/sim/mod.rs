@@ -32,6 +32,7 @@
 #[cfg(test)]
 mod baseline;
 mod checks;
+mod compat;
 #[cfg(test)]
 mod defects;
 mod faults;
@@ -49,6 +50,7 @@ mod verdict;
 mod workload;
 mod world;
 
+pub use self::compat::{RunOptions, examine, run, run_many};
 pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;
 pub use self::observer::violation::{Check, Violation};
@@ -56,11 +58,9 @@ pub(crate) use self::registers::check_registers;
 pub(crate) use self::report::checked::check_seeds;
 pub use self::report::shrunk::{Limits, Shrunk, Size};
 pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
-pub use self::run::batch::{examine, run_many};
 pub(crate) use self::run::batch::{examine_judged, run_many_judged};
-pub use self::run::draw::RunOptions;
+pub(crate) use self::run::draw::RunConfig;
 pub(crate) use self::run::runner::check_offers;
-pub use self::run::runner::run;
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub(crate) use self::sick::check_sick_node;
 pub use self::story::Story;

@@ -1,4 +1,4 @@
-//! The released inputs, effects and messages of a worker, which can never change.
+//! The released configuration, inputs, effects and messages of a worker, which can never change.
 //!
 //! The product does not use them. Each conversion matches every variant, so a new one does not compile
 //! until it is decided here what a released program sees of it.
@@ -14,9 +14,11 @@ macro_rules! convert {
 }
 
 mod adapter;
+mod defect;
 mod message;
 mod step;
 
 pub(crate) use self::adapter::step_released;
+pub use self::defect::{Defect, WorkerConfig};
 pub use self::message::{DataMessage, Envelope, Message};
 pub use self::step::{Effect, Event, Input};

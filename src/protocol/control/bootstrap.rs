@@ -20,8 +20,7 @@ use super::interface::Level;
 use super::persistence::Pending;
 use super::wire::encoding::put;
 use super::wire::messages::{Descriptor, Founded, Promise, Push};
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
 use crate::types::{NodeId, NodeName};
@@ -57,8 +56,7 @@ pub(crate) struct Bootstrap {
     logged_conflicts: BTreeMap<NodeName, u64>,
     /// The cluster was bootstrapped without this initial member.
     excluded: bool,
-    /// The seeded defect `FoundWithoutAll`.
-    majority_suffices: bool,
+    defects: Defects,
 }
 
 impl Bootstrap {
@@ -67,9 +65,8 @@ impl Bootstrap {
         Self { descriptors: BTreeMap::from([(me.name.clone(), me)]), ..Self::default() }
     }
 
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub(crate) fn seed_defect(&mut self, defect: Defect) {
-        self.majority_suffices = defect == Defect::FoundWithoutAll;
+    pub(crate) fn seed_defect(&mut self, defect: SeededDefect) {
+        self.defects.insert(defect);
     }
 
     /// Restores this node's promise. If the configuration has changed, only its round counts.
@@ -120,7 +117,8 @@ impl Bootstrap {
     /// only if `may_finish`.
     pub(crate) fn advance(&mut self, env: &mut Env, may_finish: bool) -> Option<Box<Cluster>> {
         let (name, all) = (&env.identity.name, env.config.founders.len());
-        let needed = if self.majority_suffices { majority(all) } else { all };
+        let needed =
+            if self.defects.has(SeededDefect::FoundWithoutAll) { majority(all) } else { all };
         let is_ready = self.phase == Phase::Collecting && env.is_initial_member(name);
         if !is_ready || all - self.missing(env).len() < needed {
             return None;

@@ -3,7 +3,6 @@
 //! This module has their keys, states and operations. `worker::registers` has the protocol.
 
 mod collection;
-mod defect;
 mod evaluation;
 mod key;
 mod operation;
@@ -12,7 +11,6 @@ mod score;
 mod state;
 
 pub(crate) use self::collection::{Kind, element_bytes, encode_elements};
-pub(crate) use self::defect::RegisterDefect;
 pub(crate) use self::evaluation::{Evaluation, Job, Queued, Stamps};
 pub(crate) use self::key::RegisterKey;
 pub(crate) use self::operation::{

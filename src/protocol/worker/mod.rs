@@ -42,6 +42,8 @@ pub(crate) use self::anti_entropy::RegisterLag;
 pub use self::dispatch::Worker;
 pub(crate) use self::interface::{JobId, WorkerEffect, WorkerEvent, WorkerInput};
 pub(crate) use self::registers::RegisterStats;
-pub use self::services::WorkerConfig;
-pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender};
+pub(crate) use self::services::{
+    LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender, WorkerOptions,
+};
 pub(crate) use self::tombstone_gc::{CUTS_PREFIX, QUARANTINE_PREFIX};
+pub use super::compat::WorkerConfig;

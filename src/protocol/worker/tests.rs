@@ -33,7 +33,7 @@ use super::services::testing::{node_id as id, node_name as name};
 use super::services::*;
 use super::*;
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{
     CallId, Pass, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
 };
@@ -84,7 +84,7 @@ struct Cluster {
     /// The live placement versions that views are made of, the place of the one to be read, and of the
     /// newest that all have acknowledged.
     live: (Vec<Arc<Placement>>, usize, usize),
-    defect: Option<Defect>,
+    defect: Option<SeededDefect>,
     /// Nodes whose disk took the place of another.
     replaced: BTreeSet<usize>,
     /// Nodes whose disk held something under another id.
@@ -117,7 +117,7 @@ impl Cluster {
         Self::of(count, Placement::found(members(0..count), replicas, 64), None)
     }
 
-    fn of(count: usize, placement: Placement, defect: Option<Defect>) -> Self {
+    fn of(count: usize, placement: Placement, defect: Option<SeededDefect>) -> Self {
         let placement = Arc::new(placement);
         let mut cluster = Self {
             workers: vec![],
@@ -158,15 +158,14 @@ impl Cluster {
 
     fn worker_with(&self, node: usize, tuning: Tuning) -> Worker {
         let boot = Boot((node as u64 + 1) * 1000 + self.nodes[node].boots);
-        Worker::new(WorkerConfig {
+        Worker::with_options(WorkerOptions {
             index: 0,
             workers: 1,
             tuning,
             boot,
             clock: Stamp::default(),
             seed: boot.0,
-            #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-            defect: self.defect,
+            defects: self.defect.into(),
         })
     }
 

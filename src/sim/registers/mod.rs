@@ -14,7 +14,7 @@ mod run;
 #[cfg(test)]
 mod scenarios;
 #[cfg(test)]
-mod schedules;
+pub(super) mod schedules;
 #[cfg(test)]
 mod script;
 mod summary;

@@ -7,7 +7,8 @@ use rand::RngExt;
 
 use super::clients::Clients;
 use super::summary::RegisterRuns;
-use crate::protocol::register::{Operation, RegisterDefect, RegisterError, RegisterKey, Request};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::register::{Operation, RegisterError, RegisterKey, Request};
 use crate::protocol::worker::RegisterStats;
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::faults::inject::Fault;
@@ -15,7 +16,7 @@ use crate::sim::faults::plan::{Cast, Kind, Moves, Plan, Span};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::event::Event;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::run::draw::{RunOptions, SCRUB, draw_length, draw_world};
+use crate::sim::run::draw::{RunConfig, SCRUB, draw_length, draw_world};
 use crate::sim::world::state::{Notice, World};
 
 /// Clients and faults begin when the cluster has had this long to come up, in the nodes' time.
@@ -37,9 +38,9 @@ struct Run {
     unread: BTreeSet<RegisterKey>,
 }
 
-pub(super) fn run(seed: u64, trace: TraceMode, defect: Option<RegisterDefect>) -> RegisterRuns {
+pub(super) fn run(seed: u64, trace: TraceMode, defect: Option<SeededDefect>) -> RegisterRuns {
     let mut run = Run::new(seed, trace);
-    run.world.register_defect = defect;
+    run.world.config.defect = defect;
     let ended = catch_unwind(AssertUnwindSafe(|| run.run())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         Err(format!("the core panicked: {}", text.or(panic.downcast_ref().copied()).unwrap_or("")))
@@ -56,7 +57,7 @@ pub(super) fn stats(world: &World) -> RegisterStats {
 
 impl Run {
     fn new(seed: u64, trace: TraceMode) -> Self {
-        let options = RunOptions { trace, ..RunOptions::default() };
+        let options = RunConfig { trace, ..RunConfig::default() };
         let mut world = World::new(draw_world(seed, &options));
         let pace = world.config.pace;
         let (begin, length) = (WARM_UP / pace, draw_length(pace, &mut world.rng));

@@ -3,9 +3,10 @@
 use super::reads::{questions, settle};
 use super::run::stats;
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::lost::Mark;
 use crate::protocol::record::Sealed;
-use crate::protocol::register::{Operation, RegisterDefect, RegisterError, Status, Write};
+use crate::protocol::register::{Operation, RegisterError, Status, Write};
 use crate::protocol::step::{Reach, Tuning};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::sickness::Sickness;
@@ -13,29 +14,12 @@ use crate::sim::model::clock::SECOND;
 
 macro_rules! schedules {
     ($($defect:ident: $name:ident,)+) => {
-        /// The match is exhaustive, so every defect has a schedule.
-        fn schedule(defect: RegisterDefect) -> fn(&mut Script) {
-            match defect {
-                $(RegisterDefect::$defect => $name,)+
-                RegisterDefect::HintStaysInZone | RegisterDefect::MajorityInOneZone => {
-                    unreachable!("`scenarios/zones.rs` has the schedule for {defect:?}")
-                }
-                RegisterDefect::OfferNeedsEqualCopy
-                | RegisterDefect::OfferStoredEarly
-                | RegisterDefect::FirstRefusalDecides
-                | RegisterDefect::OfferSharesActor
-                | RegisterDefect::OfferKeepsActor
-                | RegisterDefect::CoveredOfferMatches
-                | RegisterDefect::OfferNotSuperseded => {
-                    unreachable!("`scenarios/offers.rs` has the schedule for {defect:?}")
-                }
-            }
-        }
+        pub(in crate::sim) const SCHEDULED: &[SeededDefect] = &[$(SeededDefect::$defect),+];
 
         mod rule {$(
             #[test]
             fn $name() {
-                super::check(super::RegisterDefect::$defect);
+                super::check(super::SeededDefect::$defect, super::$name);
             }
         )+}
     };
@@ -80,8 +64,8 @@ schedules! {
     SlowNodeKeepsWork: a_slow_proposer_is_replaced,
 }
 
-fn check(defect: RegisterDefect) {
-    use RegisterDefect::{
+fn check(defect: SeededDefect, schedule: fn(&mut Script)) {
+    use SeededDefect::{
         AcceptAfterClose, FencedVoteCounts, MissIsFinal, RebuildSkipsPromise, VoteWhileRebuilding,
     };
     // Rounds outlast a rebuild or a transfer, and every use of a record reads the disk.
@@ -91,16 +75,16 @@ fn check(defect: RegisterDefect) {
         (tuning.collect_interval, tuning.collect_rest, tuning.skew_ms_max) =
             (2 * SECOND, 1_000, 1_000);
     }
-    if defect == RegisterDefect::JoinRunningCheck {
+    if defect == SeededDefect::JoinRunningCheck {
         tuning.recent_bytes_max = Tuning::default().recent_bytes_max;
     }
     // Only control cores admit a replaced disk, or compare clocks.
     let control = matches!(defect, VoteWhileRebuilding | RebuildSkipsPromise | FencedVoteCounts)
-        || matches!(defect, RegisterDefect::FreeByLocalClock | RegisterDefect::TrustLocalClock);
+        || matches!(defect, SeededDefect::FreeByLocalClock | SeededDefect::TrustLocalClock);
     for seeded in [None, Some(defect)] {
         let mut s = Script::new(control, tuning.clone(), seeded);
         s.repairs = false;
-        schedule(defect)(&mut s);
+        schedule(&mut s);
         let violation = s.violation();
         assert_eq!(violation.is_some(), seeded.is_some(), "{seeded:?}: {violation:?}");
     }

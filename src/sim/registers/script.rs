@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{
     Body, CallId, Packet, PeerMessage, Question, RegisterMessage, SyncAsk,
 };
 use crate::protocol::placement::{Change, Member, Placement};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    Answer, Operation, RegisterDefect, RegisterKey, RegisterResult, Request, State, Write,
+    Answer, Operation, RegisterKey, RegisterResult, Request, State, Write,
 };
 use crate::protocol::step::{Reach, Space, Tuning};
 use crate::protocol::worker::{Sender, WorkerInput};
@@ -97,7 +98,7 @@ pub(super) fn delete() -> Operation {
 impl Script {
     /// Three members, whose register is 1 with A as its proposer. With `control`, the nodes run control
     /// cores. Otherwise an oracle informs them, and three more nodes can join.
-    pub(super) fn new(control: bool, tuning: Tuning, defect: Option<RegisterDefect>) -> Self {
+    pub(super) fn new(control: bool, tuning: Tuning, defect: Option<SeededDefect>) -> Self {
         Self::apart(0, control, tuning, defect)
     }
 
@@ -106,7 +107,7 @@ impl Script {
         delay: Time,
         control: bool,
         tuning: Tuning,
-        defect: Option<RegisterDefect>,
+        defect: Option<SeededDefect>,
     ) -> Self {
         let mut world = World::new(WorldConfig {
             founders: 3,
@@ -115,7 +116,7 @@ impl Script {
             tuning,
             ..WorldConfig::new(1, if control { 3 } else { 6 }, TraceMode::Lines)
         });
-        world.register_defect = defect;
+        world.config.defect = defect;
         world.network.separate_zones(delay);
         (0..world.config.nodes).for_each(|node| world.start(node));
         if control {

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use super::run::run;
 use super::*;
-use crate::protocol::register::RegisterDefect;
+use crate::protocol::defect::SeededDefect;
 
 #[test]
 fn histories_are_linearizable_under_random_faults() {
@@ -16,7 +16,7 @@ fn histories_are_linearizable_under_random_faults() {
 
 #[test]
 fn random_runs_catch_a_proposer_that_trusts_its_old_copy() {
-    let defect = Some(RegisterDefect::TrustColdCopy);
+    let defect = Some(SeededDefect::TrustColdCopy);
     let failures =
         (0..40).flat_map(|seed| run(seed, TraceMode::Hash, defect).failures.into_values());
     assert!(failures.into_iter().any(|what| what.starts_with("no order explains")));

@@ -4,20 +4,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use super::draw::RunOptions;
+use super::draw::RunConfig;
 use super::runner::run_judged;
 use super::shrink;
 use crate::sim::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
 use crate::sim::workload::sequential::Judged;
 
 /// Runs one seed to its verdict; if it fails, looks for a smaller run that fails in the same way.
-#[must_use]
-pub fn examine(seed: u64, options: &RunOptions) -> Report {
-    examine_judged(seed, options).0
-}
-
-/// Like [`examine`], with the counts of the sequential clients' oracle.
-pub(crate) fn examine_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
+pub(crate) fn examine_judged(seed: u64, options: &RunConfig) -> (Report, Judged) {
     let (mut report, judged) = run_judged(seed, options);
     if !report.violations.is_empty() {
         report.shrunk = shrink::shrink(&report, options).map(Box::new);
@@ -27,22 +21,12 @@ pub(crate) fn examine_judged(seed: u64, options: &RunOptions) -> (Report, Judged
 
 /// Runs `count` seeds from `first` on, on so many threads. `progress` is told of each how
 /// many seeds are done by now, and which have failed. Stops after [`FAILURES_MAX`] failures.
-pub fn run_many(
-    first: u64,
-    count: u64,
-    threads: usize,
-    options: &RunOptions,
-    progress: &(dyn Fn(u64, &[u64]) + Sync),
-) -> Summary {
-    run_many_judged(first, count, threads, options, progress, &|_| ()).0
-}
-
-/// Like [`run_many`], with the counts of the sequential clients' oracle. `each` sees every report.
+/// `each` sees every report.
 pub(crate) fn run_many_judged(
     first: u64,
     count: u64,
     threads: usize,
-    options: &RunOptions,
+    options: &RunConfig,
     progress: &(dyn Fn(u64, &[u64]) + Sync),
     each: &(dyn Fn(&Report) + Sync),
 ) -> (Summary, Judged) {

@@ -3,7 +3,7 @@
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::step::Tuning;
 use crate::sim::faults::plan::Kind;
 use crate::sim::model::clock::{PACE, SECOND, Time};
@@ -31,33 +31,21 @@ pub(crate) const SCRUB_IDLE: Time = 600 * SECOND;
 
 /// How to run a seed.
 #[derive(Clone, Debug, Default)]
-pub struct RunOptions {
+pub(crate) struct RunConfig {
     /// Whether lines are wanted.
-    pub trace: TraceMode,
+    pub(crate) trace: TraceMode,
     /// What is left out of what the seed says.
-    pub limits: Limits,
+    pub(crate) limits: Limits,
     /// What is told rather than drawn.
-    pub story: Option<Story>,
+    pub(crate) story: Option<Story>,
     /// The mistake that the cores are to make.
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub defect: Option<Defect>,
+    pub(crate) defect: Option<SeededDefect>,
 }
 
-impl RunOptions {
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub(crate) fn mistake(&self) -> Option<Defect> {
-        self.defect
-    }
-
-    #[cfg(not(any(test, debug_assertions, feature = "seeded-defects")))]
-    #[expect(clippy::unused_self, reason = "with the feature it is asked of the options")]
-    pub(crate) fn mistake(&self) -> Option<Defect> {
-        None
-    }
-
+impl RunConfig {
     /// Whether nobody joins or leaves: a mistake that has nothing to do with that is met sooner without.
     pub(crate) fn is_still(&self) -> bool {
-        self.mistake().is_some_and(|mistake| !mistake.is_of_the_ring())
+        self.defect.is_some_and(|mistake| !mistake.is_of_the_ring())
     }
 
     /// Whether it is about dead records that go: much is deleted, and collected often.
@@ -68,10 +56,10 @@ impl RunOptions {
     /// Just these kinds of faults, where few seeds have them together by chance: those that bring a mistake out, or
     /// those of newcomers.
     pub(crate) fn theme(&self, seed: u64) -> Option<&'static [Kind]> {
-        match self.mistake() {
-            Some(Defect::CountRebuilding | Defect::KeepActorAfterLoss) => Some(DAMAGE),
-            Some(Defect::TakeUntold) => Some(NEWCOMERS),
-            Some(Defect::ConfirmWithoutBarrier) => Some(LATE_HINTS),
+        match self.defect {
+            Some(SeededDefect::CountRebuilding | SeededDefect::KeepActorAfterLoss) => Some(DAMAGE),
+            Some(SeededDefect::TakeUntold) => Some(NEWCOMERS),
+            Some(SeededDefect::ConfirmWithoutBarrier) => Some(LATE_HINTS),
             Some(mistake) if mistake.is_of_the_ring() => Some(&[Kind::Kill, Kind::Cut, Kind::Ring]),
             Some(_) => None,
             None => {
@@ -83,7 +71,7 @@ impl RunOptions {
 }
 
 /// The world that a seed makes.
-pub(crate) fn draw_world(seed: u64, options: &RunOptions) -> WorldConfig {
+pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5eed);
     let founders = rng.random_range(3..=7);
     let replicas = if founders >= 5 && rng.random_ratio(1, 4) { 5 } else { 3 };
@@ -114,7 +102,6 @@ pub(crate) fn draw_world(seed: u64, options: &RunOptions) -> WorldConfig {
             ..Tuning::default()
         },
         trace: options.trace,
-        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
         defect: options.defect,
     };
     if options.collects(seed) {

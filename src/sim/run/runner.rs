@@ -13,7 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::seq::SliceRandom;
 
-use super::draw::{ROUND, RunOptions, SCRUB, draw_length, draw_world};
+use super::draw::{ROUND, RunConfig, SCRUB, draw_length, draw_world};
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::sim::faults::inject::Fault;
@@ -66,12 +66,11 @@ const JUDGE: usize = usize::MAX;
 const OFFERS_LENGTH_MAX: Time = 40 * SECOND;
 
 /// Runs one seed to its verdict.
-#[must_use]
-pub fn run(seed: u64, options: &RunOptions) -> Report {
+pub(crate) fn run(seed: u64, options: &RunConfig) -> Report {
     run_judged(seed, options).0
 }
 
-pub(super) fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
+pub(super) fn run_judged(seed: u64, options: &RunConfig) -> (Report, Judged) {
     let made = catch_unwind(AssertUnwindSafe(|| {
         Runner::new(draw_world(seed, options), Time::MAX, options)
     }));
@@ -85,7 +84,7 @@ pub(super) fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
 
 /// Runs a seed with the usual faults and checks, in a small cluster whose nodes are all distant.
 pub(crate) fn check_offers(seed: u64, trace: TraceMode) -> Checked {
-    let mut options = RunOptions { trace, ..RunOptions::default() };
+    let mut options = RunConfig { trace, ..RunConfig::default() };
     options.limits.nodes = Some(if seed % 7 < 4 { 3 } else { 5 });
     let drawn = draw_world(seed, &options);
     let config =
@@ -120,7 +119,7 @@ struct Runner {
 }
 
 impl Runner {
-    fn new(config: WorldConfig, length_max: Time, options: &RunOptions) -> Self {
+    fn new(config: WorldConfig, length_max: Time, options: &RunConfig) -> Self {
         let (seed, pace) = (config.seed, config.pace);
         let mut world = World::new(config);
         let begin = WARM_UP / pace;
@@ -165,7 +164,7 @@ impl Runner {
             world,
             workload,
             // Their keys would draw disk faults away from the keys that expose a seeded defect.
-            sequential: options.mistake().is_none().then(|| Sequential::new(seed, length)),
+            sequential: options.defect.is_none().then(|| Sequential::new(seed, length)),
             judged: Judged::default(),
             plan,
             delay: None,

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use super::draw::RunOptions;
+use super::draw::RunConfig;
 use super::runner::run;
 use crate::sim::model::trace::TraceMode;
 use crate::sim::observer::violation::Check;
@@ -23,7 +23,7 @@ const EVENTS_MAX: u64 = 20_000_000;
 const NODES_MIN: usize = 3;
 
 struct Search<'a> {
-    options: &'a RunOptions,
+    options: &'a RunConfig,
     seed: u64,
     check: Check,
     runs: u32,
@@ -32,7 +32,7 @@ struct Search<'a> {
 }
 
 /// Looks for a smaller run; none if every smaller one is well.
-pub(crate) fn shrink(report: &Report, options: &RunOptions) -> Option<Shrunk> {
+pub(crate) fn shrink(report: &Report, options: &RunConfig) -> Option<Shrunk> {
     let check = report.violations.first()?.check;
     let best = Shrunk {
         seed: report.seed,
@@ -135,18 +135,18 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::defect::Defect;
+    use crate::protocol::defect::SeededDefect;
 
     #[test]
     fn a_failing_seed_shrinks_to_a_smaller_one_that_fails_in_the_same_way() {
-        let defect = Some(Defect::AckBeforeFsync);
-        let options = RunOptions { defect, ..RunOptions::default() };
+        let defect = Some(SeededDefect::AckBeforeFsync);
+        let options = RunConfig { defect, ..RunConfig::default() };
         let reports = (0..100).map(|seed| run(seed, &options));
         let failed = |report: &Report| !report.violations.is_empty();
         let report = reports.into_iter().find(failed).expect("nobody noticed");
         let shrunk = shrink(&report, &options).expect("nothing could be left out");
         let again =
-            run(report.seed, &RunOptions { limits: shrunk.limits.clone(), ..options.clone() });
+            run(report.seed, &RunConfig { limits: shrunk.limits.clone(), ..options.clone() });
         assert_eq!(again.violations, shrunk.violations);
         assert_eq!(again.size, shrunk.size);
         let check = report.violations[0].check;

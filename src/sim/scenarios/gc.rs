@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use super::support::write;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{PeerMessage, RoundMessage, WriteRequest};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
@@ -20,7 +20,7 @@ fn tuning() -> Tuning {
 }
 
 /// Four nodes, and a key whose replicas are the first three.
-fn scenario(defect: Option<Defect>) -> (Scenario, String) {
+fn scenario(defect: Option<SeededDefect>) -> (Scenario, String) {
     let s = Scenario::with_defect(4, tuning(), defect);
     let key = s.key_of(&[0, 1, 2]);
     (s, key)
@@ -111,7 +111,7 @@ fn dead_records_are_collected_without_pauses() {
 }
 
 /// A fallback that nobody reaches keeps a hint of the value that is then deleted everywhere else.
-fn doomstone(defect: Option<Defect>) -> (Scenario, String) {
+fn doomstone(defect: Option<SeededDefect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.kill(2);
     s.run(500);
@@ -135,12 +135,12 @@ fn a_tombstone_outlives_a_hint_that_nobody_can_reach() {
     s.put(1, &k, "new").unwrap();
     s.settle();
     assert_eq!(s.get(0, &k, Consistency::All).unwrap(), ["new"]);
-    let (early, _) = doomstone(Some(Defect::CollectEarly));
+    let (early, _) = doomstone(Some(SeededDefect::CollectEarly));
     assert!(hit(&early, Check::C7), "nobody noticed that it was collected early");
 }
 
 /// A hint is sent twice; the second time it arrives when all of it is long over.
-fn old_hint(defect: Option<Defect>) -> (Scenario, String) {
+fn old_hint(defect: Option<SeededDefect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.kill(2);
     s.run(500);
@@ -167,7 +167,7 @@ fn an_old_hint_that_arrives_after_a_collection_is_refused() {
     assert_eq!(holders(&s, &k), 0, "it has come back");
     s.settle();
     assert_eq!(s.get(0, &k, Consistency::All).unwrap(), [""; 0]);
-    for defect in [Defect::AcceptOverRound, Defect::ConfirmWithoutBarrier] {
+    for defect in [SeededDefect::AcceptOverRound, SeededDefect::ConfirmWithoutBarrier] {
         let (mut s, k) = old_hint(Some(defect));
         assert!((0..4).any(|node| !values_at(&s, node, &k).is_empty()), "{defect:?} did no harm");
         assert_eq!(s.get(0, &k, Consistency::All).unwrap(), ["old"]);
@@ -175,7 +175,7 @@ fn an_old_hint_that_arrives_after_a_collection_is_refused() {
 }
 
 /// A write to a home is sent twice, and arrives again after the collection and a restart of everyone.
-fn old_write(defect: Option<Defect>) -> (Scenario, String) {
+fn old_write(defect: Option<SeededDefect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.intercept(|_, to, message| match message {
         PeerMessage::Write(_) if to == 1 => Tap::Again(40_000_000),
@@ -199,7 +199,7 @@ fn the_numbers_of_rounds_survive_a_restart_and_refuse_an_old_write() {
     let (mut s, k) = old_write(None);
     assert_eq!(holders(&s, &k), 0, "it has come back");
     s.settle();
-    let (s, k) = old_write(Some(Defect::AcceptOverRound));
+    let (s, k) = old_write(Some(SeededDefect::AcceptOverRound));
     assert_eq!(values_at(&s, 1, &k), ["old"], "the mistake did no harm");
 }
 
@@ -221,7 +221,7 @@ fn a_tombstone_outlives_an_absent_home() {
 }
 
 /// A home does not hear that a round was closed, and takes a new write over what the others have dropped.
-fn late_home(defect: Option<Defect>) -> (Scenario, String) {
+fn late_home(defect: Option<SeededDefect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
@@ -242,7 +242,7 @@ fn a_late_copy_is_cut_and_not_discarded() {
     assert_eq!(values_at(&s, 2, &k), ["new"]);
     s.settle();
     assert_eq!(s.get(0, &k, Consistency::All).unwrap(), ["new"]);
-    let (s, _) = late_home(Some(Defect::CutChangedRecord));
+    let (s, _) = late_home(Some(SeededDefect::CutChangedRecord));
     assert!(hit(&s, Check::D1), "nobody noticed that a new write was discarded");
 }
 

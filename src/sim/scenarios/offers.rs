@@ -3,11 +3,11 @@
 use std::panic::catch_unwind;
 
 use super::support::{values, write};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{OfferAnswer, PeerMessage};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
-use crate::protocol::register::RegisterDefect as Defect;
 use crate::protocol::step::Tuning;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::ring::Move;
@@ -24,13 +24,11 @@ fn config() -> WorldConfig {
     WorldConfig { control: false, ..WorldConfig::new(1, 3, TraceMode::Lines) }
 }
 
-fn cluster(config: WorldConfig, defect: Option<Defect>) -> Scenario {
-    let mut s = Scenario::made(config);
+fn cluster(config: WorldConfig, defect: Option<SeededDefect>) -> Scenario {
+    let mut s = Scenario::made(WorldConfig { defect, ..config });
     s.run(12_000);
     s.world.network.separate_zones(30_000);
-    s.world.register_defect = defect;
     for node in 0..3 {
-        s.world.nodes[node].process.as_mut().unwrap().workers[0].seed_defect(defect);
         s.put(node, "measures the distance", "v").unwrap();
     }
     s.run(200);
@@ -38,7 +36,7 @@ fn cluster(config: WorldConfig, defect: Option<Defect>) -> Scenario {
 }
 
 /// The schedule must hold, and must fail with the defect.
-fn catches(defect: Defect, schedule: fn(Option<Defect>)) {
+fn catches(defect: SeededDefect, schedule: fn(Option<SeededDefect>)) {
     schedule(None);
     assert!(catch_unwind(|| schedule(Some(defect))).is_err(), "nothing noticed {defect:?}");
 }
@@ -82,7 +80,7 @@ fn finally(s: &mut Scenario) -> Vec<String> {
 
 #[test]
 fn a_late_attempt_at_a_stale_coordinator_is_recognised_across_eight_writes() {
-    catches(Defect::OfferStoredEarly, |defect| {
+    catches(SeededDefect::OfferStoredEarly, |defect| {
         for (last, shown, attempts) in [(2, "2", 1), (9, "9", 1), (11, "1", 2)] {
             let mut s = cluster(config(), defect);
             starve(&mut s, &[0], Tap::Pass);
@@ -98,7 +96,7 @@ fn a_late_attempt_at_a_stale_coordinator_is_recognised_across_eight_writes() {
 
 #[test]
 fn one_match_decides_before_or_after_a_refusal() {
-    catches(Defect::FirstRefusalDecides, |defect| {
+    catches(SeededDefect::FirstRefusalDecides, |defect| {
         for later in [1, 2] {
             let mut s = cluster(config(), defect);
             starve(&mut s, &[0, 2], Tap::Pass);
@@ -114,7 +112,7 @@ fn one_match_decides_before_or_after_a_refusal() {
 
 #[test]
 fn an_offer_whose_match_was_lost_never_returns() {
-    catches(Defect::OfferNotSuperseded, |defect| {
+    catches(SeededDefect::OfferNotSuperseded, |defect| {
         let mut s = cluster(config(), defect);
         s.intercept(|from, to, message| match message {
             PeerMessage::Write(_) if (from, to) != (0, 1) => Tap::Drop,
@@ -147,7 +145,7 @@ fn a_retry_finds_the_offer_of_a_dead_coordinator() {
 
 #[test]
 fn a_lagging_peer_does_not_refuse_what_it_would_match_after_repair() {
-    catches(Defect::OfferNeedsEqualCopy, |defect| {
+    catches(SeededDefect::OfferNeedsEqualCopy, |defect| {
         let mut s = cluster(config(), defect);
         starve(&mut s, &[1, 2], Tap::Pass);
         written(&mut s, 0, write(KEY, put(1), Consistency::One));
@@ -160,7 +158,7 @@ fn a_lagging_peer_does_not_refuse_what_it_would_match_after_repair() {
 
 #[test]
 fn a_refused_offer_stays_refused_after_a_later_offer_or_gc() {
-    catches(Defect::CoveredOfferMatches, |defect| {
+    catches(SeededDefect::CoveredOfferMatches, |defect| {
         for value in [put(3).value, None] {
             let (collect_interval, collect_rest, skew_ms_max) = (500_000, 1_000, 1_000);
             let tuning =
@@ -194,7 +192,7 @@ fn a_refused_offer_stays_refused_after_a_later_offer_or_gc() {
 
 #[test]
 fn other_writes_do_not_erase_an_open_offer() {
-    catches(Defect::OfferSharesActor, |defect| {
+    catches(SeededDefect::OfferSharesActor, |defect| {
         let empty = Some(VersionVector::default());
         for (context, level) in [(empty, Consistency::Quorum), (None, Consistency::One)] {
             let mut s = cluster(config(), defect);
@@ -209,7 +207,7 @@ fn other_writes_do_not_erase_an_open_offer() {
 
 #[test]
 fn an_abandoned_offer_ends_its_epoch_unless_the_coordinator_stores_it() {
-    catches(Defect::OfferKeepsActor, |defect| {
+    catches(SeededDefect::OfferKeepsActor, |defect| {
         let mut s = cluster(config(), defect);
         let actor = written(&mut s, 0, set(1)).actor;
         s.run(100);

@@ -120,7 +120,7 @@ impl Scenario {
     pub(crate) fn with_defect(
         nodes: usize,
         tuning: Tuning,
-        defect: Option<crate::protocol::defect::Defect>,
+        defect: Option<crate::protocol::defect::SeededDefect>,
     ) -> Self {
         Self::made(WorldConfig { defect, ..Self::plan(nodes, tuning) })
     }

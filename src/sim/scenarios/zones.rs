@@ -3,12 +3,11 @@
 use rand::seq::SliceRandom;
 
 use super::support::set;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{
-    Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Request, Write,
-};
+use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, Write};
 use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
@@ -84,10 +83,10 @@ fn endangered(world: &World) -> Option<String> {
 
 /// Cuts off a zone or any two nodes, writes, and reconnects one node at a time, so that only some
 /// hints are delivered. A third of the seeds have two zones, and another third change a node's zone.
-fn cut_and_heal(seed: u64, defect: Option<RegisterDefect>) -> Option<String> {
+fn cut_and_heal(seed: u64, defect: Option<SeededDefect>) -> Option<String> {
     let zones = if seed.is_multiple_of(3) { 2 } else { 3 };
     let (mut world, mut order) = (world(seed, zones), [0_usize, 1, 2, 3, 4, 5]);
-    world.register_defect = defect;
+    world.config.defect = defect;
     start(&mut world, &[]);
     order.shuffle(&mut world.rng);
     let zone = (order[0] % zones..6).step_by(zones);
@@ -125,7 +124,7 @@ fn acknowledged_writes_survive_any_zone_whichever_hints_are_delivered() {
 
 #[test]
 fn defects_of_the_zone_rule_lose_a_write() {
-    let defects = [(RegisterDefect::HintStaysInZone, 5), (RegisterDefect::MajorityInOneZone, 0)];
+    let defects = [(SeededDefect::HintStaysInZone, 5), (SeededDefect::MajorityInOneZone, 0)];
     for (defect, first) in defects {
         let mut seeds = (first..600).step_by(6);
         assert!(seeds.any(|seed| cut_and_heal(seed, Some(defect)).is_some()), "{defect:?}");

@@ -22,7 +22,7 @@ use super::faults::sickness::Sickness;
 use super::model::clock::{SECOND, Time};
 use super::model::trace::TraceMode;
 use super::report::checked::Checked;
-use crate::protocol::register::RegisterDefect;
+use crate::protocol::defect::SeededDefect;
 
 /// The rule applies from this long after the fault.
 const GRACE: Time = 10 * SECOND;
@@ -43,7 +43,7 @@ pub(crate) fn check_sick_node(seed: u64, trace: TraceMode) -> Checked {
     Checked { trace: lines, ..checked }
 }
 
-fn check(seed: u64, trace: TraceMode, defect: Option<RegisterDefect>) -> Checked {
+fn check(seed: u64, trace: TraceMode, defect: Option<SeededDefect>) -> Checked {
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x51c4);
     let (sickness, mut run) = (Sickness::draw(&mut rng), Run::start(seed, trace, defect));
     let mut checked = Checked { seeds: 1, ..Checked::default() };

@@ -5,9 +5,10 @@ use std::fmt;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Operation, RegisterDefect, RegisterKey, Request, Write};
+use crate::protocol::register::{Operation, RegisterKey, Request, Write};
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
@@ -34,7 +35,7 @@ pub(super) struct Run {
 
 impl Run {
     /// Bootstraps a cluster, and serves its first requests.
-    pub(super) fn start(seed: u64, trace: TraceMode, defect: Option<RegisterDefect>) -> Self {
+    pub(super) fn start(seed: u64, trace: TraceMode, defect: Option<SeededDefect>) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let nodes = [3, 3, 3, 4, 5, 6][rng.random_range(0..6)];
         let mut world = World::new(WorldConfig {
@@ -42,7 +43,7 @@ impl Run {
             workers: 1 << rng.random_range(0..3),
             ..WorldConfig::new(seed, nodes, trace)
         });
-        world.register_defect = defect;
+        world.config.defect = defect;
         (0..nodes).for_each(|node| world.start(node));
         world.begin_streams();
         let (sick, is_heavy) = (rng.random_range(0..nodes), rng.random_ratio(1, 4));

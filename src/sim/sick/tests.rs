@@ -2,12 +2,11 @@
 
 use super::run::Run;
 use super::{GRACE, MEASURED, NOISE, check};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{
-    Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Request,
-};
+use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request};
 use crate::sim::faults::sickness::Sickness;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
@@ -46,7 +45,7 @@ fn one_sick_node_hurts_no_more_than_a_dead_one() {
 
 #[test]
 fn a_slow_node_that_keeps_its_work_is_caught() {
-    let defect = Some(RegisterDefect::SlowNodeKeepsWork);
+    let defect = Some(SeededDefect::SlowNodeKeepsWork);
     let mut failures = (0..20).flat_map(|seed| check(seed, TraceMode::Hash, defect).failures);
     assert!(failures.any(|(_, failure)| failure.contains("with the node dead")));
 }

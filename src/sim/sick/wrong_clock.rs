@@ -3,10 +3,11 @@
 
 use rand::RngExt as _;
 
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Action, Op, Put};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Operation, RegisterDefect, RegisterKey, Request, Write};
+use crate::protocol::register::{Operation, RegisterKey, Request, Write};
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{NodeClock, SECOND, Time};
 use crate::sim::model::history::End;
@@ -51,7 +52,7 @@ enum Step {
 pub(super) fn check_wrong_clock(
     seed: u64,
     trace: TraceMode,
-    defect: Option<RegisterDefect>,
+    defect: Option<SeededDefect>,
 ) -> (Result<usize, String>, Vec<String>) {
     let mut world = cluster(seed, trace, defect);
     let faults = draw_faults(&mut world);
@@ -95,11 +96,11 @@ fn feature_level(seed: u64) -> FeatureLevel {
     }
 }
 
-fn cluster(seed: u64, trace: TraceMode, defect: Option<RegisterDefect>) -> World {
+fn cluster(seed: u64, trace: TraceMode, defect: Option<SeededDefect>) -> World {
     let nodes = if seed.is_multiple_of(5) { 5 } else { 3 };
     let level_limit = LevelLimit::Always(feature_level(seed));
     let mut world = World::new(WorldConfig { level_limit, ..WorldConfig::new(seed, nodes, trace) });
-    world.register_defect = defect;
+    world.config.defect = defect;
     for node in 0..nodes {
         world.nodes[node].clock = NodeClock::new(world.rng.random_range(-500..=500), 1);
         world.network.stretch(node, (node + 1) % nodes, world.rng.random_range(0..20_000));
@@ -240,7 +241,7 @@ mod tests {
     #[test]
     fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
         let run = |seed| {
-            check_wrong_clock(seed, TraceMode::Hash, Some(RegisterDefect::TrustLocalClock)).0.err()
+            check_wrong_clock(seed, TraceMode::Hash, Some(SeededDefect::TrustLocalClock)).0.err()
         };
         for noun in ["a key", "a register"] {
             assert!((0..32).filter_map(run).any(|it| it.starts_with(noun)), "{noun}");

@@ -82,9 +82,8 @@ impl World {
             node.disk.entries(Space::Meta).filter(|(key, _)| key.starts_with(b"control/"));
         let durable = durable.map(|(key, value)| (key.clone(), value.clone())).collect();
         let made = Control::new(config, identity, durable, seed, now);
-        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
         let made = made.map(|mut control| {
-            self.config.defect.into_iter().for_each(|defect| control.make(defect));
+            self.config.defect.into_iter().for_each(|defect| control.seed_defect(defect));
             control
         });
         let mut control = match made {

@@ -16,7 +16,7 @@ use crate::protocol::op::Outcome;
 use crate::protocol::progress::Progresses;
 use crate::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
 use crate::protocol::worker::{
-    Sender, Worker, WorkerConfig, WorkerEffect, WorkerEvent, WorkerInput,
+    Sender, Worker, WorkerEffect, WorkerEvent, WorkerInput, WorkerOptions,
 };
 use crate::sim::model::brain::Brain;
 use crate::sim::model::clock::Time;
@@ -60,11 +60,9 @@ impl World {
         self.trace.set_lane(at, Lane::Runs);
         let workers = (0..self.config.workers).map(|index| {
             let seed = seed.wrapping_add(index as u64);
-            let mut worker = Worker::new(self.worker_config(index, Boot(boot), clock, seed))
+            Worker::with_options(self.worker_config(index, Boot(boot), clock, seed))
                 .with_interpreter(program::INTERPRETER)
-                .with_min_zones(self.min_zones.get(at).copied().unwrap_or_default());
-            worker.seed_defect(self.register_defect);
-            worker
+                .with_min_zones(self.min_zones.get(at).copied().unwrap_or_default())
         });
         let workers = workers.collect();
         let process = Process {
@@ -96,16 +94,15 @@ impl World {
         }
     }
 
-    fn worker_config(&self, index: usize, boot: Boot, clock: Stamp, seed: u64) -> WorkerConfig {
-        WorkerConfig {
+    fn worker_config(&self, index: usize, boot: Boot, clock: Stamp, seed: u64) -> WorkerOptions {
+        WorkerOptions {
             index,
             workers: self.config.workers,
             tuning: self.config.tuning.clone(),
             boot,
             clock,
             seed,
-            #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-            defect: self.config.defect,
+            defects: self.config.defect.into(),
         }
     }
 

@@ -23,10 +23,10 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::protocol::control::{Consent, ControlEffect};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{Body, Packet, PeerMessage, PlacementTag};
 use crate::protocol::placement::{Member as Named, Placement};
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::WorkerEffect;
 use crate::protocol::zones::{MinZones, ZoneShortage};
@@ -93,8 +93,7 @@ pub(crate) struct WorldConfig {
     pub(crate) tuning: Tuning,
     pub(crate) trace: TraceMode,
     /// The mistake that the cores are to make.
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub(crate) defect: Option<crate::protocol::defect::Defect>,
+    pub(crate) defect: Option<SeededDefect>,
 }
 
 impl WorldConfig {
@@ -114,7 +113,6 @@ impl WorldConfig {
             level_limit: LevelLimit::None,
             tuning: Tuning::default(),
             trace,
-            #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
             defect: None,
         }
     }
@@ -175,8 +173,6 @@ pub(crate) struct World {
     /// The offer counts of the workers that have ended.
     pub(super) past_offers: Vec<[u64; 3]>,
     pub(crate) tap: Option<Tapper>,
-    /// The mistake that the workers of processes that start from now on are to make.
-    pub(crate) register_defect: Option<RegisterDefect>,
     /// `replication.min_zones` by node, for processes that start from now on. It is 1 for those left out.
     pub(crate) min_zones: Vec<MinZones>,
     /// Why writes have failed because of that setting.
@@ -285,7 +281,6 @@ impl World {
             took_effect: FaultCounts::default(),
             past_offers: Vec::new(),
             tap: None,
-            register_defect: None,
             min_zones: Vec::new(),
             zone_failures: Vec::new(),
             parked: Vec::new(),

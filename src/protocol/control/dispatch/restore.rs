@@ -90,9 +90,8 @@ impl Control {
         self.upgrade.set_limit(limit);
     }
 
-    /// Makes a mistake from now on: the checkers' own test.
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub fn make(&mut self, defect: crate::protocol::defect::Defect) {
+    /// Enables a seeded defect from now on.
+    pub(crate) fn seed_defect(&mut self, defect: crate::protocol::defect::SeededDefect) {
         self.bootstrap.seed_defect(defect);
         self.topology.seed_defect(defect);
     }

@@ -11,7 +11,7 @@ use super::{FOUNDING_MS, founded, settled};
 use crate::protocol::control::admission::paxos::{VOTE_KEY, Vote};
 use crate::protocol::control::wire::admission::{Admission, Ballot, NOBODY};
 use crate::protocol::control::*;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement;
 use crate::types::NodeName;
@@ -613,12 +613,14 @@ fn a_member_that_a_steward_took_for_idle_while_it_was_cut_off_is_not_cleared_awa
 }
 
 /// With the mistake, the net's own check must fail.
-fn is_caught(defect: Defect, story: impl Fn(&mut World)) {
-    let run = |defect: Option<Defect>| {
+fn is_caught(defect: SeededDefect, story: impl Fn(&mut World)) {
+    let run = |defect: Option<SeededDefect>| {
         catch_unwind(AssertUnwindSafe(|| {
             let mut world = settled(170, 5);
             for node in &mut world.nodes {
-                defect.into_iter().for_each(|defect| node.control.as_mut().unwrap().make(defect));
+                defect
+                    .into_iter()
+                    .for_each(|defect| node.control.as_mut().unwrap().seed_defect(defect));
             }
             story(&mut world);
         }))
@@ -629,7 +631,7 @@ fn is_caught(defect: Defect, story: impl Fn(&mut World)) {
 
 #[test]
 fn a_version_that_retires_early_is_caught() {
-    is_caught(Defect::RetireEarly, |world| {
+    is_caught(SeededDefect::RetireEarly, |world| {
         world.nodes[2].holds = Hold::Reads;
         let order = reweigh(world, 0);
         give(world, 0, order);

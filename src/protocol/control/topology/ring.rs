@@ -6,8 +6,7 @@ use std::sync::Arc;
 use super::chain::{Chain, Evidence};
 use super::trackers::Heard;
 use crate::protocol::control::wire::messages::Trackers;
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Placement;
 use crate::protocol::progress::Progress;
@@ -56,24 +55,7 @@ pub(super) struct Ring {
     /// The incoming version whose write makes it the oldest, and deletes all that are held. Until
     /// that write is durable, no other one may name an oldest version.
     pub(super) skips_to: Option<PlacementTag>,
-    pub(super) mistakes: Mistakes,
-}
-
-/// Mistakes that are made on purpose: see [`crate::protocol::defect`].
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Mistakes {
-    /// A version retires once the next one is synced.
-    retire_early: bool,
-    /// Trackers count by number, whatever the hash.
-    bare_numbers: bool,
-}
-
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-impl Mistakes {
-    pub(super) fn make(&mut self, defect: Defect) {
-        self.retire_early |= defect == Defect::RetireEarly;
-        self.bare_numbers |= defect == Defect::BareTrackers;
-    }
+    pub(super) defects: Defects,
 }
 
 impl Ring {
@@ -91,7 +73,7 @@ impl Ring {
             pledged: none,
             incoming: BTreeSet::new(),
             skips_to: None,
-            mistakes: Mistakes::default(),
+            defects: Defects::default(),
         }
     }
 
@@ -123,7 +105,7 @@ impl Ring {
     }
 
     fn place_of(&self, tag: PlacementTag) -> usize {
-        if self.mistakes.bare_numbers {
+        if self.defects.has(SeededDefect::BareTrackers) {
             let oldest = self.chain.oldest().tag.number;
             return (tag.number.saturating_sub(oldest) as usize).min(self.chain.live().len() - 1);
         }
@@ -168,7 +150,8 @@ impl Ring {
         }
         let [oldest, next, ..] = self.chain.live() else { return None };
         let both = [Arc::clone(oldest), Arc::clone(next)];
-        let stage = if self.mistakes.retire_early { Stage::Sync } else { Stage::SyncAck };
+        let stage =
+            if self.defects.has(SeededDefect::RetireEarly) { Stage::Sync } else { Stage::SyncAck };
         (self.all_reached(&both, stage, disks) >= 1).then_some(next.tag)
     }
 
@@ -265,7 +248,7 @@ mod tests {
         ring.heard.hear(&trackers("b", 2, winner.tag));
         ring.heard.hear(&trackers("c", 3, loser.tag));
         assert_eq!((ring.all_acked(disks), ring.retires(disks)), (0, None));
-        ring.mistakes.make(Defect::BareTrackers);
+        ring.defects.insert(SeededDefect::BareTrackers);
         assert_eq!((ring.all_acked(disks), ring.retires(disks)), (1, Some(winner.tag)), "a loss");
     }
 

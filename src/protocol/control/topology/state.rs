@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::chain::{Chain, NotTaken, Taken};
-use super::ring::{Disks, Mistakes, Ring, Stage};
+use super::ring::{Disks, Ring, Stage};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
 use crate::protocol::control::connections::peers::Peers;
@@ -18,8 +18,7 @@ use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
 use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement};
 use crate::protocol::progress::{Progress, Waiting};
@@ -110,7 +109,7 @@ pub(crate) struct Topology {
     leavers: BTreeMap<NodeId, Mono>,
     /// The members that the current ring change waits for: at which version and stage, since when.
     stragglers: BTreeMap<NodeName, (PlacementTag, Stage, Mono)>,
-    defects: Mistakes,
+    defects: Defects,
 }
 
 impl Topology {
@@ -122,16 +121,15 @@ impl Topology {
         stored: StoredRing,
     ) -> Option<()> {
         let mut ring = stored.ring(&cluster, &env.identity.name, env.identity.id)?;
-        ring.mistakes = self.defects;
+        ring.defects = self.defects;
         env.cluster_id = Some(cluster.id);
         self.state = Some((cluster, ring));
         Some(())
     }
 
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub(crate) fn seed_defect(&mut self, defect: Defect) {
-        self.defects.make(defect);
-        self.state.iter_mut().for_each(|(_, ring)| ring.mistakes.make(defect));
+    pub(crate) fn seed_defect(&mut self, defect: SeededDefect) {
+        self.defects.insert(defect);
+        self.state.iter_mut().for_each(|(_, ring)| ring.defects.insert(defect));
     }
 
     #[cfg(test)]

@@ -6,9 +6,9 @@ use super::batch::{Batch, Batches, Owner};
 use super::overlap::Overlap;
 use super::page::{LocalPage, PAGE_BYTES, open_records, reject};
 use super::trees::MerkleTrees;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, PeerMessage, SyncAnswer, SyncAsk};
 use crate::protocol::record::Sealed;
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::tree::fold;
 use crate::protocol::worker::continuation::{
@@ -88,7 +88,7 @@ impl Responder {
                 let (id, round) = (RecordId::own(partition, &key), cx.gc.own_round(partition));
                 let asked = ServedKey { sender, call, id: id.clone(), round };
                 // The peer may have voted for a state that is still queued here, and then lost it.
-                let ignores_queue = cx.env.has_register_defect(RegisterDefect::RebuildIgnoresQueue);
+                let ignores_queue = cx.env.has(SeededDefect::RebuildIgnoresQueue);
                 if partition.holds_registers() && !ignores_queue {
                     return cx.store.submit(id, Task::Serve(Box::new(asked)));
                 }

@@ -21,7 +21,7 @@ use super::rate_limit::{Overhead, RateLimit, Reservation, weight};
 use super::schedule::{Schedule, may_answer};
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{SyncAnswer, SyncAsk, SyncDifference};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::tree::{LeafSet, fold};
@@ -202,7 +202,7 @@ impl Session {
             (Stage::Leaves(partition), SyncAnswer::Leaves(theirs)) => {
                 let ours = trees.known(partition);
                 let mut leaves = ours.map_or(LeafSet::ALL, |ours| ours.differing(&theirs));
-                if cx.env.has(Defect::SkipLeaf) {
+                if cx.env.has(SeededDefect::SkipLeaf) {
                     leaves = leaves.without_first();
                 }
                 if leaves.is_empty() {

@@ -23,11 +23,10 @@ use rustc_hash::FxHashMap;
 
 use super::rescan::{Completed, RescanReason, Rescans};
 use crate::protocol::codec::{Checked, DecodeError, Reader, checked};
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, SyncAsk};
 use crate::protocol::meta::partition_key;
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::tree::Tree;
 use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
@@ -129,8 +128,8 @@ impl MerkleTrees {
 
     /// The root of a readable partition that has no commit outstanding.
     pub fn root_at_rest(&self, partition: Partition, cx: &Context) -> Option<u128> {
-        let is_at_rest = !self.has_outstanding(partition)
-            || cx.env.has_register_defect(RegisterDefect::RootIgnoresQueue);
+        let is_at_rest =
+            !self.has_outstanding(partition) || cx.env.has(SeededDefect::RootIgnoresQueue);
         let tree = self.known(partition)?;
         (is_at_rest && !self.rescans.is_unreadable(partition)).then(|| tree.root())
     }
@@ -164,7 +163,7 @@ impl MerkleTrees {
         cx: &mut Context,
     ) -> TreeChange {
         let entry = self.entry(id.partition);
-        if cx.env.has(Defect::TreeBeforeCommit) {
+        if cx.env.has(SeededDefect::TreeBeforeCommit) {
             entry.tree.change(&id.key, before, after);
         }
         entry.outstanding += 1;
@@ -182,7 +181,7 @@ impl MerkleTrees {
         let entry = self.entry(id.partition);
         entry.outstanding = entry.outstanding.saturating_sub(1);
         entry.has_dirty_marker |= change.marks;
-        if !cx.env.has(Defect::TreeBeforeCommit) {
+        if !cx.env.has(SeededDefect::TreeBeforeCommit) {
             entry.tree.change(&id.key, change.before, change.after);
         }
         self.rescans.on_committed(id.partition, &id.key, change);

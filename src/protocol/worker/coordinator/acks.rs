@@ -11,11 +11,10 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Versions;
 use crate::protocol::quorum::{Consistency, Tally};
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::services::{Env, Needed, Route, zones};
 use crate::protocol::zones::{MinZones, fatal_zone};
 use crate::types::{NodeId, NodeName};
@@ -210,9 +209,9 @@ impl Acks {
         let count = |place: usize| {
             if self.retired.contains(place) {
                 usize::MAX
-            } else if env.has(Defect::CountNodeTwice) {
+            } else if env.has(SeededDefect::CountNodeTwice) {
                 self.total
-            } else if env.has(Defect::CountHomeAndHint) {
+            } else if env.has(SeededDefect::CountHomeAndHint) {
                 let counted = self.stored_asks().filter(|ask| !(ask.hint && self.strict));
                 counted.map(|ask| ask.node).collect::<BTreeSet<_>>().len()
             } else {
@@ -242,7 +241,7 @@ impl Acks {
         let counts = |ask: &&Ask| ask.versions.contains(place) && states.contains(&ask.state);
         fatal_zone(self.asks.iter().filter(counts).map(|ask| {
             let holder = zones::of_node(&self.route, place, ask.node);
-            if !ask.hint || env.has_register_defect(RegisterDefect::HintStaysInZone) {
+            if !ask.hint || env.has(SeededDefect::HintStaysInZone) {
                 return [holder; 2];
             }
             [holder, zones::of_name(&self.route, place, &self.route.targets[ask.target].name)]

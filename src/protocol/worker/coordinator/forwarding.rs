@@ -21,7 +21,7 @@ use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, OpenSession, Pass, PassAnswer, PeerMessage, Session};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
@@ -202,7 +202,7 @@ impl Forwarder {
         let answer = match self.inbound.receive((from, partition.lane()), session, sequence) {
             Delivery::UnknownSession => PassAnswer::NoSession,
             // The first delivery was or will be answered.
-            Delivery::Duplicate if !cx.env.has(Defect::RunPassedTwice) => return,
+            Delivery::Duplicate if !cx.env.has(SeededDefect::RunPassedTwice) => return,
             Delivery::First | Delivery::Duplicate => {
                 let is_admitted = self.refusal(strict, coordinator, &cx.env).is_none();
                 if is_admitted && can_coordinate(partition, &write, coordinator, cx) {

@@ -15,12 +15,12 @@
 //! shows nothing new. Otherwise a checked write supersedes the offer, which then cannot surface later.
 
 use super::write::{Applied, ClientWrite};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, Offer, PeerMessage, WriteRequest};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
 use crate::protocol::record::digest::Digest;
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, Route};
 use crate::types::{Dot, Mono, RoundNumber};
@@ -93,7 +93,7 @@ impl SentOffer {
             let purpose = Purpose::Replicate { op, ask };
             Some(cx.rpc.call(node, purpose, partition, write.trace, message, &mut cx.env))
         });
-        if cx.env.has_register_defect(RegisterDefect::OfferStoredEarly) {
+        if cx.env.has(SeededDefect::OfferStoredEarly) {
             let task = Task::Merge(record.clone().into(), Waiter::None);
             cx.store.submit(RecordId::own(partition, key), task);
         }

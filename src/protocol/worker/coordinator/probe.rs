@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
 use crate::protocol::placement::View;
@@ -231,7 +231,7 @@ impl Tally {
             candidates.insert(cx.store.local_scan_rank(candidates.len(), &cx.env), view.me);
         }
         candidates.sort_by_key(|&node| cx.rpc.peers.is_slow(node));
-        let size = if cx.env.has(Defect::ScanFirstHome) { 1 } else { replicas.len() };
+        let size = if cx.env.has(SeededDefect::ScanFirstHome) { 1 } else { replicas.len() };
         Self { needed: consistency.of(size), candidates, pending: 0, late: 0 }
     }
 }

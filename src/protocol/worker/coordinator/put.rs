@@ -33,13 +33,13 @@ use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite, DotKind};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{OfferAnswer, PeerMessage, SyncAsk};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, VersionVector};
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::continuation::{Incoming, OpId, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env, OfferOutcome, Route};
@@ -529,7 +529,7 @@ impl PutRequest {
             return Status::NeedsValues;
         }
         // An unchecked record must not displace the offer, which has the better history.
-        let supersedes = checked && !cx.env.has_register_defect(RegisterDefect::OfferNotSuperseded);
+        let supersedes = checked && !cx.env.has(SeededDefect::OfferNotSuperseded);
         let kind = offer.filter(|_| supersedes).map_or(DotKind::Plain, |it| DotKind::After(it.dot));
         let digest = digest.as_ref();
         match self.write.apply(local, &base, digest, kind, &self.route, &mut self.check, cx) {
@@ -627,7 +627,7 @@ impl PutRequest {
             && !cx.is_below_drained(partition, *round)
             && let Ok(new) = Digest::open(sealed, partition, &self.write.key)
         {
-            let counts_twice = cx.env.has_register_defect(RegisterDefect::FirstRefusalDecides);
+            let counts_twice = cx.env.has(SeededDefect::FirstRefusalDecides);
             offer.refusals += 1 + usize::from(counts_twice);
             self.round = self.round.min(*round);
             let merged = self.digest.as_ref().map(|old| old.merge(&new));

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use super::acks::{Acks, Ask, AskState, WriteProgress};
 use super::origin::Origin;
 use super::timing::{SILENCE_MAX, silence_ends};
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, PlacementTag, Refusal, WriteAnswer};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::Versions;
@@ -398,7 +398,7 @@ impl Replication {
     /// Replicas are always sent the whole record. Sending only the new sibling is a seeded defect.
     fn payload(&self, env: &Env) -> Sealed {
         let ReplicationPlan { route, key, record, .. } = &self.plan;
-        if env.has(Defect::LoneSibling)
+        if env.has(SeededDefect::LoneSibling)
             && let Some(last) = record.siblings().last()
         {
             let lone = Record::default().write(&VersionVector::default(), last.clone());

@@ -15,7 +15,7 @@ use super::replication::Replication;
 use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{
     OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer,
 };
@@ -269,7 +269,7 @@ impl Coordinator {
         answer: WriteAnswer,
         cx: &mut Context,
     ) {
-        if cx.env.has(Defect::DeleteHintOnAnyAck)
+        if cx.env.has(SeededDefect::DeleteHintOnAnyAck)
             && let WriteAnswer::Stored(hash) = answer
             && let Some(Request::Put(put)) = self.requests.get_mut(&op)
             && let Some(replication) = put.replication_mut()

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use super::timing::{RequestTimer, Status};
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
@@ -89,7 +89,7 @@ impl PageScan {
         up.extend(
             down.into_iter().filter(|&it| !query.partial && !cx.rpc.peers.is_down(it, &cx.env)),
         );
-        let replicas = if cx.env.has(Defect::ScanFirstHome) { 1 } else { route.slots.len() };
+        let replicas = if cx.env.has(SeededDefect::ScanFirstHome) { 1 } else { route.slots.len() };
         Self {
             op,
             ticket,

@@ -5,7 +5,7 @@
 
 use super::majority_check::MajorityCheck;
 use crate::protocol::context::ContextError;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Failure, Put, Reason};
 use crate::protocol::quorum::Consistency;
@@ -117,7 +117,7 @@ impl ClientWrite {
         let sibling = Sibling { dot, content, expiry, request: self.put.request };
         // History in a record proves that the level has risen, even before this node hears of it.
         let (level, checked) = (route.view.feature_level(), *check == MajorityCheck::Passed);
-        let mut record = if cx.env.has(Defect::LoseContext) {
+        let mut record = if cx.env.has(SeededDefect::LoseContext) {
             base.write(&VersionVector::default(), sibling)
         } else if let Some(digest) = digest {
             digest.overwrite(checked, sibling)

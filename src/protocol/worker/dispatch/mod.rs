@@ -21,11 +21,12 @@ use super::rebalance::{InFlight, Movers, Rebalance};
 use super::rebuild::Rebuild;
 use super::registers::Registers;
 use super::replica::{self, Replica};
-use super::services::{Context, WorkerConfig};
+use super::services::{Context, WorkerOptions};
 use super::slow_nodes::SlowNodes;
 use super::tombstone_gc::{self, TombstoneGc};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::View;
-use crate::protocol::register::{Interpreter, RegisterDefect};
+use crate::protocol::register::Interpreter;
 use crate::protocol::step::{Page, Reach, ReadFailed, Token};
 use crate::protocol::zones::MinZones;
 use crate::types::{Mono, Now};
@@ -52,8 +53,7 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker. It serves once it has been given a view and has read its metadata.
-    #[must_use]
-    pub fn new(config: WorkerConfig) -> Self {
+    pub(crate) fn with_options(config: WorkerOptions) -> Self {
         let cx = Context::new(config);
         Self {
             coordinator: Coordinator::new(&cx.env),
@@ -107,7 +107,7 @@ impl Worker {
     /// The components see only the cluster time, so a wrong local clock reaches no timestamp.
     fn read_clock(&mut self, now: Now) {
         let (clock, has_view) = (self.cx.env.expiry_clock(), self.cx.env.view().is_some());
-        let is_raw = self.cx.env.has_register_defect(RegisterDefect::FreeByLocalClock);
+        let is_raw = self.cx.env.has(SeededDefect::FreeByLocalClock);
         self.cx.env.now = if is_raw { now } else { clock.correct(now) };
         self.clock_gate.update(has_view.then_some(clock), now);
     }
@@ -121,11 +121,6 @@ impl Worker {
     pub(crate) fn with_min_zones(mut self, min_zones: MinZones) -> Self {
         self.cx.env.min_zones = min_zones;
         self
-    }
-
-    /// Makes this worker commit a mistake, in tests of the simulator's checks. Other builds ignore it.
-    pub(crate) fn seed_defect(&mut self, defect: Option<RegisterDefect>) {
-        self.cx.env.register_defect = defect;
     }
 
     /// When the next timer is due. A late tick is harmless, but a lost one is not.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::Worker;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{OfferAnswer, Refusal, WriteAnswer};
 use crate::protocol::record::Record;
 use crate::protocol::step::{Change, CommitId, ReadFailed};
@@ -66,7 +66,7 @@ impl Worker {
         let cx = &mut self.cx;
         let Some(commit) = cx.store.take_refused(id) else { return };
         if let Some(id) = &commit.record {
-            if !cx.env.has(Defect::KeepActorAfterRefusal) {
+            if !cx.env.has(SeededDefect::KeepActorAfterRefusal) {
                 cx.epochs.end(id.partition, "a commit was refused", &mut cx.env);
             }
             self.hints.on_change_refused(id, commit.hint, cx);
@@ -136,8 +136,8 @@ impl Worker {
             }
             Task::DropHint(hash) => {
                 let unchanged = record.seal(id.partition, &id.key).hash() == hash;
-                let delete =
-                    (unchanged || cx.env.has(Defect::DeleteChangedHint)) && !record.is_empty();
+                let delete = (unchanged || cx.env.has(SeededDefect::DeleteChangedHint))
+                    && !record.is_empty();
                 cx.env.stats.hints_replayed += u64::from(delete);
                 delete.then(|| (Record::default().into(), Waiter::None))
             }
@@ -227,7 +227,7 @@ impl Worker {
             self.gc.on_record_changed(id.partition, &record, &cx.env);
             self.trees.on_write(id, update.hash_before, update.hash_after, &mut changes, cx)
         });
-        let waiters = if cx.env.has(Defect::AckBeforeFsync) {
+        let waiters = if cx.env.has(SeededDefect::AckBeforeFsync) {
             self.notify(waiter, Some(id), true);
             smallvec![Waiter::None]
         } else {

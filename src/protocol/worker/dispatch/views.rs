@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::Worker;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::{Version, View};
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::rebalance::{InFlight, Movers, Rebalance};
 use crate::types::{NodeId, NodeName, Partition};
@@ -44,7 +44,7 @@ impl Worker {
             self.gc.on_members_changed(&view, cx);
             self.hints.schedule_all(cx);
             let Self { rebuild, anti_entropy, trees, .. } = self;
-            if cx.env.has_register_defect(RegisterDefect::RebuildSurvivesView) {
+            if cx.env.has(SeededDefect::RebuildSurvivesView) {
                 return rebuild.partitions.start_all(anti_entropy, trees, cx);
             }
             rebuild.partitions.restart_all(anti_entropy, trees, cx);

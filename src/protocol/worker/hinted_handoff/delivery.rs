@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::Versions;
 use crate::protocol::record::Sealed;
 use crate::protocol::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
@@ -47,7 +47,7 @@ impl Deliveries {
         }
         self.last_id += 1;
         let (id, round) = (DeliveryId(self.last_id), cx.gc.read_round(partition, true));
-        if cx.env.has(Defect::DropHintBeforeAck) {
+        if cx.env.has(SeededDefect::DropHintBeforeAck) {
             cx.store.submit(hint.clone(), Task::DropHint(hash));
         }
         let mut unanswered = 0;

@@ -40,7 +40,7 @@ use super::continuation::{Purpose, Timer};
 use super::coordinator::Coordinator;
 use super::registers::Registers;
 use super::services::Context;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Version, View};
 use crate::protocol::progress::{Progress, Waiting};
@@ -74,7 +74,7 @@ impl Rebalance {
 
     /// Ends the actor epoch of each partition that this node has gained or lost.
     pub fn end_moved_epochs(before: &View, view: &View, cx: &mut Context) {
-        if cx.env.has(Defect::KeepActorAfterMove) {
+        if cx.env.has(SeededDefect::KeepActorAfterMove) {
             return;
         }
         let has_moved =

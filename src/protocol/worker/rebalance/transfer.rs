@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Version, View};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
@@ -41,7 +41,7 @@ impl Transfer {
         movers.anti_entropy.cancel_transfers();
         let moves = |&partition: &Partition| {
             view.live()[..to].iter().any(|version| version.is_home(partition))
-                && !cx.env.has(Defect::SyncEarly)
+                && !cx.env.has(SeededDefect::SyncEarly)
                 && !view.is_unmoved(partition)
         };
         let remaining = movers.trees.partitions().iter().copied().filter(moves).collect();

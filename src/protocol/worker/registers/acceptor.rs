@@ -12,10 +12,11 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::disks::Disks;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Operation, RegisterDefect, RegisterKey};
+use crate::protocol::register::{Ballot, Operation, RegisterKey};
 use crate::protocol::worker::continuation::{Asked, Incoming, Signal, Task, Waiter};
 use crate::protocol::worker::services::{Context, RecordId};
 use crate::types::{Mono, NodeId, Partition, RoundNumber};
@@ -88,7 +89,7 @@ impl Acceptor {
         } else if RegisterKey::is_promise(&id.key) {
             self.raise_promise(held, &asked, cx)
         } else {
-            let is_checked = cx.env.has_register_defect(RegisterDefect::BallotCheckedOnArrival);
+            let is_checked = cx.env.has(SeededDefect::BallotCheckedOnArrival);
             let checked = if is_checked { Ok(()) } else { self.check_ballot(&asked, cx) };
             checked.and_then(|()| read_or_accept(id, held, &mut asked, cx))
         };
@@ -141,8 +142,7 @@ impl Acceptor {
             return None;
         }
         let (promise, view) = (self.promises.get(&partition)?.highest, cx.env.view()?);
-        let is_stable = !view.is_changing()
-            || cx.env.has_register_defect(RegisterDefect::ConfirmDuringRingChange);
+        let is_stable = !view.is_changing() || cx.env.has(SeededDefect::ConfirmDuringRingChange);
         let is_understood = cx.env.has_level(FeatureLevel::RESILIENCE);
         (is_stable && is_understood && may_vote(partition, None, cx))
             .then(|| Confirmation { promise, placement: view.newest().tag() })
@@ -208,11 +208,11 @@ impl Acceptor {
 
     fn check_ballot(&self, asked: &Asked, cx: &Context) -> Result<(), Vote> {
         let promise = self.promises.get(&asked.partition).ok_or(Vote::Abstained)?.highest;
-        let has = |defect| cx.env.has_register_defect(defect);
+        let has = |defect| cx.env.has(defect);
         let is_granted = match asked.question {
             // Each ballot has at most one winner.
-            Question::Prepare if !has(RegisterDefect::GrantEqualBallot) => asked.ballot > promise,
-            Question::Accept { .. } if has(RegisterDefect::AcceptIgnoresPromise) => true,
+            Question::Prepare if !has(SeededDefect::GrantEqualBallot) => asked.ballot > promise,
+            Question::Accept { .. } if has(SeededDefect::AcceptIgnoresPromise) => true,
             _ => asked.ballot >= promise,
         };
         if is_granted { Ok(()) } else { Err(Vote::Rejected(promise)) }
@@ -268,7 +268,7 @@ fn may_vote(partition: Partition, key: Option<&RegisterKey>, cx: &Context) -> bo
     cx.env.conditions.confirmed
         && cx.env.is_replica(partition)
         && !cx.lacks_gc_state(partition)
-        && (!is_rebuilding || cx.env.has_register_defect(RegisterDefect::VoteWhileRebuilding))
+        && (!is_rebuilding || cx.env.has(SeededDefect::VoteWhileRebuilding))
 }
 
 /// Returns the record to store, and notes the answer to a Read in `asked`.
@@ -293,7 +293,7 @@ fn read_or_accept(
                 cx.rpc.peers.reject_record(from, "a register's state", &mut cx.env);
                 return Err(Vote::Abstained);
             };
-            let ignores_round = cx.env.has_register_defect(RegisterDefect::AcceptAfterClose);
+            let ignores_round = cx.env.has(SeededDefect::AcceptAfterClose);
             let round = if ignores_round { RoundNumber::MAX } else { *round };
             if !cx.accepts(id.partition, &id.key, false, round) {
                 cx.notify_if_behind(from, id.partition, round);
@@ -314,11 +314,11 @@ fn unchanged(held: &Arc<Record>) -> Incoming {
 
 fn skips_sync(id: &RecordId, asked: &Asked, cx: &Context) -> bool {
     let defect = match asked.question {
-        Question::Accept { .. } => RegisterDefect::AckBeforeSync,
-        Question::Read { .. } => RegisterDefect::ReadIgnoresQueue,
+        Question::Accept { .. } => SeededDefect::AckBeforeSync,
+        Question::Read { .. } => SeededDefect::ReadIgnoresQueue,
         Question::Handover { .. } | Question::Prepare | Question::Confirm | Question::Compare => {
             return false;
         }
     };
-    cx.env.has_register_defect(defect) && !RegisterKey::is_promise(&id.key)
+    cx.env.has(defect) && !RegisterKey::is_promise(&id.key)
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Vote};
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
 use crate::protocol::worker::services::{Context, Env};
 use crate::types::{Mono, NodeId, Partition};
@@ -62,7 +62,7 @@ impl Accepts {
         self.is_armed = false;
         self.open.retain(|_, accept| {
             let is_overdue = accept.due.is_some_and(|due| due <= env.now.mono);
-            if is_overdue && !env.has_register_defect(RegisterDefect::LostAcceptIgnored) {
+            if is_overdue && !env.has(SeededDefect::LostAcceptIgnored) {
                 for &node in &accept.awaited {
                     env.signal(Signal::AcceptMissed(accept.partition, node));
                 }

@@ -15,11 +15,12 @@ use std::sync::Arc;
 
 use super::disks::Disks;
 use super::round::{Round, Tally};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{Grant, Question, Vote};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterDefect, RegisterError,
-    RegisterKey, RegisterResult, State, Time,
+    Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterError, RegisterKey,
+    RegisterResult, State, Time,
 };
 pub(super) use crate::protocol::register::{Queued, Stamps};
 use crate::protocol::worker::continuation::OpId;
@@ -171,7 +172,7 @@ impl Batch {
         let tally = self.round.tally(cx);
         if tally == Tally::Won
             && needs_second_zone(&self.results, self.round.route())
-            && !cx.env.has_register_defect(RegisterDefect::MajorityInOneZone)
+            && !cx.env.has(SeededDefect::MajorityInOneZone)
         {
             return self.round.tally_zones();
         }
@@ -243,22 +244,22 @@ impl Batch {
         term: &Proposing<'_>,
         cx: &mut Context,
     ) -> Result<Base, Tally> {
-        let has = |defect| cx.env.has_register_defect(defect);
+        let has = |defect| cx.env.has(defect);
         let (ballot, round) = (term.stamps.ballot, &self.round);
         let writes = self.requests.values().any(|it| it.operation.is_write());
         if !round.is_open() {
             let own = round.own_grant().ok_or(Tally::Pending)?;
             let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
             let is_current =
-                Ballot::of(own.stamp) == ballot || is_cold && has(RegisterDefect::TrustColdCopy);
+                Ballot::of(own.stamp) == ballot || is_cold && has(SeededDefect::TrustColdCopy);
             if (is_current || term.is_settled)
                 && (!writes || term.expects_success(round.route(), cx))
             {
                 let has_votes = |request: &Queued| request.confirmed == Some(ballot);
                 let is_confirmed = self.requests.values().all(has_votes)
-                    || has(RegisterDefect::ConfirmationShared)
+                    || has(SeededDefect::ConfirmationShared)
                         && self.requests.values().any(has_votes)
-                    || has(RegisterDefect::ReadWithoutCheck);
+                    || has(SeededDefect::ReadWithoutCheck);
                 return self.base(own, true, is_confirmed);
             }
             let question = read(&self.key, own.stamp);
@@ -284,9 +285,9 @@ impl Batch {
         let is_absent = highest.stamp == Stamp::default();
         let is_enough = round.is_unanimous()
             || has(if is_absent {
-                RegisterDefect::MissIsFinal
+                SeededDefect::MissIsFinal
             } else {
-                RegisterDefect::EqualMeansChosen
+                SeededDefect::EqualMeansChosen
             });
         let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
         let is_final = is_current && is_own || are_equal && is_enough;
@@ -335,7 +336,7 @@ fn evaluate(
     let now = time.earliest;
     if has_expired(&mut state, term.stamps.ballot, now, env) {
         state.value = None;
-        if !env.has_register_defect(RegisterDefect::ExpiryNotAgreed) {
+        if !env.has(SeededDefect::ExpiryNotAgreed) {
             state.stamp = term.stamps.next();
             state.changed = state.stamp;
         }

@@ -37,11 +37,12 @@ use self::warming::Warming;
 use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
 use super::interface::JobId;
 use super::services::{Context, RecordId, Sender};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
 };
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Interpreter, Job, RegisterDefect, Request};
+use crate::protocol::register::{Ballot, Interpreter, Job, Request};
 use crate::protocol::step::{Reach, Ticket};
 use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
@@ -232,7 +233,7 @@ impl Registers {
     /// The local copy of a partition has lost data, or has missed a GC round.
     pub fn on_local_loss(&mut self, partition: Partition, cx: &mut Context) {
         self.acceptor.forget(|it| it == partition);
-        if !cx.env.has_register_defect(RegisterDefect::BallotSurvivesLoss) {
+        if !cx.env.has(SeededDefect::BallotSurvivesLoss) {
             self.proposer.resign(partition, cx);
         }
         self.settle(cx);
@@ -240,7 +241,7 @@ impl Registers {
 
     /// A replica has lost data of a partition, and with it perhaps what it has voted for.
     pub fn on_replica_loss(&mut self, partition: Partition, cx: &mut Context) {
-        if !cx.env.has_register_defect(RegisterDefect::LossNoticeIgnored) {
+        if !cx.env.has(SeededDefect::LossNoticeIgnored) {
             self.proposer.discard_votes(partition, cx);
             self.settle(cx);
         }

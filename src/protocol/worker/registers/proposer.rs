@@ -19,11 +19,11 @@ use super::shared::{Results, Shared};
 use super::stats::RegisterStats;
 use super::takeover::{Progress, Takeover, rank};
 use super::term::{Lost, Term};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
 use crate::protocol::register::{
-    Ballot, Interpreter, Job, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
-    RegisterResult,
+    Ballot, Interpreter, Job, Operation, Refusal, RegisterError, RegisterKey, RegisterResult,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route, Sender};
@@ -213,7 +213,7 @@ impl Proposer {
     pub fn on_record_changed(&mut self, partition: Partition, ballot: Ballot, cx: &mut Context) {
         let Some(term) = self.terms.get_mut(&partition) else { return };
         if term.ballot() != Some(ballot) {
-            if !cx.env.has_register_defect(RegisterDefect::SettledSurvivesRepair) {
+            if !cx.env.has(SeededDefect::SettledSurvivesRepair) {
                 term.settlement.clear();
             }
             self.on_ballot_seen(partition, ballot, cx);
@@ -253,9 +253,10 @@ impl Proposer {
     /// Checks every term against the current view and conditions.
     pub fn review(&mut self, cx: &mut Context) {
         for partition in self.partitions() {
-            let route = cx.env.route(partition).filter(|route| {
-                route.own.is_some() || cx.env.has_register_defect(RegisterDefect::LeavingProposer)
-            });
+            let route = cx
+                .env
+                .route(partition)
+                .filter(|route| route.own.is_some() || cx.env.has(SeededDefect::LeavingProposer));
             let Some(route) = route.filter(|_| cx.env.conditions.confirmed) else {
                 self.resign(partition, cx);
                 continue;
@@ -447,7 +448,7 @@ impl Proposer {
 pub fn is_eligible(partition: Partition, cx: &mut Context) -> bool {
     let Some(route) = cx.env.route(partition) else { return false };
     let is_complete = !cx.is_any_rebuilding(partition) && !cx.lacks_gc_state(partition)
-        || cx.env.has_register_defect(RegisterDefect::VoteWhileRebuilding);
+        || cx.env.has(SeededDefect::VoteWhileRebuilding);
     route.own.is_some()
         && is_complete
         && !is_leaving(&route, &cx.env)
@@ -466,7 +467,7 @@ fn is_leaving(route: &Route, env: &Env) -> bool {
     let stays = |name| newest.placement.member(name).is_some();
     newest.my_member().is_none()
         && route.view.reads().home_names(route.partition).any(stays)
-        && !env.has_register_defect(RegisterDefect::LeavingProposer)
+        && !env.has(SeededDefect::LeavingProposer)
 }
 
 /// Whether votes that were counted under one route may be wrong under the other.
@@ -474,9 +475,9 @@ fn has_moved(before: &Route, after: &Route, env: &Env) -> bool {
     let tags = |route: &Route| route.view.live().iter().map(Version::tag).collect::<Vec<_>>();
     let disks = |route: &Route| route.targets.iter().map(|it| it.node).collect::<BTreeSet<_>>();
     if tags(before) == tags(after) {
-        disks(before) != disks(after) && !env.has_register_defect(RegisterDefect::FencedVoteCounts)
+        disks(before) != disks(after) && !env.has(SeededDefect::FencedVoteCounts)
     } else {
         let is_added = before.view.newest().tag() != after.view.newest().tag();
-        !(is_added && env.has_register_defect(RegisterDefect::RoundSurvivesView))
+        !(is_added && env.has(SeededDefect::RoundSurvivesView))
     }
 }

@@ -13,10 +13,10 @@ use smallvec::SmallVec;
 use super::batch::{Queued, has_expired, time};
 use super::round::{Round, Tally};
 use super::shared::{Results, Shared};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Question};
 use crate::protocol::register::{
-    Ballot, Effort, Interpreter, Refusal, RegisterDefect, RegisterError, RegisterKey,
-    RegisterResult, State, Status,
+    Ballot, Effort, Interpreter, Refusal, RegisterError, RegisterKey, RegisterResult, State, Status,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, RecordId, Route};
@@ -50,7 +50,7 @@ pub fn read_cached(
     let (mut state, time) = (State::of(&record), time(&cx.env));
     let is_final = is_partition_settled
         || [Ballot::of(state.stamp), settled].contains(&ballot)
-        || cx.env.has_register_defect(RegisterDefect::TrustColdCopy);
+        || cx.env.has(SeededDefect::TrustColdCopy);
     let is_in_doubt = state.has_ttl() && cx.env.expiry_clock().is_unknown();
     if !is_final || is_in_doubt || has_expired(&mut state, ballot, time.earliest, &cx.env) {
         return None;
@@ -79,7 +79,7 @@ impl Check {
 
     /// Adds an answer to the next check. The running one may have been granted before its read arrived.
     pub fn add(&mut self, answer: (OpId, RegisterResult), trace: Option<TraceContext>, env: &Env) {
-        if env.has_register_defect(RegisterDefect::JoinRunningCheck) {
+        if env.has(SeededDefect::JoinRunningCheck) {
             return self.answers.push(answer);
         }
         self.next.push(answer);

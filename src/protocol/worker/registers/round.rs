@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Ballot, RegisterDefect};
+use crate::protocol::register::Ballot;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
 use crate::protocol::worker::services::{Context, Env, Route, zones};
@@ -319,14 +320,14 @@ impl Round {
 /// The proposer's own vote is needed because any other may be lost with its disk before the round
 /// ends. That disk is then rebuilt from the proposer, among others.
 pub fn is_quorum(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> bool {
-    (counts(route.view.me) || env.has_register_defect(RegisterDefect::OwnVoteOptional))
+    (counts(route.view.me) || env.has(SeededDefect::OwnVoteOptional))
         && is_majority(route, counts, env)
 }
 
 pub fn is_majority(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> bool {
     let newest = route.view.live().len() - 1;
     let count = |place: usize| {
-        if place < newest && env.has_register_defect(RegisterDefect::NewestVersionOnly) {
+        if place < newest && env.has(SeededDefect::NewestVersionOnly) {
             return usize::MAX;
         }
         let replicas = route.targets.iter().filter(|it| it.versions.contains(place));

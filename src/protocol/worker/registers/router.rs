@@ -17,12 +17,13 @@ use super::batch::Queued;
 use super::proposer::Proposer;
 use super::round::{is_majority, is_quorum};
 use super::takeover::rank;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
     CallId, Confirmation, Forward, OpenSession, PeerMessage, PlacementTag, RegisterMessage, Session,
 };
 use crate::protocol::register::{
-    Ballot, Operation, Refusal, RegisterDefect, RegisterError, RegisterResult, Request,
+    Ballot, Operation, Refusal, RegisterError, RegisterResult, Request,
 };
 use crate::protocol::step::{Reach, Ticket};
 use crate::protocol::timers::TimerKey;
@@ -212,7 +213,7 @@ impl Router {
                     (Origin::Peer { from, call, may_relay }, now.after_micros(timeout));
                 let own = acceptor.confirm(partition, &request.operation, cx);
                 let agrees = own.as_ref() == forward.confirmation.as_deref()
-                    || cx.env.has_register_defect(RegisterDefect::AnyPromiseConfirms);
+                    || cx.env.has(SeededDefect::AnyPromiseConfirms);
                 let won = own.filter(|_| agrees && is_quorum_with(from, partition, &mut cx.env));
                 let votes = Votes { own, confirmed: won.map(|it| it.promise) };
                 let op = self
@@ -580,9 +581,7 @@ impl Router {
                     matches!(refusal, Refusal::NoQuorum | Refusal::UncertainClock);
                 self.try_next(op, proposer, cx);
             }
-            Err(RegisterError::Unknown)
-                if cx.env.has_register_defect(RegisterDefect::ResendUnknown) =>
-            {
+            Err(RegisterError::Unknown) if cx.env.has(SeededDefect::ResendUnknown) => {
                 self.try_next(op, proposer, cx);
             }
             result => self.finish(op, result, &mut cx.env),

@@ -8,9 +8,10 @@
 //! No request waits for a comparison, and one that fails or is lost has no effect.
 
 use super::round::is_quorum;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, Question, RegisterMessage};
-use crate::protocol::register::{Ballot, RegisterDefect};
+use crate::protocol::register::Ballot;
 use crate::protocol::worker::services::{Context, Env, Route};
 use crate::types::{Mono, NodeId};
 
@@ -73,8 +74,7 @@ impl Settlement {
         roots.push(vote);
         let agrees = |node: NodeId| roots.contains(&(node, root));
         if route.targets.iter().all(|target| target.node.is_some_and(agrees))
-            || env.has_register_defect(RegisterDefect::MajoritySettles)
-                && is_quorum(route, agrees, env)
+            || env.has(SeededDefect::MajoritySettles) && is_quorum(route, agrees, env)
         {
             (self.state, self.doublings) = (State::Settled, 0);
         }

@@ -16,9 +16,10 @@ use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
 use super::settlement::Settlement;
 use super::shared::{Results, Shared};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
-    Answer, Ballot, Job, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Status,
+    Answer, Ballot, Job, Operation, Refusal, RegisterError, RegisterKey, Status,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
@@ -122,9 +123,7 @@ impl Term {
                 read_cached(partition, key, &request, ballot, is_settled, shared.interpreter, cx)
         {
             let (answer, trace) = ((op, result), request.trace);
-            if request.confirmed == Some(ballot)
-                || cx.env.has_register_defect(RegisterDefect::ReadWithoutCheck)
-            {
+            if request.confirmed == Some(ballot) || cx.env.has(SeededDefect::ReadWithoutCheck) {
                 self.contact.on_win(&self.route, cx);
                 shared.results.push_back(answer);
             } else if let Some(check) = &mut self.check {
@@ -218,7 +217,7 @@ impl Term {
     pub fn set_route(&mut self, route: Arc<Route>, restart: bool, cx: &mut Context) {
         self.route = route;
         if restart {
-            if !cx.env.has_register_defect(RegisterDefect::SettledSurvivesView) {
+            if !cx.env.has(SeededDefect::SettledSurvivesView) {
                 self.settlement.clear();
             }
             if let Some(check) = &mut self.check {

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{Refusal, WriteAnswer};
 use crate::protocol::record::Record;
-use crate::protocol::register::{RegisterDefect, RegisterKey};
+use crate::protocol::register::RegisterKey;
 use crate::protocol::step::{Change, Space};
 use crate::protocol::worker::continuation::{Incoming, PeerWaiter, Waiter};
 use crate::protocol::worker::services::{Context, RecordId, Update};
@@ -51,9 +51,9 @@ pub fn merged(
 
 /// Whether a seeded defect discards this copy of a register partition's promise.
 pub fn skips_promise(id: &RecordId, cx: &Context) -> bool {
-    let has = |defect| cx.env.has_register_defect(defect);
-    let is_skipped = has(RegisterDefect::TransferSkipsPromise)
-        || has(RegisterDefect::RebuildSkipsPromise) && cx.losses.is_lost(id.partition);
+    let has = |defect| cx.env.has(defect);
+    let is_skipped = has(SeededDefect::TransferSkipsPromise)
+        || has(SeededDefect::RebuildSkipsPromise) && cx.losses.is_lost(id.partition);
     is_skipped && id.partition.holds_registers() && RegisterKey::is_promise(&id.key)
 }
 
@@ -62,7 +62,7 @@ pub fn skips_promise(id: &RecordId, cx: &Context) -> bool {
 pub fn stage(id: &RecordId, new: Incoming, waiter: Waiter, cx: &mut Context) -> Staged {
     if let Some(update) = cx.store.update(id, new) {
         Staged::Changed(update, waiter)
-    } else if cx.store.is_durable(id) || cx.env.has(Defect::AckEqualMergeEarly) {
+    } else if cx.store.is_durable(id) || cx.env.has(SeededDefect::AckEqualMergeEarly) {
         Staged::Durable(waiter)
     } else {
         cx.store.add_waiter(id, waiter);

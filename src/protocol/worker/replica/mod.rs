@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaOffer, ReplicaRead, Task, Waiter};
 use super::services::{Context, Env, RecordId, Sender};
 use crate::protocol::allowance::Allowance;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{
     Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
     Refusal, WriteAnswer, WriteRequest,
@@ -196,7 +196,7 @@ impl Replica {
             return Err(Refusal::Store);
         };
         let is_far = cx.env.clock.is_far(cx.env.now.wall, record.seen().highest());
-        if is_far && cx.env.has(Defect::RefuseFarStamps) {
+        if is_far && cx.env.has(SeededDefect::RefuseFarStamps) {
             return Err(Refusal::Store);
         }
         Ok(record)
@@ -262,7 +262,7 @@ fn conditional_answer(
     let record = sealed.open(id.partition, &id.key).ok()?;
     Some(match known {
         _ if as_digest => ReadAnswer::Digest(Digest::of(&record).seal(id.partition, &id.key)),
-        Some(known) if env.has(Defect::AnswerOnlyMissing) => {
+        Some(known) if env.has(SeededDefect::AnswerOnlyMissing) => {
             ReadAnswer::Partial(only_missing(id, &record, &known))
         }
         // A partial record cannot carry write history.

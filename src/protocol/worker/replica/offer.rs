@@ -7,10 +7,10 @@ use std::mem;
 
 use rustc_hash::FxHashSet;
 
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, OfferAnswer, PeerMessage};
 use crate::protocol::record::Record;
 use crate::protocol::record::digest::Digest;
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::continuation::{Incoming, PeerWaiter, ReplicaOffer, Waiter};
 use crate::protocol::worker::services::{Context, Sender};
 use crate::types::{NodeId, Partition};
@@ -55,11 +55,11 @@ pub fn on_loaded(
         answer(sender, partition, call, OfferAnswer::Declined, cx);
         return None;
     };
-    let has = |defect| cx.env.has_register_defect(defect);
+    let has = |defect| cx.env.has(defect);
     let is_match = base.contains(held)
-        && (!has(RegisterDefect::OfferNeedsEqualCopy) || base.is_within(held))
+        && (!has(SeededDefect::OfferNeedsEqualCopy) || base.is_within(held))
         || held.siblings().iter().any(|it| it.dot == dot)
-        || has(RegisterDefect::CoveredOfferMatches) && held.seen().covers(dot);
+        || has(SeededDefect::CoveredOfferMatches) && held.seen().covers(dot);
     if !is_match {
         let refusal = OfferAnswer::Refused(Digest::of(held).seal(partition, &write.key), round);
         let reply = Box::new((sender, PeerMessage::OfferReply(call, refusal)));

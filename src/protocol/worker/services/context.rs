@@ -1,6 +1,6 @@
 //! The services, bundled.
 
-use super::env::{Env, WorkerConfig};
+use super::env::{Env, WorkerOptions};
 use super::epochs::ActorEpochs;
 use super::gc_state::GcState;
 use super::losses::Losses;
@@ -23,7 +23,7 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(config: WorkerConfig) -> Self {
+    pub fn new(config: WorkerOptions) -> Self {
         let env = Env::new(config);
         Self {
             store: Storage::new(&env),

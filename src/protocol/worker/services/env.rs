@@ -12,13 +12,13 @@ use super::hashing::Seeded;
 use super::route::Route;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::clock::Clock;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, RegisterMessage};
 use crate::protocol::meta::partition_of;
 use crate::protocol::placement::View;
-use crate::protocol::register::{RegisterDefect, RegisterKey};
+use crate::protocol::register::RegisterKey;
 use crate::protocol::step::{Conditions, Page, Stats, Tuning};
 use crate::protocol::timers::Timers;
 use crate::protocol::worker::continuation::{Signal, Timer};
@@ -31,22 +31,17 @@ pub const RETRY_MS: u64 = 1_000;
 
 /// The configuration of a worker.
 #[derive(Clone, Debug)]
-pub struct WorkerConfig {
+pub(crate) struct WorkerOptions {
     /// Which of the node's workers it is.
     pub index: usize,
     /// How many there are: a power of two, at most [`crate::types::LANES`].
     pub workers: usize,
-    /// Bounds and durations.
     pub tuning: Tuning,
-    /// This process.
     pub boot: Boot,
     /// The clock's last value in the newest commit that was recovered.
     pub clock: Stamp,
-    /// The seed of all random choices.
     pub seed: u64,
-    /// A defect to inject, for testing the simulator's checks.
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub defect: Option<Defect>,
+    pub defects: Defects,
 }
 
 /// The surroundings of the components.
@@ -54,14 +49,13 @@ pub struct WorkerConfig {
 pub struct Env {
     /// The time of the current step.
     pub now: Now,
-    pub config: WorkerConfig,
+    pub config: WorkerOptions,
     /// The setting for the writes of this node's own clients.
     pub min_zones: MinZones,
     pub clock: Clock,
     pub stats: Stats,
     pub conditions: Conditions,
     pub timers: Timers<Timer>,
-    pub(crate) register_defect: Option<RegisterDefect>,
     rng: ChaCha8Rng,
     hasher: Seeded,
     view: Option<Arc<View>>,
@@ -73,9 +67,12 @@ pub struct Env {
 }
 
 impl Env {
-    pub fn new(config: WorkerConfig) -> Self {
-        let last =
-            if has(&config, Defect::ClockBelowLast) { Stamp::default() } else { config.clock };
+    pub fn new(config: WorkerOptions) -> Self {
+        let last = if config.defects.has(SeededDefect::ClockBelowLast) {
+            Stamp::default()
+        } else {
+            config.clock
+        };
         let mut rng = ChaCha8Rng::seed_from_u64(config.seed);
         Self {
             now: Now { mono: Mono::default(), wall: Wall(0) },
@@ -84,7 +81,6 @@ impl Env {
             stats: Stats::default(),
             conditions: Conditions::default(),
             timers: Timers::default(),
-            register_defect: None,
             hasher: Seeded::new(rng.next_u64()),
             rng,
             view: None,
@@ -106,13 +102,9 @@ impl Env {
     }
 
     /// Whether this defect is injected. Always false in a release.
-    pub fn has(&self, defect: Defect) -> bool {
-        has(&self.config, defect)
-    }
-
-    /// The same for a defect of the register protocol.
-    pub(crate) fn has_register_defect(&self, defect: RegisterDefect) -> bool {
-        cfg!(test) && self.register_defect.is_some_and(|it| it.includes(defect))
+    #[inline]
+    pub fn has(&self, defect: SeededDefect) -> bool {
+        self.config.defects.has(defect)
     }
 
     /// The view of the cluster, or `None` until startup has finished.
@@ -148,7 +140,7 @@ impl Env {
             return Some(route.clone());
         }
         let view = self.view.clone().filter(|view| view.has_partition(partition))?;
-        let only_newest = self.has(Defect::SkipOlderVersion);
+        let only_newest = self.has(SeededDefect::SkipOlderVersion);
         let route = Arc::new(Route::new(view, partition, self.view_epoch, only_newest));
         self.routes.insert(partition, route.clone());
         Some(route)
@@ -181,7 +173,7 @@ impl Env {
 
     /// The source of time for expiry.
     pub fn expiry_clock(&self) -> ExpiryClock {
-        if self.has_register_defect(RegisterDefect::TrustLocalClock) {
+        if self.has(SeededDefect::TrustLocalClock) {
             return ExpiryClock::Local;
         }
         self.view().map_or(ExpiryClock::Unverified, |view| view.expiry_clock())
@@ -262,14 +254,4 @@ impl Env {
     pub fn next_signal(&mut self) -> Option<Signal> {
         self.signals.pop_front()
     }
-}
-
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-fn has(config: &WorkerConfig, defect: Defect) -> bool {
-    config.defect == Some(defect)
-}
-
-#[cfg(not(any(test, debug_assertions, feature = "seeded-defects")))]
-fn has(_: &WorkerConfig, _: Defect) -> bool {
-    false
 }

@@ -14,9 +14,8 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::offer_epochs::OfferEpochs;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::record::VersionVector;
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{Actor, Dot, Key, Partition};
 
@@ -50,7 +49,7 @@ impl ActorEpochs {
     pub fn actor_for_write(&mut self, partition: Partition, env: &Env) -> Actor {
         *self.actors.entry(partition).or_insert_with(|| {
             self.begun += 1;
-            let reuse = env.has(Defect::KeepActorAfterRestart);
+            let reuse = env.has(SeededDefect::KeepActorAfterRestart);
             let process = if reuse {
                 env.view().map_or(0, |view| view.me.0)
             } else {
@@ -68,7 +67,7 @@ impl ActorEpochs {
     /// The actor for an offer.
     pub fn actor_for_offer(&mut self, partition: Partition, env: &mut Env) -> Actor {
         let first = self.actor_for_write(partition, env);
-        if env.has_register_defect(RegisterDefect::OfferSharesActor) {
+        if env.has(SeededDefect::OfferSharesActor) {
             return first;
         }
         self.offers.actor(partition).unwrap_or_else(|| Actor(env.random()))
@@ -92,9 +91,9 @@ impl ActorEpochs {
         env: &mut Env,
     ) {
         // This check would mask the seeded defects that keep an actor for too long.
-        let disabled = env.has(Defect::KeepActorAfterRestart)
-            || env.has(Defect::KeepActorAfterRefusal)
-            || env.has(Defect::KeepActorAfterLoss);
+        let disabled = env.has(SeededDefect::KeepActorAfterRestart)
+            || env.has(SeededDefect::KeepActorAfterRefusal)
+            || env.has(SeededDefect::KeepActorAfterLoss);
         let is_ahead = |actor| theirs.of(actor) > ours.of(actor);
         let has_lost_offer = self.offers.has_lost_write(partition, ours, theirs);
         if !disabled && (has_lost_offer || self.actor(partition).is_some_and(is_ahead)) {

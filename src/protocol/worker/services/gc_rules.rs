@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::context::Context;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{PeerMessage, RoundMessage};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::{Rounds, Stay};
@@ -30,16 +30,16 @@ impl Context {
         }
         if hint {
             return !self.is_below_drained(partition, round)
-                || self.env.has(Defect::ConfirmWithoutBarrier);
+                || self.env.has(SeededDefect::ConfirmWithoutBarrier);
         }
         let Some(rounds) = self.gc.get(partition) else { return true };
         rounds.takes(round, self.is_rebuilding(partition, key))
-            || self.env.has(Defect::AcceptOverRound)
+            || self.env.has(SeededDefect::AcceptOverRound)
     }
 
     /// Whether a record of `round` is too old to be held or shown.
     pub fn is_below_drained(&self, partition: Partition, round: RoundNumber) -> bool {
-        round < self.gc.drain_floor(partition) && !self.env.has(Defect::AcceptOverRound)
+        round < self.gc.drain_floor(partition) && !self.env.has(SeededDefect::AcceptOverRound)
     }
 
     /// The part of `incoming` that may be merged into the local record `held`, given the last cut.
@@ -73,7 +73,7 @@ impl Context {
             DiskOrigin::Empty => self.gc.get(partition).is_none(),
             DiskOrigin::Rejoined => !self.gc.has_opened(partition),
         };
-        lacks && !self.has_learned_gc_state(partition) && !self.env.has(Defect::TakeUntold)
+        lacks && !self.has_learned_gc_state(partition) && !self.env.has(SeededDefect::TakeUntold)
     }
 
     /// Whether the replica learned its GC state, or caught up, during this disk's current

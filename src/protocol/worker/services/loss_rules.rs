@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::losses::mark_record_lost;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::record::Record;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
@@ -15,7 +15,7 @@ impl Context {
         let incomplete = self.losses.is_lost(partition)
             || self.losses.is_record_lost(partition, key)
             || self.gc.is_late(partition);
-        incomplete && !self.env.has(Defect::CountRebuilding)
+        incomplete && !self.env.has(SeededDefect::CountRebuilding)
     }
 
     /// Whether the local copy of any key in a partition may be incomplete.
@@ -59,7 +59,7 @@ impl Context {
         self.env.stats.records_lost += 1;
         self.env.signal(Signal::RecordLost(partition, key.clone()));
         self.env.event(WorkerEvent::RecordLost(partition, key.clone()));
-        if !self.env.has(Defect::KeepActorAfterLoss) {
+        if !self.env.has(SeededDefect::KeepActorAfterLoss) {
             self.epochs.end(partition, "a record is damaged", &mut self.env);
         }
         true

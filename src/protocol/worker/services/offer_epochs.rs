@@ -7,8 +7,8 @@
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::record::VersionVector;
-use crate::protocol::register::RegisterDefect;
 use crate::types::{Actor, Dot, Key, Mono, Partition};
 
 /// Replica timeouts without offers in a partition after one has not matched, because its key may be hot.
@@ -71,7 +71,7 @@ impl OfferEpochs {
     }
 
     pub fn on_request_ended(&mut self, partition: Partition, dot: Dot, env: &Env) {
-        if env.has_register_defect(RegisterDefect::OfferKeepsActor) {
+        if env.has(SeededDefect::OfferKeepsActor) {
             self.epochs.entry(partition).and_modify(|it| it.open.clear());
         } else if self.is_open(partition, dot) {
             self.end(partition);

@@ -10,8 +10,8 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::route::{Route, Target};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{OpenSession, PeerMessage};
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
@@ -120,7 +120,7 @@ impl Peers {
     }
 
     pub fn set_slow(&mut self, nodes: Vec<NodeId>, env: &Env) {
-        if !env.has_register_defect(RegisterDefect::SlowNodeKeepsWork) {
+        if !env.has(SeededDefect::SlowNodeKeepsWork) {
             let since = |node| (node, self.slow_since(node).unwrap_or(env.now.mono));
             self.slow = nodes.into_iter().map(since).collect();
         }

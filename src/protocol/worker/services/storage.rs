@@ -27,7 +27,7 @@ use super::hashing::Seeded;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::Question;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::register::Ballot;
@@ -350,7 +350,8 @@ impl Storage {
         env: &Env,
     ) {
         let (None, Ok(Some(stored))) = (&id.hint_for, result) else { return };
-        let version = if env.has(Defect::KeepLateRead) { self.cache.version() } else { version };
+        let version =
+            if env.has(SeededDefect::KeepLateRead) { self.cache.version() } else { version };
         self.cache.keep_read(id, stored, version);
     }
 
@@ -623,7 +624,7 @@ impl Storage {
     /// the key is pending, the store may already show it, so the key is not cached.
     fn cache_commit(&mut self, commit: &Commit, has_later: bool, env: &Env) {
         let Some(id) = commit.record.as_ref().filter(|id| id.hint_for.is_none()) else { return };
-        if has_later && env.has(Defect::LagRecent) {
+        if has_later && env.has(SeededDefect::LagRecent) {
             return;
         }
         // Records from background work would evict those that clients use.

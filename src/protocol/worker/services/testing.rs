@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::context::Context;
-use super::env::WorkerConfig;
+use super::env::WorkerOptions;
 use crate::protocol::placement::{Member, Placement, View};
 use crate::protocol::step::{Reach, Tuning};
 use crate::types::{Boot, ClusterId, Mono, NodeId, NodeName, Now, Stamp, Wall};
@@ -20,8 +20,15 @@ impl Context {
     /// Node 0 of a cluster with 64 partitions, up to three replicas, and all peers reachable.
     pub fn for_test(nodes: usize) -> Self {
         let (tuning, boot, clock) = (Tuning::default(), Boot(1), Stamp::default());
-        let config =
-            WorkerConfig { index: 0, workers: 1, tuning, boot, clock, seed: 1, defect: None };
+        let config = WorkerOptions {
+            index: 0,
+            workers: 1,
+            tuning,
+            boot,
+            clock,
+            seed: 1,
+            defects: None.into(),
+        };
         let mut cx = Self::new(config);
         let member = |node| Member { name: node_name(node), zone: String::new(), weight: 1 };
         let replicas = u8::try_from(nodes.min(3)).unwrap();

@@ -111,13 +111,13 @@ fn a_tree_saved_before_a_loss_is_not_met_after_the_rebuilding() {
 
 /// Homes 0 and 1 have acknowledged a write; 0 has lost it, 1 cannot be reached, 2 never had it.
 /// Whether a quorum is found that has not heard of the write.
-fn an_acknowledged_write_is_missed(defect: Option<Defect>) -> bool {
+fn an_acknowledged_write_is_missed(defect: Option<SeededDefect>) -> bool {
     let mut cluster = Cluster::new(3, 3);
     let k = key("k");
     cluster.plant(1, &k, "acknowledged");
     cluster.lose(0, k.partition(64));
     let mut cluster = cluster.comparing();
-    cluster.workers[0].cx.env.config.defect = defect;
+    cluster.workers[0].cx.env.config.defects = defect.into();
     cluster.kill(1);
     match cluster.run(2, ClientOp::get(k, Consistency::Quorum)) {
         Outcome::Read(read) => read.visible.is_empty(),
@@ -129,7 +129,7 @@ fn an_acknowledged_write_is_missed(defect: Option<Defect>) -> bool {
 #[test]
 fn a_copy_that_is_rebuilt_counts_only_by_mistake() {
     assert!(!an_acknowledged_write_is_missed(None));
-    assert!(an_acknowledged_write_is_missed(Some(Defect::CountRebuilding)));
+    assert!(an_acknowledged_write_is_missed(Some(SeededDefect::CountRebuilding)));
 }
 
 #[test]

@@ -105,7 +105,7 @@ fn beside(key: &Key, new: &Placement) -> Key {
 }
 
 /// Node 3 joins three, and the oldest version retires. The key is one that it gains from node 2.
-fn joined(defect: Option<Defect>) -> (Cluster, Key, Arc<Placement>) {
+fn joined(defect: Option<SeededDefect>) -> (Cluster, Key, Arc<Placement>) {
     let (mut cluster, old, new, key) = moving(defect);
     cluster.live(&[&old, &new], 0, 0);
     cluster.live(&[&new], 0, 0);
@@ -293,7 +293,7 @@ fn who_joins_a_second_time_has_to_catch_up() {
 /// set it aside.
 #[test]
 fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
-    for defect in [None, Some(Defect::TakeUntold)] {
+    for defect in [None, Some(SeededDefect::TakeUntold)] {
         let (mut cluster, key, _) = joined(defect);
         let partition = key.partition(64);
         cluster.took_part(&[0, 1, 2], partition, true);

@@ -18,21 +18,21 @@ pub(super) fn next(of: &Placement, nodes: impl IntoIterator<Item = usize>) -> Ar
 }
 
 /// Nodes 0 to 2 are members, and node 3 joins; nobody has been told yet.
-pub(super) fn joining(defect: Option<Defect>) -> (Cluster, Arc<Placement>, Arc<Placement>) {
+pub(super) fn joining(defect: Option<SeededDefect>) -> (Cluster, Arc<Placement>, Arc<Placement>) {
     let cluster = Cluster::of(4, Placement::found(members(0..3), 3, 64), defect);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..4));
     (cluster, old, new)
 }
 
 /// The same, with a key that node 3 gains from node 2.
-pub(super) fn moving(defect: Option<Defect>) -> Changing {
+pub(super) fn moving(defect: Option<SeededDefect>) -> Changing {
     let (cluster, old, new) = joining(defect);
     let key = moved(&new, 1).remove(0);
     (cluster, old, new, key)
 }
 
 /// The same, after node 0 has written the key.
-fn moving_value(defect: Option<Defect>, value: &'static str) -> Changing {
+fn moving_value(defect: Option<SeededDefect>, value: &'static str) -> Changing {
     let (mut cluster, old, new, key) = moving(defect);
     cluster.set(0, &key, value);
     (cluster, old, new, key)
@@ -333,7 +333,7 @@ fn homes_that_wait_for_the_coordinator_and_go_away_are_not_waited_for() {
 
 #[test]
 fn a_write_that_two_new_homes_hold_and_one_old_one_is_acknowledged_only_by_mistake() {
-    for (defect, passes) in [(None, false), (Some(Defect::SkipOlderVersion), true)] {
+    for (defect, passes) in [(None, false), (Some(SeededDefect::SkipOlderVersion), true)] {
         let (mut cluster, old, new, key) = moving(defect);
         cluster.live(&[&old, &new], 0, 0);
         cluster.kill_all([1, 2]);
@@ -386,7 +386,7 @@ fn reads_ask_the_version_that_is_synced_and_never_an_empty_new_home() {
 
 #[test]
 fn a_node_that_says_so_too_early_has_brought_nothing() {
-    let (mut cluster, old, new, key) = moving_value(Some(Defect::SyncEarly), "value");
+    let (mut cluster, old, new, key) = moving_value(Some(SeededDefect::SyncEarly), "value");
     cluster.live(&[&old, &new], 0, 1);
     cluster.pass(SECOND);
     assert_eq!(cluster.come(0..4).1, 2);
@@ -577,7 +577,7 @@ fn a_tenure_ends_where_a_partition_is_gained_or_given_up_and_goes_on_elsewhere()
     cluster.set(2, &gone, "b");
     assert_ne!(cluster.actor(2, &gone), before.0);
 
-    let (mut mistaken, _, new) = joining(Some(Defect::KeepActorAfterMove));
+    let (mut mistaken, _, new) = joining(Some(SeededDefect::KeepActorAfterMove));
     mistaken.set(2, &gone, "a");
     mistaken.live(&[&new], 0, 0);
     assert!(mistaken.actor(2, &gone).is_some(), "what the rule is for");

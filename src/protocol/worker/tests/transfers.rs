@@ -7,7 +7,7 @@ use super::*;
 /// The old homes have records that node 3 gains, and a round of comparisons passes, in which the others have acknowledged the
 /// version at this place. By a seeded defect nothing is transferred: what node 3 holds, comparisons have brought.
 fn compared_in_a_change(acked: usize) -> (Cluster, Vec<Key>, [Arc<Placement>; 2]) {
-    let (mut cluster, old, new) = joining(Some(Defect::SyncEarly));
+    let (mut cluster, old, new) = joining(Some(SeededDefect::SyncEarly));
     let keys = moved(&new, 20);
     keys.iter().for_each(|key| cluster.plant(0, key, "v"));
     cluster.live(&[&old, &new], 0, acked);

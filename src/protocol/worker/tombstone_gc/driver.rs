@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::members::{all_reachable, is_driver, round_members};
 use super::round::{Ack, Round, Stage};
 use super::sweep::{Scan, Sweep};
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::Reached;
 use crate::protocol::placement::View;
 use crate::protocol::rounds::{Cut, Rounds};
@@ -76,7 +76,7 @@ impl Driver {
         if !self.sweep.is_scanning() {
             self.sweep.refill(&cx.env, |partition| is_driver(partition, cx));
             let must_wait = self.rounds.len() >= ROUNDS_MAX || !all_reachable(cx);
-            if must_wait && !cx.env.has(Defect::CollectEarly) {
+            if must_wait && !cx.env.has(SeededDefect::CollectEarly) {
                 return self.sweep.postpone(&mut cx.env);
             }
             let is_eligible = |partition| {
@@ -194,7 +194,7 @@ impl Driver {
         let is_full = found.is_full();
         let prefer_live = found.has_both_kinds() && cx.env.random().is_multiple_of(LIVE_EVERY);
         let entries = found.into_entries(prefer_live);
-        if cx.env.has(Defect::CollectEarly) {
+        if cx.env.has(SeededDefect::CollectEarly) {
             for (key, hash) in entries {
                 cx.store.submit(RecordId::own(partition, &key), Task::Cut(hash));
             }

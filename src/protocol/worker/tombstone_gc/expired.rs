@@ -13,9 +13,9 @@ use bytes::Bytes;
 use super::members::all_reachable;
 use super::stored::data_prefix;
 use super::sweep::{DEAD_CREDIT, PAGE_BYTES, rest_after};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::record::Record;
-use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{Reading, RecordId, Task, Timer, stored_name};
 use crate::protocol::worker::services::{Context, Env};
@@ -238,7 +238,7 @@ impl ExpirySweep {
 
 /// The latest expiry of a value that has been dead for `grace_ms`. `None` if nothing may be freed.
 fn cutoff(grace_ms: u64, env: &Env) -> Option<Wall> {
-    let is_local = env.has_register_defect(RegisterDefect::FreeByLocalClock);
+    let is_local = env.has(SeededDefect::FreeByLocalClock);
     let now = if is_local { env.now.wall } else { env.expiry_clock().earliest(env.now) };
     let cutoff = now.0.checked_sub(env.config.tuning.skew_ms_max.saturating_add(grace_ms))?;
     env.has_level(FeatureLevel::RESILIENCE).then_some(Wall(cutoff))

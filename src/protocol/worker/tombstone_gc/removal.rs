@@ -5,7 +5,7 @@
 //! in part, and again after a refused commit or a restart. A record that has changed since the cut
 //! was made is kept.
 
-use crate::protocol::defect::Defect;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::record::Record;
 use crate::protocol::rounds::remainder;
 use crate::protocol::worker::continuation::RecordId;
@@ -21,7 +21,7 @@ pub fn collect(
     cx: &mut Context,
 ) -> Option<Record> {
     let is_unchanged = record.seal(id.partition, &id.key).hash() == hash;
-    if record.is_empty() || !(is_unchanged || cx.env.has(Defect::CutChangedRecord)) {
+    if record.is_empty() || !(is_unchanged || cx.env.has(SeededDefect::CutChangedRecord)) {
         return None;
     }
     let bygone_max = cx.env.config.tuning.bygone_max;
