@@ -7,6 +7,7 @@ mod imports;
 #[path = "public_api/modules.rs"]
 mod modules;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -191,6 +192,27 @@ fn only_compat_modules_use_the_released_types_in_them() {
     let wrong: Vec<_> =
         LIBRARY.edges().filter(|(from, to, _)| is_compat(to) && !is_compat(from)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Users name targets in `log.level`, so a file that moves keeps its target as `LOG_TARGET`.
+#[test]
+fn log_targets_are_the_listed_ones() {
+    let mut found = BTreeSet::new();
+    for (path, text) in sources("src") {
+        let module = path.to_str().unwrap().trim_end_matches(".rs").trim_end_matches("/mod");
+        let calls = text.split("tracing::").skip(1).filter_map(|rest| rest.split_once("!("));
+        for (_, arguments) in calls.filter(|(name, _)| name.chars().all(char::is_lowercase)) {
+            found.insert(if arguments.trim_start().starts_with("target: ") {
+                let (_, constant) = text.split_once("TARGET: &str").unwrap();
+                constant.split('"').nth(1).unwrap().to_owned()
+            } else {
+                module.replacen("src", "coterie", 1).replace('/', "::")
+            });
+        }
+    }
+    let listed = include_str!("structure/log-targets.txt").lines().map(str::to_owned).collect();
+    let wrong: Vec<_> = found.symmetric_difference(&listed).collect();
+    assert!(wrong.is_empty(), "lost, or not in tests/structure/log-targets.txt: {wrong:?}");
 }
 
 #[test]

@@ -16,64 +16,23 @@
 //! what is queued, write the mark, close. A store that failed, or a defect, stops the node at
 //! once and loudly; from then on it acknowledges nothing.
 
-mod availability;
-#[cfg(test)]
-mod capture_tests;
-#[cfg(test)]
-mod cluster_tests;
-mod collector;
 mod compat;
-mod cores;
-mod directory_watch;
-mod disk_watch;
-mod ending;
-mod events;
-mod gauges;
 mod handle;
-mod hint_age;
+mod health;
 pub mod host;
-#[cfg(test)]
-mod host_tests;
-mod hosted;
-mod inspect;
-mod inspect_register;
-mod majority;
-mod membership_log;
-mod metrics;
-mod orders;
-mod peer_answers;
-mod peer_calls;
-mod ports;
-mod read_failures;
-mod readiness;
-mod rebuild_reports;
-#[cfg(test)]
-mod register_tests;
-mod reports;
+mod lifecycle;
 mod requests;
-mod run;
-#[cfg(test)]
-mod scan_tests;
-mod script_pool;
-mod shutdown_delay;
-mod slow_nodes;
-mod spans;
-mod start;
-mod strict;
+mod telemetry;
 #[cfg(test)]
 mod tests;
-mod vitals;
-mod watched_store;
-mod window;
-mod wires;
 
 pub use compat::{Cores, RealCores, Serve, Services, Start, run, serve};
-pub(crate) use cores::run_server;
-pub(crate) use cores::seeded_defect;
-pub use ending::{ComesBack, Ending, Failed};
 pub use handle::NodeHandle;
-pub(crate) use ports::Reserved;
-pub use ports::{PortError, Ports};
-pub use reports::Reports;
-pub use run::Served;
-pub use start::{Node, Prepared};
+pub use health::reports::Reports;
+pub(crate) use lifecycle::cores::run_server;
+pub(crate) use lifecycle::cores::seeded_defect;
+pub use lifecycle::ending::{ComesBack, Ending, Failed};
+pub(crate) use lifecycle::ports::Reserved;
+pub use lifecycle::ports::{PortError, Ports};
+pub use lifecycle::run::Served;
+pub use lifecycle::start::{Node, Prepared};

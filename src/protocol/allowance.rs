@@ -3,7 +3,7 @@
 //! The node that a client calls does not know the size of the key's record. It therefore gives each
 //! request an *allowance*, which travels with it. A node that finds a larger record or result refuses
 //! the request before it has changed anything, and reports the size. The first node waits until it has
-//! room for that size, and sends the request again: see `node/window.rs`.
+//! room for that size, and sends the request again: see `node/requests/window.rs`.
 
 /// The size of the largest record or result that a request may handle, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

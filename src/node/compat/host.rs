@@ -1,7 +1,7 @@
 //! The released interface between the host and its workers.
 
 use crate::node::host::Host;
-use crate::node::hosted::HostedWorker;
+use crate::node::host::hosted::HostedWorker;
 use crate::protocol::compat::{Effect, Envelope, Input, step_released};
 use crate::protocol::message::Packet;
 use crate::protocol::step::{RepairReport, Stats};

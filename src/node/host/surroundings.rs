@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::gossip::{Mailbox, SystemClock};
-use crate::node::ending::Ending;
+use crate::node::lifecycle::ending::Ending;
 use crate::peers::Peers;
 use crate::protocol::step::Change;
 use crate::store::Store;

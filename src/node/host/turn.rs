@@ -10,14 +10,14 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 
+use super::hosted::HostedWorker;
+use super::script_pool::ScriptPool;
 use super::surroundings::Surroundings;
 use crate::api::full_reply::FullReply;
 use crate::metrics::Limit;
-use crate::node::events;
-use crate::node::hosted::HostedWorker;
-use crate::node::script_pool::ScriptPool;
-use crate::node::slow_nodes::SlowNodes;
-use crate::node::spans::Spans;
+use crate::node::telemetry::events;
+use crate::node::telemetry::slow_nodes::SlowNodes;
+use crate::node::telemetry::spans::Spans;
 use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
 use crate::protocol::allowance::Oversized;
@@ -34,6 +34,8 @@ use crate::sync::lock;
 use crate::sync::pool::ThreadPool;
 use crate::telemetry::Traces;
 use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
+
+const LOG_TARGET: &str = "coterie::node::host";
 
 pub(super) const NEVER: u64 = u64::MAX;
 
@@ -145,7 +147,7 @@ impl<C> Shared<C> {
     fn read_failed(&self, error: &StoreError) -> ReadFailed {
         if let Some(others) = self.quiet.allow() {
             let source = std::error::Error::source(error).map(ToString::to_string);
-            tracing::error!(target: "coterie::node::host", %error, source, others, "cannot read from storage");
+            tracing::error!(target: LOG_TARGET, %error, source, others, "cannot read from storage");
         }
         ReadFailed
     }

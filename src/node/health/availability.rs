@@ -1,0 +1,62 @@
+//! The partition counts that a scrape exports.
+//!
+//! A scrape must not wait for peers, so the node collects their reports in the background. If its own
+//! links have changed since then, a scrape judges by those links alone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use super::collector::{self, LocalNode};
+use super::gauges::Gauges;
+use crate::api::operator::cluster::HEALTH_POOL;
+use crate::health::{Availability, Counts};
+use crate::proto::{ClusterView, NodeReport, StatusResponse};
+
+/// The time between two collections while a partition is not fully replicated.
+const REST_MIN: Duration = Duration::from_secs(1);
+/// In a large cluster, each node then answers at most ten of these calls a second.
+const REST_PER_NODE: Duration = Duration::from_millis(100);
+/// While every partition is fully replicated, the rest is this many times longer.
+const HEALTHY_FACTOR: u32 = 5;
+
+/// Collects until `end`.
+pub(crate) async fn watch(node: impl LocalNode, end: CancellationToken) {
+    let run = async {
+        loop {
+            let view = collector::connected_view(&node).await;
+            let (placements, vitals) = (node.placements(), node.vitals());
+            let judge = move || {
+                let availability = Availability::with_placements(&view, &placements, &vitals);
+                (Gauges::new(&view, &availability, &vitals), view)
+            };
+            let (gauges, view) = HEALTH_POOL.run(judge).await;
+            let nodes = u32::try_from(view.nodes.len()).unwrap_or(u32::MAX);
+            let is_healthy = gauges.as_ref().is_some_and(|it| it.cluster == Counts::default());
+            node.collector().gauges.set(view.asked(), gauges);
+            let factor = if is_healthy { HEALTHY_FACTOR } else { 1 };
+            tokio::time::sleep(REST_MIN.max(REST_PER_NODE * nodes) * factor).await;
+        }
+    };
+    end.run_until_cancelled(run).await;
+}
+
+/// The gauges of the node with this status. `None` before it knows the placement.
+pub(crate) fn gauges(node: &impl LocalNode, status: StatusResponse) -> Option<Gauges> {
+    if let Some(gauges) = node.collector().gauges.get(&status) {
+        return Some(gauges);
+    }
+    let mut view = ClusterView::pending(status.clone());
+    let vitals = BTreeMap::from([(status.node_id.clone(), node.own_vitals())]);
+    for peer in &mut view.nodes {
+        if peer.member().node_id == status.node_id {
+            peer.report =
+                Some(NodeReport { status: Some(status.clone()), ..NodeReport::default() });
+        } else {
+            // A connected peer is then assumed to serve.
+            peer.direct = true;
+        }
+    }
+    Gauges::new(&view, &Availability::with_placements(&view, &node.placements(), &vitals), &vitals)
+}

@@ -1,0 +1,224 @@
+//! Collects the cluster view on a running node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Semaphore;
+
+use super::gauges::LastGauges;
+use super::peer_calls::PeerCalls;
+use super::read_failures::ReadFailures;
+use crate::api::backend::Backend;
+use crate::api::cache::Cache;
+use crate::api::operator::cluster;
+use crate::client::{Client, Options};
+use crate::config::Config;
+use crate::config::budget::Files;
+use crate::gossip::Outlet;
+use crate::health::vitals::Vitals;
+use crate::health::{self, ANSWER_WITHIN, Reply};
+use crate::node::telemetry::membership_log::Timeline;
+use crate::peers::Peers;
+use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
+use crate::protocol::control::GossipReport;
+use crate::protocol::expiry::TOLERANCE_MS;
+use crate::security::Mode;
+use crate::store::Store;
+use crate::sync::lock;
+use crate::types::NodeId;
+
+/// The node that a collector runs on.
+pub(crate) trait LocalNode: Backend {
+    fn id(&self) -> NodeId;
+    fn collector(&self) -> &Collector;
+    fn outlet(&self) -> &impl Outlet;
+    fn store(&self) -> Arc<dyn Store>;
+    fn own_vitals(&self) -> Vitals;
+}
+
+/// What a node needs to collect views.
+pub(crate) struct Collector {
+    pub(crate) calls: PeerCalls,
+    pub(crate) timeline: Timeline,
+    pub(crate) gauges: LastGauges,
+    pub(crate) read_failures: ReadFailures,
+    peers: Peers,
+    mode: Mode,
+    cache: Cache<ClusterView>,
+    ring: std::sync::Mutex<RingChange>,
+    max_skew_ms: u64,
+    /// One permit for each connection that this node may open to a client port.
+    queries: Semaphore,
+}
+
+/// The last ring change that this process has seen.
+#[derive(Clone, Copy)]
+enum RingChange {
+    Never,
+    InProgress,
+    Ended(Instant),
+}
+
+impl Collector {
+    pub(crate) fn new(settings: &Config, files: &Files, peers: Peers) -> Self {
+        let mode = peers.sessions().map_or(Mode::Off, |sessions| sessions.security().mode());
+        let max_skew_ms = settings.control().skew_ms_max;
+        Self {
+            calls: PeerCalls::new(mode == Mode::Permissive),
+            timeline: Timeline::new(&settings.node.name),
+            gauges: LastGauges::default(),
+            read_failures: ReadFailures::default(),
+            peers,
+            mode,
+            cache: Cache::default(),
+            ring: RingChange::Never.into(),
+            max_skew_ms,
+            queries: Semaphore::new(files.queries),
+        }
+    }
+
+    /// Records whether the ring is changing, whenever the workers get a new view.
+    pub(crate) fn note_ring(&self, is_changing: bool) {
+        let mut ring = lock(&self.ring);
+        if is_changing {
+            *ring = RingChange::InProgress;
+        } else if matches!(*ring, RingChange::InProgress) {
+            *ring = RingChange::Ended(Instant::now());
+        }
+    }
+
+    /// Every build that speaks TLS answers calls.
+    async fn answers_calls(&self, peer: NodeId) -> bool {
+        self.peers.is_encrypted(peer) || self.calls.is_supported(peer).await
+    }
+
+    fn forget_departed(&self, view: &ClusterView) {
+        self.calls.keep_vitals(|id| {
+            view.nodes.iter().any(|it| it.member().node_id.parse().is_ok_and(|listed| id == listed))
+        });
+    }
+
+    fn since_change_ms(&self) -> Option<u64> {
+        match *lock(&self.ring) {
+            RingChange::Never => None,
+            RingChange::InProgress => Some(0),
+            RingChange::Ended(at) => u64::try_from(at.elapsed().as_millis()).ok(),
+        }
+    }
+}
+
+/// Implements [`Backend::cluster_view`].
+pub(crate) async fn view(
+    node: &impl LocalNode,
+    request: CollectRequest,
+    max_age: Option<Duration>,
+) -> ClusterView {
+    let fresh = collect(node, request);
+    match max_age {
+        Some(max_age) => node.collector().cache.get(max_age, fresh).await,
+        None => fresh.await,
+    }
+}
+
+/// A view for which no connection is opened: only the peers that answer calls are queried.
+pub(crate) async fn connected_view(node: &impl LocalNode) -> ClusterView {
+    let mut view = ClusterView::pending(cluster::status(node));
+    for peer in &mut view.nodes {
+        peer.direct = match peer.member().node_id.parse() {
+            Ok(id) => node.id() != id && !node.collector().answers_calls(id).await,
+            Err(_) => true,
+        };
+    }
+    let wanted = |peer: &NodeView| peer.member().reachable && !peer.direct;
+    let query = |member| ask(node.clone(), member, CollectRequest::default());
+    health::collect(&mut view, wanted, query).await;
+    node.collector().forget_departed(&view);
+    view
+}
+
+/// Implements [`Backend::permissive_nodes`].
+pub(crate) fn permissive_nodes(node: &impl LocalNode) -> Vec<String> {
+    let own = (node.collector().mode == Mode::Permissive).then(|| node.id());
+    node.collector().calls.permissive().into_iter().chain(own).map(|id| id.to_string()).collect()
+}
+
+/// Implements [`Backend::vitals`].
+pub(crate) fn vitals(node: &impl LocalNode) -> BTreeMap<String, Vitals> {
+    let Collector { calls, peers, .. } = node.collector();
+    let mut all = calls.vitals();
+    // An older build reports no posture, but only a secured node speaks TLS.
+    let permissive = calls.permissive();
+    for (id, vitals) in &mut all {
+        if peers.is_encrypted(*id) || permissive.contains(id) {
+            vitals.security.get_or_insert_default();
+        }
+    }
+    let all = all.into_iter().chain([(node.id(), node.own_vitals())]);
+    all.map(|(id, vitals)| (id.to_string(), vitals)).collect()
+}
+
+async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView {
+    let mut view = ClusterView::pending(cluster::status(node));
+    view.max_skew_ms = node.collector().max_skew_ms;
+    health::collect(&mut view, |_| true, |member| ask(node.clone(), member, request.clone())).await;
+    node.collector().forget_departed(&view);
+    view.since_change_ms = node.collector().since_change_ms();
+    // Older builds do not report their clock, but every control message carries it.
+    if view.nodes.iter().any(|peer| peer.direct && peer.member().reachable)
+        && let Ok(gossip) = serde_json::from_value::<GossipReport>(node.gossip())
+    {
+        for peer in view.nodes.iter_mut().filter(|peer| peer.direct && peer.member().reachable) {
+            let seen = gossip.members.iter().find(|seen| seen.id == peer.member().node_id);
+            peer.clock_offset_ms = seen.and_then(|seen| seen.clock_ahead_ms);
+        }
+    }
+    // Of two clocks, the median is the one with the smaller offset. That must not be a wrong local one.
+    let lead_ms = health::now_ms().cast_signed().saturating_sub_unsigned(node.cluster_time().0);
+    if lead_ms.unsigned_abs() > TOLERANCE_MS {
+        for offset in view.nodes.iter_mut().filter_map(|peer| peer.clock_offset_ms.as_mut()) {
+            *offset = offset.saturating_add(lead_ms);
+        }
+    }
+    view
+}
+
+async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
+    let Collector { calls, mode, queries, .. } = node.collector();
+    match member.node_id.parse() {
+        Ok(id) if node.id() == id => {
+            Reply { direct: false, report: cluster::report(&node, request).await }
+        }
+        Ok(id) if member.reachable && node.collector().answers_calls(id).await => {
+            Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
+        }
+        // This call is plaintext. A permissive node makes it only to a plaintext peer.
+        _ if *mode == Mode::Off || (*mode == Mode::Permissive && member.reachable) => {
+            let _permit = queries.acquire().await;
+            Reply { direct: true, report: ask_directly(&member, &request, calls).await }
+        }
+        _ => Reply { direct: false, report: Err("it is not connected".to_owned()) },
+    }
+}
+
+async fn ask_directly(
+    member: &MemberStatus,
+    request: &CollectRequest,
+    calls: &PeerCalls,
+) -> Result<NodeReport, String> {
+    let address = &member.client_address;
+    let options = Options { timeout: ANSWER_WITHIN, pinned: true, ..Options::default() };
+    let client = Client::connect([address.clone()], options);
+    let client = client.map_err(|_| "its address is unknown".to_owned())?;
+    let report = client.node_report(address, &member.node_id, request).await?;
+    let (id, vitals) = client.vitals(address).await.map_err(|it| it.message().to_owned())?;
+    if report.status.as_ref().is_some_and(|status| status.node_id != id) {
+        return Err("several nodes responded at its address".to_owned());
+    }
+    if id == member.node_id
+        && let (Ok(id), Some(vitals)) = (id.parse(), vitals)
+    {
+        calls.set_vitals(id, vitals);
+    }
+    Ok(report)
+}

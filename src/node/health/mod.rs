@@ -1,0 +1,17 @@
+//! What a node knows about its own health, and the reports that it exchanges with its peers.
+
+pub(super) mod availability;
+pub(super) mod collector;
+pub(super) mod directory_watch;
+pub(super) mod disk_watch;
+pub(super) mod gauges;
+pub(super) mod majority;
+pub(super) mod peer_answers;
+pub(super) mod peer_calls;
+pub(super) mod read_failures;
+pub(super) mod readiness;
+pub(super) mod rebuild_reports;
+pub(super) mod reports;
+pub(super) mod strict;
+pub(super) mod vitals;
+pub(super) mod watched_store;

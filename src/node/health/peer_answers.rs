@@ -1,0 +1,47 @@
+//! Answers the peers that collect a cluster view or inspect a register.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::collector::LocalNode;
+use super::peer_calls::Answer;
+use crate::api::operator::cluster;
+use crate::health::ANSWER_WITHIN;
+use crate::node::requests::inspect_register;
+
+/// Calls from peers that are answered at a time. Those that count hints wait for each other.
+const ANSWERING_MAX: usize = 64;
+
+/// Answers calls from peers until `stop` is cancelled.
+pub(crate) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) {
+    let permits = Arc::new(Semaphore::new(ANSWERING_MAX));
+    let answer = async {
+        while let Ok(permit) = permits.clone().acquire_owned().await
+            && let Some(call) = node.collector().calls.next().await
+        {
+            let node = node.clone();
+            let task = async move {
+                let report = async {
+                    match &call.register {
+                        Some(name) => {
+                            inspect_register::own(&node, name).await.map(Answer::Register)
+                        }
+                        None => cluster::report(&node, call.request.clone())
+                            .await
+                            .map(|it| Answer::Report(it.into())),
+                    }
+                };
+                // After that, the caller has given up.
+                if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
+                    node.collector().calls.answer(node.outlet(), &call, report, &node.own_vitals());
+                }
+                drop(permit);
+            };
+            tokio::spawn(task.boxed());
+        }
+    };
+    stop.run_until_cancelled(answer).await;
+}

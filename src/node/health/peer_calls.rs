@@ -1,0 +1,288 @@
+//! Calls for a peer's report, over the streams between nodes.
+//!
+//! ```text
+//!   a stream is accepted:  probe ───────────▶   older builds drop it silently
+//!                          ◀─── empty frame     "I answer calls"
+//!   from then on:          frame{request} ──▶
+//!                          ◀─── frame{report or error}
+//! ```
+//!
+//! Frames travel as control messages, but never reach the control core: they change no state. A
+//! stream belongs to one node ID, so a reused address cannot answer for a peer.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use crate::gossip::Outlet;
+use crate::health::ANSWER_WITHIN;
+use crate::health::vitals::Vitals;
+use crate::proto::{CollectRequest, NodeReport, RegisterReplica};
+use crate::protocol::control::peer_call_probe;
+use crate::sync::lock;
+use crate::types::NodeId;
+
+/// The first byte of a frame. Messages of the control core start with their format version.
+const TAG: u8 = 0xff;
+/// Calls that wait to be answered. More are dropped, and time out at the caller.
+const QUEUED_MAX: usize = 256;
+/// A peer that has not answered its probe in this time is taken for an older build. A direct query
+/// then still fits into the same collection.
+const PROBE_WITHIN: Duration = Duration::from_secs(1);
+
+/// What a peer was asked for.
+pub(crate) enum Answer {
+    Report(Box<NodeReport>),
+    Register(RegisterReplica),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Frame {
+    #[prost(fixed64, tag = "1")]
+    id: u64,
+    #[prost(message, optional, tag = "2")]
+    request: Option<CollectRequest>,
+    #[prost(message, optional, tag = "3")]
+    report: Option<NodeReport>,
+    #[prost(string, tag = "4")]
+    error: String,
+    /// Whether the `security.mode` of the sender is permissive.
+    #[prost(bool, tag = "5")]
+    permissive: bool,
+    /// The sender's [`Vitals`], with each answer.
+    #[prost(bytes = "bytes", tag = "6")]
+    vitals: Bytes,
+    /// With a request, asks for the register with this stored key. Needs feature level 3.
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    register: Option<Bytes>,
+    #[prost(message, optional, tag = "8")]
+    replica: Option<RegisterReplica>,
+}
+
+/// A call from a peer.
+pub(crate) struct Call {
+    from: NodeId,
+    id: u64,
+    pub(crate) request: CollectRequest,
+    pub(crate) register: Option<Bytes>,
+}
+
+/// The calls between this node and its peers.
+pub(crate) struct PeerCalls {
+    probe: Bytes,
+    is_permissive: bool,
+    state: Mutex<State>,
+    probe_answered: Notify,
+    incoming: mpsc::Sender<Call>,
+    queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
+}
+
+/// Whether a peer answers calls on its newest stream.
+#[derive(Clone, Copy, PartialEq)]
+enum Support {
+    /// It has sent no frame yet. The answer to its probe is due at this time.
+    Probed(Instant),
+    Proven {
+        is_permissive: bool,
+    },
+}
+
+#[derive(Default)]
+struct State {
+    support: BTreeMap<NodeId, Support>,
+    /// From each peer's last answer, as JSON. They outlast its stream, because the report that they came
+    /// with may not have been judged yet.
+    vitals: BTreeMap<NodeId, Bytes>,
+    waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Frame>>,
+}
+
+impl PeerCalls {
+    pub(crate) fn new(is_permissive: bool) -> Self {
+        let (incoming, queue) = mpsc::channel(QUEUED_MAX);
+        Self {
+            probe: peer_call_probe(),
+            is_permissive,
+            state: Mutex::default(),
+            probe_answered: Notify::new(),
+            incoming,
+            queue: queue.into(),
+        }
+    }
+
+    /// Probes a peer whose stream was just accepted. It may have restarted with another build.
+    pub(crate) fn connected(&self, outlet: &impl Outlet, peer: NodeId) {
+        self.begin_probe(peer);
+        outlet.send(peer, self.probe.clone());
+    }
+
+    fn begin_probe(&self, peer: NodeId) {
+        lock(&self.state).support.insert(peer, Support::Probed(Instant::now() + PROBE_WITHIN));
+    }
+
+    fn end_probe(&self, peer: NodeId, is_permissive: bool) {
+        lock(&self.state).support.insert(peer, Support::Proven { is_permissive });
+        self.probe_answered.notify_waiters();
+    }
+
+    /// Whether a peer answers calls. Waits for a probe in flight, because a peer that is mistaken for an
+    /// older build is queried at its client address, where it tells less.
+    pub(crate) async fn is_supported(&self, peer: NodeId) -> bool {
+        loop {
+            let answered = self.probe_answered.notified();
+            let support = lock(&self.state).support.get(&peer).copied();
+            match support {
+                Some(Support::Probed(due)) if Instant::now() < due => {
+                    let _ = timeout_at(due, answered).await;
+                }
+                Some(Support::Probed(_)) | None => return false,
+                Some(Support::Proven { .. }) => return true,
+            }
+        }
+    }
+
+    /// The peers that have said that they run in permissive mode.
+    pub(crate) fn permissive(&self) -> Vec<NodeId> {
+        let (state, permissive) = (lock(&self.state), Support::Proven { is_permissive: true });
+        state.support.iter().filter(|(_, it)| **it == permissive).map(|(id, _)| *id).collect()
+    }
+
+    /// The vitals that came with each peer's last answer.
+    pub(crate) fn vitals(&self) -> Vec<(NodeId, Vitals)> {
+        let encoded = lock(&self.state).vitals.clone();
+        let decode = |(id, json): (NodeId, Bytes)| Some((id, serde_json::from_slice(&json).ok()?));
+        encoded.into_iter().filter_map(decode).collect()
+    }
+
+    /// Keeps the vitals that came with a direct query.
+    pub(crate) fn set_vitals(&self, peer: NodeId, vitals: Bytes) {
+        lock(&self.state).vitals.insert(peer, vitals);
+    }
+
+    /// Forgets the vitals of all other peers.
+    pub(crate) fn keep_vitals(&self, keep: impl Fn(NodeId) -> bool) {
+        lock(&self.state).vitals.retain(|id, _| keep(*id));
+    }
+
+    /// Handles a control message. Returns false if it is for the control core.
+    pub(crate) fn receive(&self, outlet: &impl Outlet, from: NodeId, message: &Bytes) -> bool {
+        if *message == self.probe {
+            self.send(outlet, from, Frame::default());
+            return true;
+        }
+        let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
+        let Some(mut frame) = frame else { return false };
+        let id = frame.id;
+        self.end_probe(from, frame.permissive);
+        let mut state = lock(&self.state);
+        if let Some(request) = frame.request {
+            let _ = self.incoming.try_send(Call { from, id, request, register: frame.register });
+        } else if let Some(caller) = state.waiting.remove(&(from, id)) {
+            state.vitals.insert(from, std::mem::take(&mut frame.vitals));
+            let _ = caller.send(frame);
+        }
+        true
+    }
+
+    /// Asks a peer for its report.
+    pub(crate) async fn call(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+        request: CollectRequest,
+    ) -> Result<NodeReport, String> {
+        let frame = Frame { request: Some(request), ..Frame::default() };
+        let answer = self.exchange(outlet, peer, frame).await?;
+        answer.report.ok_or(answer.error)
+    }
+
+    /// Asks a peer what it stores for a register.
+    pub(crate) async fn call_register(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+        key: Bytes,
+    ) -> Result<RegisterReplica, String> {
+        let request = Some(CollectRequest::default());
+        let frame = Frame { request, register: Some(key), ..Frame::default() };
+        let answer = self.exchange(outlet, peer, frame).await?;
+        answer.replica.ok_or(answer.error)
+    }
+
+    async fn exchange(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+        frame: Frame,
+    ) -> Result<Frame, String> {
+        // Random, so that a late answer to this node's previous process matches no call.
+        let id = rand::random();
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut state = lock(&self.state);
+            state.waiting.retain(|_, caller| !caller.is_closed());
+            state.waiting.insert((peer, id), sender);
+        }
+        self.send(outlet, peer, Frame { id, ..frame });
+        match tokio::time::timeout(ANSWER_WITHIN, receiver).await {
+            Ok(Ok(answer)) => Ok(answer),
+            _ => Err(format!("no response within {:.1} s", ANSWER_WITHIN.as_secs_f64())),
+        }
+    }
+
+    /// Waits for a call from a peer.
+    pub(crate) async fn next(&self) -> Option<Call> {
+        self.queue.lock().await.recv().await
+    }
+
+    /// Answers a call from a peer.
+    pub(crate) fn answer(
+        &self,
+        outlet: &impl Outlet,
+        call: &Call,
+        answer: Result<Answer, String>,
+        vitals: &Vitals,
+    ) {
+        let frame = match answer {
+            Ok(Answer::Report(report)) => Frame { report: Some(*report), ..Frame::default() },
+            Ok(Answer::Register(replica)) => Frame { replica: Some(replica), ..Frame::default() },
+            Err(error) => Frame { error, ..Frame::default() },
+        };
+        let vitals = serde_json::to_vec(vitals).unwrap_or_default().into();
+        self.send(outlet, call.from, Frame { id: call.id, vitals, ..frame });
+    }
+
+    fn send(&self, outlet: &impl Outlet, to: NodeId, frame: Frame) {
+        let frame = Frame { permissive: self.is_permissive, ..frame };
+        outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_stream_neither_drops_a_peers_vitals_nor_makes_it_an_older_build() {
+        let (calls, peer) = (PeerCalls::new(false), NodeId(2));
+        let vitals = serde_json::to_vec(&Vitals::default()).unwrap();
+        lock(&calls.state).vitals.insert(peer, vitals.into());
+        calls.begin_probe(peer);
+        let mut verdict = pin!(calls.is_supported(peer));
+        assert_eq!(verdict.as_mut().now_or_never(), None);
+        assert_eq!(calls.vitals().len(), 1);
+        calls.end_probe(peer, false);
+        assert_eq!(verdict.now_or_never(), Some(true));
+
+        calls.begin_probe(peer);
+        assert!(!calls.is_supported(peer).await, "an older build never answers");
+    }
+}

@@ -1,0 +1,26 @@
+//! Tells the control core of a replacement node which peers still need its predecessor's data.
+
+use std::time::Duration;
+
+use super::collector;
+use super::reports::Reports;
+use crate::gossip::ControlCore;
+use crate::health::in_sync_without;
+use crate::node::handle::NodeHandle;
+use crate::node::host::hosted::HostedWorker;
+use crate::proto::CollectRequest;
+
+/// A replacement tries to be admitted about once a second.
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// Runs until the node is ready.
+pub(crate) async fn collect<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+    while handle.not_ready().is_some() {
+        if handle.core().needs_rebuild_reports() {
+            let view = collector::view(&handle, CollectRequest::default(), None).await;
+            let in_sync = in_sync_without(&view, &view.asked().name);
+            handle.core().on_rebuild_reports(in_sync);
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+}

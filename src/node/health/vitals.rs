@@ -1,0 +1,71 @@
+//! Reads this node's [`Vitals`]. Nothing here reads the store, so a peer may ask every second.
+
+use std::path::Path;
+use std::time::Instant;
+
+use super::reports::Reports;
+use crate::api::calls::Calls;
+use crate::config::Config;
+use crate::health::own_commit;
+use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
+use crate::node::host::hosted::HostedWorker;
+use crate::node::lifecycle::wires::Switchboard;
+use crate::store::Store;
+use crate::sync::lock;
+
+pub(crate) fn read<W: HostedWorker, K: Reports>(
+    node: &Switchboard<W, K>,
+    calls: &Calls,
+    store: &dyn Store,
+    settings: &Config,
+) -> Vitals {
+    let stats = node.host.stats();
+    let hears = lock(&node.core).only_heard(node.clock.now());
+    let is_confirmed = lock(&node.core).is_confirmed();
+    let disk = disk(store, &settings.node.data);
+    let fault = if node.collector.read_failures.is_recent(stats.store_reads_failed, Instant::now())
+    {
+        Some(DiskFault::Unreadable)
+    } else {
+        store.reserve().is_some_and(|reserve| reserve.is_full).then_some(DiskFault::Full)
+    };
+    let rebuilding = node.host.rebuilding_partitions().iter().map(|it| it.0).collect();
+    let mut vitals = Vitals {
+        uptime_ms: node.clock.uptime_ms(),
+        disk,
+        replica: Some(ReplicaState { rebuilding, is_confirmed, disk: fault }),
+        reads: calls.reads(),
+        writes: calls.writes(),
+        hints_replayed: stats.hints_replayed,
+        read_repairs: stats.repairs_sent,
+        sync_sessions: stats.syncs,
+        sync_records: stats.sync_records,
+        gc_rounds_open: stats.rounds_open,
+        gc_round_age_ms: stats.round_age_micros_max / 1000,
+        gc_records: stats.records_collected,
+        hears,
+        slow: node.host.slow_nodes().ids().iter().map(ToString::to_string).collect(),
+        redis: settings.redis_address(),
+        commit: own_commit().map(str::to_owned),
+        needs_two_zones: settings.min_zones.count() > 1,
+        events: node.collector.timeline.events(),
+        ..Vitals::default()
+    };
+    for (target, count, bytes) in node.host.hints_by_target() {
+        let sum: &mut Hints = vitals.hints.entry(target.to_string()).or_default();
+        sum.count += count;
+        sum.bytes += bytes;
+    }
+    vitals.add_register_lag(node.host.register_lag());
+    vitals
+}
+
+fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {
+    let found = rustix::fs::statvfs(directory).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+    Some(Disk {
+        used: bytes(found.f_blocks.saturating_sub(found.f_bfree)),
+        free: bytes(found.f_bavail),
+        tables: store.space()?.tables,
+    })
+}

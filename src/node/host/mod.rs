@@ -1,0 +1,566 @@
+//! The host of the data path's cores: whoever holds an input steps the worker it is for.
+//!
+//! ```text
+//!  request ─────┐
+//!  messages ────┤   lock the worker          ┌─▶ committer (queued)
+//!  completions ─┼─▶ step, carry out what ────┼─▶ queues of the streams
+//!  timers ──────┤   it says, in order,       ├─▶ store: cached reads at once, the rest elsewhere
+//!  scans ───────┘   until nothing is left    └─▶ whoever waits for an answer
+//! ```
+//!
+//! No task stands between a request and its worker: a hop costs as much as the rest of our work
+//! on it. Reads that the store can answer from memory or the page cache are answered on the spot.
+//! The others go to a pool of readers, and their answers come in batches, in any order.
+//!
+//! Invariants:
+//! - the effects of a step are carried out in order, before the next step of that worker, under
+//!   its lock: so commits reach the committer in the order in which they were decided;
+//! - nothing that is done under the lock waits for the disk or runs a script (`script_pool.rs`);
+//! - streams' writers are woken once for a batch of inputs, after the lock is free;
+//! - once the node has failed no worker is stepped any more: nothing is acknowledged.
+
+pub(super) mod hosted;
+mod script_pool;
+mod surroundings;
+mod turn;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
+use std::vec::Drain;
+
+use bytes::Bytes;
+use futures_util::TryFutureExt as _;
+use smallvec::SmallVec;
+use tokio::sync::{Notify, oneshot};
+
+use self::hosted::HostedWorker;
+use self::script_pool::ScriptPool;
+pub use self::surroundings::{Commits, Surroundings};
+pub(super) use self::turn::Attempt;
+use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
+pub use super::compat::DataCore;
+use super::telemetry::slow_nodes::SlowNodes;
+use crate::api::full_reply::FullReply;
+use crate::config::budget::Threads;
+use crate::peers::quiet::Quiet;
+use crate::protocol::allowance::Allowance;
+use crate::protocol::message::Packet;
+use crate::protocol::op::{Failure, Op, Outcome, Reason};
+use crate::protocol::placement::View;
+use crate::protocol::progress::Progresses;
+use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{
+    Job, Program, Refusal, RegisterError, RegisterResult, Request, Time,
+};
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
+use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
+use crate::protocol::worker::{RegisterLag, RegisterStats, WorkerInput};
+use crate::redis;
+use crate::sync::lock;
+use crate::sync::pool::ThreadPool;
+use crate::telemetry::Traces;
+use crate::types::{Mono, NodeId, NodeName, Partition, TraceContext};
+
+/// All workers of a node. Cheap to clone.
+pub struct Host<C>(Arc<Shared<C>>);
+
+impl<C> Clone for Host<C> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+/// Ops of a batch that a worker begins in one turn: few milliseconds, in which others wait.
+const OPS_A_TURN: usize = 128;
+
+impl<C: HostedWorker> Host<C> {
+    /// A host of these workers; worker i owns the partitions whose `worker(len)` is i.
+    ///
+    /// # Panics
+    /// Unless their number is a power of two.
+    #[must_use]
+    pub fn new(around: Surroundings, cores: Vec<C>) -> Self {
+        Self::with_readers(around, cores, Threads::READERS_MAX)
+    }
+
+    /// Like [`Self::new`], with at most `readers` threads for reads that wait for the disk.
+    pub(super) fn with_readers(around: Surroundings, cores: Vec<C>, readers: usize) -> Self {
+        assert!(cores.len().is_power_of_two(), "{} workers: not a power of two", cores.len());
+        let (traces, workers) = (around.traces.clone(), cores.len());
+        let slot = |core: C| Slot {
+            next: AtomicU64::new(core.next_timer().map_or(NEVER, |next| next.0)),
+            read: Mutex::default(),
+            state: Mutex::new(State::new(core, traces.clone())),
+        };
+        Self(Arc::new(Shared {
+            scripts: ScriptPool::new(
+                redis::INTERPRETER,
+                workers,
+                around.clock,
+                around.ending.clone(),
+            ),
+            around,
+            workers: cores.into_iter().map(slot).collect(),
+            view: RwLock::default(),
+            progress: Mutex::new(Progresses::new(workers)),
+            armed: AtomicU64::new(NEVER),
+            rearm: Notify::new(),
+            queued: Notify::new(),
+            readers: ThreadPool::for_reads(readers),
+            quiet: Quiet::default(),
+            slow: SlowNodes::default(),
+            unchecked: AtomicU64::new(0),
+        }))
+    }
+
+    /// Runs one request to its end.
+    pub async fn run(&self, op: Op, timeout_micros: u64, trace: Option<TraceContext>) -> Outcome {
+        let attempt = self.attempt(op, Allowance::UNLIMITED, timeout_micros, trace).await;
+        attempt.unwrap_or_else(|_| overloaded()).outcome
+    }
+
+    /// Like [`Host::run`], with an allowance and the whole reply.
+    pub(super) async fn attempt(
+        &self,
+        op: Op,
+        allowance: Allowance,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) -> Attempt {
+        let is_put = op.action.is_write();
+        let (answer, answered) = oneshot::channel();
+        let mut request = Some((op, answer));
+        while let Some((op, _)) = &request {
+            // Without a placement every worker gives the same answer.
+            let partitions = self.partitions();
+            let index = partitions.map_or(0, |q| self.index(op.partition(q)));
+            let mut again = false;
+            self.0.turn(index, |turn| {
+                // If there is one now, the key is perhaps another worker's. That happens once.
+                again = partitions.is_none() && self.partitions().is_some();
+                let Some((op, answer)) = request.take_if(|_| !again) else { return };
+                let deadline = turn.now.mono.after_micros(timeout_micros);
+                let ticket = turn.state.expect(Waiter::Op(answer));
+                turn.input(WorkerInput::Client { ticket, op, allowance, deadline, trace });
+            });
+            if !again {
+                break;
+            }
+        }
+        // If the worker has failed, nobody will answer.
+        drop(request);
+        answered.await.unwrap_or_else(|_| Ok(Outcome::Failed(cut_off(is_put)).into()))
+    }
+
+    /// Runs requests together, each to its own end; the outcomes are in their order. Those of one
+    /// worker share turns: its lock, and the wake-ups of committer and streams at a turn's end.
+    pub async fn run_many(
+        &self,
+        ops: Vec<Op>,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) -> Vec<Outcome> {
+        let mut outcomes = Vec::with_capacity(ops.len());
+        for attempt in self.begin_all(ops, Allowance::UNLIMITED, timeout_micros, trace).await {
+            outcomes.push(attempt.await.unwrap_or_else(|_| overloaded()).outcome);
+        }
+        outcomes
+    }
+
+    /// Starts requests together, and returns their future replies in order.
+    pub(super) async fn begin_all(
+        &self,
+        ops: Vec<Op>,
+        allowance: Allowance,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) -> Vec<impl Future<Output = Attempt> + use<C>> {
+        let partitions = self.partitions();
+        let mut replies = Vec::with_capacity(ops.len());
+        let mut groups: Vec<Vec<_>> = self.0.workers.iter().map(|_| Vec::new()).collect();
+        for op in ops {
+            let (answer, answered) = oneshot::channel();
+            let is_put = op.action.is_write();
+            replies.push(answered.unwrap_or_else(move |_| -> Attempt {
+                Ok(Outcome::Failed(cut_off(is_put)).into())
+            }));
+            match partitions {
+                Some(partitions) => groups[self.index(op.partition(partitions))].push((op, answer)),
+                // The placement may arrive at any moment, so each request finds its own worker.
+                None => drop(answer.send(self.attempt(op, allowance, timeout_micros, trace).await)),
+            }
+        }
+        for (index, group) in groups.into_iter().enumerate() {
+            self.begin_many(index, group, allowance, timeout_micros, trace);
+        }
+        replies
+    }
+
+    /// Hands requests to their worker, in turns that leave room for others between them.
+    fn begin_many(
+        &self,
+        index: usize,
+        group: Vec<(Op, oneshot::Sender<Attempt>)>,
+        allowance: Allowance,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) {
+        let mut rest = group.into_iter().peekable();
+        while rest.peek().is_some() {
+            let some: Vec<_> = rest.by_ref().take(OPS_A_TURN).collect();
+            self.0.turn(index, |turn| {
+                let deadline = turn.now.mono.after_micros(timeout_micros);
+                for (op, answer) in some {
+                    let ticket = turn.state.expect(Waiter::Op(answer));
+                    turn.input(WorkerInput::Client { ticket, op, allowance, deadline, trace });
+                }
+            });
+        }
+    }
+
+    /// Starts operations on registers, and returns their future results in order. Those of one worker
+    /// share a turn.
+    pub(super) fn begin_registers(
+        &self,
+        requests: SmallVec<[(Request, Option<TraceContext>); 1]>,
+        timeout_micros: u64,
+    ) -> SmallVec<[impl Future<Output = RegisterResult> + use<C>; 1]> {
+        let partitions = self.partitions();
+        let mut results = SmallVec::<[_; 1]>::with_capacity(requests.len());
+        let mut unstarted = SmallVec::<[_; 1]>::with_capacity(requests.len());
+        for (request, trace) in requests {
+            let (answer, answered) = oneshot::channel();
+            let cut_off = match partitions {
+                None => RegisterError::NotStarted(Refusal::NotBootstrapped),
+                Some(_) if request.operation.is_write() => RegisterError::Unknown,
+                Some(_) => RegisterError::NotStarted(Refusal::ShuttingDown),
+            };
+            results.push(answered.unwrap_or_else(move |_| -> RegisterResult { Err(cut_off) }));
+            let index = partitions.map(|it| self.index(request.key.partition(it)));
+            if let Some(index) = index {
+                unstarted.push((index, request, trace, answer));
+            }
+        }
+        // The sort is stable, so the requests of a key keep their order.
+        unstarted.sort_by_key(|it| it.0);
+        let mut rest = unstarted.into_iter();
+        while let Some(&(index, ..)) = rest.as_slice().first() {
+            let count = rest.as_slice().partition_point(|it| it.0 == index);
+            let mut own = rest.by_ref().take(count);
+            self.0.turn(index, |turn| {
+                let deadline = turn.now.mono.after_micros(timeout_micros);
+                for (_, request, trace, answer) in own.by_ref() {
+                    let ticket = turn.state.expect(Waiter::Register(answer));
+                    turn.input(WorkerInput::Register { ticket, request, deadline, trace });
+                }
+            });
+            // A node that has failed takes none.
+            own.for_each(drop);
+        }
+        results
+    }
+
+    /// Runs a program that has no key, and returns its output. `None` if it was not started in time.
+    pub(super) async fn run_keyless(
+        &self,
+        program: Program,
+        time: Time,
+        timeout_micros: u64,
+    ) -> Option<Bytes> {
+        let start_by = self.0.around.clock.mono().after_micros(timeout_micros);
+        let (answer, answered) = oneshot::channel();
+        self.0.scripts.submit(
+            vec![(answer, Job::keyless(program, time, start_by).into())],
+            |jobs| {
+                jobs.into_iter().for_each(|(answer, job)| drop(answer.send(job)));
+            },
+        );
+        Some(answered.await.ok()?.evaluation.results.pop()?.ok()?.value)
+    }
+
+    /// One page of a partition, merged from R homes.
+    ///
+    /// # Errors
+    /// The worker's answer if it has no page, or the node's end.
+    pub async fn scan(
+        &self,
+        partition: Partition,
+        after: Bytes,
+        bytes_max: u32,
+        consistency: Consistency,
+        timeout_micros: u64,
+    ) -> Result<MergedPage, Failure> {
+        let (partial, filter) = (false, ScanFilter::default());
+        let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
+        Ok(self.page(query, timeout_micros).await?.0)
+    }
+
+    /// Returns a page, and whether R replicas contributed to it.
+    pub(super) async fn page(
+        &self,
+        query: ScanQuery,
+        timeout_micros: u64,
+    ) -> Result<(MergedPage, bool), Failure> {
+        let (answer, answered) = oneshot::channel();
+        self.0.turn(self.index(query.partition), |turn| {
+            let deadline = turn.now.mono.after_micros(timeout_micros);
+            let ticket = turn.state.expect(Waiter::Scan(answer));
+            turn.input(WorkerInput::ScanPage { ticket, query, deadline });
+        });
+        answered.await.unwrap_or_else(|_| Err(cut_off(false)))
+    }
+
+    /// Gives every worker a prefix probe, and returns the partitions that they find empty.
+    pub(super) async fn probe(&self, query: ProbeQuery, timeout_micros: u64) -> Vec<Partition> {
+        let start = |index| {
+            let (answer, answered) = oneshot::channel();
+            self.0.turn(index, |turn| {
+                let deadline = turn.now.mono.after_micros(timeout_micros);
+                let ticket = turn.state.expect(Waiter::Probe(answer));
+                turn.input(WorkerInput::PrefixProbe { ticket, query: query.clone(), deadline });
+            });
+            answered
+        };
+        let answers: Vec<_> = (0..self.0.workers.len()).map(start).collect();
+        let mut empty = Vec::new();
+        for answered in answers {
+            empty.extend(answered.await.unwrap_or_default());
+        }
+        empty
+    }
+
+    /// Hands over the data messages of one peer; others are left in `batch`.
+    pub(crate) fn packets(&self, batch: &mut Vec<Packet>) {
+        let (mut rest, mut others) = (batch.drain(..), Vec::new());
+        let next_worker =
+            |rest: &Drain<'_, Packet>| rest.as_slice().first().map(|it| self.worker_of(it));
+        while let Some(worker) = next_worker(&rest) {
+            let Some(index) = worker else {
+                others.extend(rest.next());
+                continue;
+            };
+            // Neighbours for the same worker share its lock and the wake-ups at the end.
+            let count =
+                rest.as_slice().iter().take_while(|it| self.worker_of(it) == worker).count();
+            let mut neighbours = rest.by_ref().take(count);
+            self.0.turn(index, |turn| neighbours.by_ref().for_each(|packet| turn.message(packet)));
+            // A node that has failed takes none.
+            neighbours.for_each(drop);
+        }
+        drop(rest);
+        batch.append(&mut others);
+    }
+
+    /// Gives one worker these inputs in one turn.
+    pub(super) fn feed(&self, worker: usize, inputs: impl IntoIterator<Item = WorkerInput>) {
+        self.0.turn(worker, |turn| inputs.into_iter().for_each(|input| turn.input(input)));
+    }
+
+    /// Tells every worker what the cluster is now.
+    pub fn set_view(&self, view: &Arc<View>) {
+        match self.0.view.write() {
+            Ok(mut known) => *known = Some(view.clone()),
+            Err(_) => return self.0.around.ending.defect("the view's lock is poisoned"),
+        }
+        let tag = view.newest().tag();
+        self.each_turn(|turn| {
+            turn.state.placement = tag;
+            turn.input(WorkerInput::View(view.clone()));
+        });
+    }
+
+    /// Whether every worker has been told of a placement, and has read since what its disk says of its
+    /// copies: before that it serves nothing, and counts none of them as lost.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        let serves = |slot: &Slot<C>| slot.state.lock().is_ok_and(|state| state.core.serves());
+        self.0.workers.iter().all(serves)
+    }
+
+    /// Tells every worker whether a peer can be reached.
+    pub fn set_reachability(&self, peer: NodeId, reach: Reach) {
+        self.each_turn(|turn| turn.input(WorkerInput::Reachability(peer, reach)));
+    }
+
+    /// Tells every worker of a new connection with a peer.
+    pub(super) fn connected(&self, peer: NodeId) {
+        self.each_turn(|turn| turn.input(WorkerInput::Connected(peer)));
+    }
+
+    /// Tells every worker the node's conditions.
+    pub fn set_conditions(&self, conditions: Conditions) {
+        self.each_turn(|turn| {
+            turn.state.confirmed = conditions.confirmed;
+            turn.input(WorkerInput::Conditions(conditions));
+        });
+    }
+
+    /// Tells every worker whether the store refuses new values.
+    pub(super) fn set_disk_full(&self, is_full: bool) {
+        self.each_turn(|turn| turn.input(WorkerInput::DiskFull(is_full)));
+    }
+
+    /// Sum over the workers.
+    pub(super) fn register_stats(&self) -> RegisterStats {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.fold(RegisterStats::default(), |sum, state| sum + state.core.register_stats())
+    }
+
+    pub(super) fn slow_nodes(&self) -> &SlowNodes {
+        &self.0.slow
+    }
+
+    /// [`HostedWorker::distance_micros`] of the first worker. All use the same connections.
+    pub(super) fn distance_micros(&self) -> u64 {
+        self.0.workers[0].state.lock().map_or(0, |state| state.core.distance_micros())
+    }
+
+    /// [`HostedWorker::register_lag`] of every worker.
+    pub(super) fn register_lag(&self) -> Vec<RegisterLag> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.register_lag()).collect()
+    }
+
+    /// The cluster as it was last told.
+    #[must_use]
+    pub fn view(&self) -> Option<Arc<View>> {
+        self.0.view.read().ok()?.clone()
+    }
+
+    /// Where spans go.
+    #[must_use]
+    pub fn traces(&self) -> Traces {
+        self.0.around.traces.clone()
+    }
+
+    /// Sum over the workers.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let mut sum = Stats::default();
+        for slot in &self.0.workers {
+            if let Ok(state) = slot.state.lock() {
+                sum.add(&state.core.stats());
+            }
+        }
+        sum
+    }
+
+    /// [`HostedWorker::hints_by_target`] of every worker. A target can appear once for each.
+    pub(super) fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.hints_by_target()).collect()
+    }
+
+    /// [`HostedWorker::rebuilding_partitions`] of every worker.
+    pub(super) fn rebuilding_partitions(&self) -> Vec<Partition> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.rebuilding_partitions()).collect()
+    }
+
+    /// How many writes this node has acknowledged as unchecked.
+    pub(super) fn unchecked_writes(&self) -> u64 {
+        self.0.unchecked.load(Ordering::Relaxed)
+    }
+
+    /// How many reads were left to the readers.
+    pub(super) fn deferred_reads(&self) -> u64 {
+        self.0.readers.total()
+    }
+
+    /// How whole the copies of all workers are.
+    #[must_use]
+    pub fn repair_report(&self) -> RepairReport {
+        let mut all = RepairReport::default();
+        for slot in &self.0.workers {
+            if let Ok(mut state) = slot.state.lock() {
+                all.add(&state.core.repair_report());
+            }
+        }
+        all
+    }
+
+    /// Steps workers whose timers are due, for ever. Sleeps while there is nothing to do.
+    pub async fn keep_time(self) {
+        let clock = self.0.around.clock;
+        loop {
+            // From here on until `armed` is set, whoever finds an earlier timer says so.
+            self.0.armed.store(NEVER, Ordering::SeqCst);
+            let nexts = self.0.workers.iter().map(|slot| slot.next.load(Ordering::SeqCst));
+            let next = nexts.min().unwrap_or(NEVER);
+            self.0.armed.store(next, Ordering::SeqCst);
+            // At least a millisecond: a timer that stays due must not eat a whole core.
+            let wake = clock.instant(Mono(next).max(clock.mono().after_millis(1)));
+            tokio::select! {
+                () = self.0.rearm.notified() => continue,
+                () = tokio::time::sleep_until(wake) => {}
+            }
+            let now = clock.mono();
+            for index in 0..self.0.workers.len() {
+                if self.0.workers[index].next.load(Ordering::SeqCst) <= now.0 {
+                    self.0.turn(index, |turn| turn.input(WorkerInput::Tick));
+                }
+            }
+        }
+    }
+
+    /// Begins commits, for ever. It comes behind whatever else is ready to run when a first
+    /// change is queued, and so begins one for all that queues up in that turn: a wake-up for
+    /// each costs more than the commit itself, and leaves one change a batch.
+    pub async fn keep_committing(self) {
+        loop {
+            self.0.queued.notified().await;
+            self.0.around.commits.begin();
+        }
+    }
+
+    /// Lets go of everyone who waits for an answer: the node stops.
+    pub fn give_up(&self) {
+        for slot in &self.0.workers {
+            // A poisoned worker's clients wait in vain, too.
+            lock(&slot.state).waiting.clear();
+        }
+    }
+
+    /// A turn of every worker.
+    fn each_turn(&self, inputs: impl Fn(&mut Turn<'_, C>)) {
+        (0..self.0.workers.len()).for_each(|index| self.0.turn(index, &inputs));
+    }
+
+    fn partitions(&self) -> Option<u16> {
+        self.0.view.read().ok()?.as_ref().map(|view| view.partitions())
+    }
+
+    fn index(&self, partition: Partition) -> usize {
+        partition.worker(self.0.workers.len())
+    }
+
+    fn worker_of(&self, packet: &Packet) -> Option<usize> {
+        packet.partition().map(|partition| self.index(partition))
+    }
+}
+
+impl<C> Host<C> {
+    /// Whether the node has failed and is stopping.
+    pub(super) fn has_failed(&self) -> bool {
+        self.0.around.ending.has_failed()
+    }
+
+    /// A node as people know it.
+    pub(super) fn name(&self, id: NodeId) -> String {
+        self.0.name(id)
+    }
+}
+
+/// The reply to a request that got no room.
+pub(super) fn overloaded() -> FullReply {
+    Outcome::Failed(Failure::before(Reason::Overloaded)).into()
+}
+
+/// The answer to a request that the node's end has cut off.
+fn cut_off(is_put: bool) -> Failure {
+    if is_put {
+        Failure { maybe_applied: true, ..Failure::before(Reason::QuorumNotReached) }
+    } else {
+        Failure::before(Reason::ShuttingDown)
+    }
+}

@@ -1,0 +1,9 @@
+//! Starts a node, connects its parts and stops it.
+
+pub(super) mod cores;
+pub(super) mod ending;
+pub(super) mod ports;
+pub(super) mod run;
+pub(super) mod shutdown_delay;
+pub(super) mod start;
+pub(super) mod wires;

@@ -1,0 +1,165 @@
+//! The ports of a node, bound before anything is written to disk.
+
+use std::io::{Error, ErrorKind};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+use socket2::{Domain, Socket, Type};
+
+use crate::config::Listen;
+
+/// Connections that may wait to be accepted. The kernel caps this at `net.core.somaxconn`.
+const BACKLOG: i32 = 4096;
+/// What each port is for, and its setting.
+const CLIENT: Role = ("clients (gRPC)", "listen.client");
+const INTERNAL: Role = ("other nodes", "listen.internal");
+const ADMIN: Role = ("operators (HTTP)", "listen.admin");
+const REDIS: Role = ("Redis clients", "listen.redis");
+
+type Role = (&'static str, &'static str);
+
+/// All ports, bound.
+#[derive(Debug)]
+pub struct Ports {
+    /// gRPC for clients.
+    pub client: TcpListener,
+    /// Streams between nodes.
+    pub internal: TcpListener,
+    /// Gossip, on the same number.
+    pub gossip: UdpSocket,
+    /// HTTP for operators.
+    pub admin: TcpListener,
+}
+
+/// All ports, bound but not listening. A conflict shows at once, and a client that calls during a
+/// slow start is refused instead of waiting in the listen queue.
+pub(crate) struct Reserved {
+    pub(crate) client: ReservedPort,
+    pub(crate) internal: ReservedPort,
+    pub(crate) gossip: UdpSocket,
+    pub(crate) admin: ReservedPort,
+    pub(crate) redis: Option<ReservedPort>,
+}
+
+/// A TCP port that refuses connections until [`ReservedPort::listen`].
+pub(crate) struct ReservedPort {
+    socket: Socket,
+    address: SocketAddr,
+    role: Role,
+}
+
+/// A port cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address} ({protocol}) for {purpose}: {hint} (setting `{setting}`)")]
+pub struct PortError {
+    address: SocketAddr,
+    protocol: &'static str,
+    purpose: &'static str,
+    setting: &'static str,
+    hint: &'static str,
+    #[source]
+    source: Error,
+}
+
+impl Ports {
+    /// Binds them all.
+    ///
+    /// # Errors
+    /// The first that cannot be bound, what it is for, and what to do.
+    pub fn bind(listen: &Listen) -> Result<Self, PortError> {
+        let Reserved { client, internal, gossip, admin, .. } = Reserved::bind(listen, None)?;
+        Ok(Self {
+            client: client.listen()?,
+            internal: internal.listen()?,
+            gossip,
+            admin: admin.listen()?,
+        })
+    }
+}
+
+impl Reserved {
+    pub(crate) fn bind(listen: &Listen, redis: Option<SocketAddr>) -> Result<Self, PortError> {
+        Ok(Self {
+            client: ReservedPort::bind(listen.client, CLIENT)?,
+            internal: ReservedPort::bind(listen.internal, INTERNAL)?,
+            gossip: UdpSocket::bind(listen.internal)
+                .map_err(|source| error(listen.internal, "UDP", INTERNAL, source))?,
+            admin: ReservedPort::bind(listen.admin, ADMIN)?,
+            redis: redis.map(|address| ReservedPort::bind(address, REDIS)).transpose()?,
+        })
+    }
+}
+
+impl ReservedPort {
+    fn bind(address: SocketAddr, role: Role) -> Result<Self, PortError> {
+        let bound =
+            Socket::new(Domain::for_address(address), Type::STREAM, None).and_then(|socket| {
+                socket.set_nonblocking(true)?;
+                // Sockets with SO_REUSEADDR can share a port until one listens, so try without it first.
+                if socket.bind(&address.into()).is_err() {
+                    // Connections of the previous process may still be closing.
+                    socket.set_reuse_address(true)?;
+                    socket.bind(&address.into())?;
+                }
+                Ok(Self { socket, address, role })
+            });
+        bound.map_err(|source| error(address, "TCP", role, source))
+    }
+
+    /// Starts to accept connections.
+    pub(crate) fn listen(self) -> Result<TcpListener, PortError> {
+        // Accepted connections inherit the option, so the next process can bind while they close.
+        let listening =
+            self.socket.set_reuse_address(true).and_then(|()| self.socket.listen(BACKLOG));
+        listening.map_err(|source| error(self.address, "TCP", self.role, source))?;
+        Ok(self.socket.into())
+    }
+}
+
+fn error(address: SocketAddr, protocol: &'static str, role: Role, source: Error) -> PortError {
+    let (purpose, setting) = role;
+    let hint = match source.kind() {
+        ErrorKind::AddrInUse => {
+            "another process is using this port, perhaps a running node: stop it, or choose \
+             another port"
+        }
+        ErrorKind::AddrNotAvailable => "this machine does not have that address: choose another",
+        ErrorKind::PermissionDenied => {
+            "permission denied: choose a port above 1023, or grant the process \
+             CAP_NET_BIND_SERVICE"
+        }
+        _ => "the operating system refused: check the address",
+    };
+    PortError { address, protocol, purpose, setting, hint, source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::free_ports::free_address as free;
+
+    #[test]
+    fn a_port_that_a_starting_node_has_reserved_is_refused_at_once() {
+        let address = free();
+        let _first = ReservedPort::bind(address, CLIENT).unwrap();
+        let error = ReservedPort::bind(address, CLIENT).err().unwrap();
+        assert_eq!(error.source.kind(), ErrorKind::AddrInUse);
+    }
+
+    #[test]
+    fn a_port_in_use_is_named_with_its_purpose_and_its_setting() {
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let admin = taken.local_addr().unwrap();
+        let listen = Listen { client: free(), internal: free(), admin, insecure: false };
+        let error = Ports::bind(&listen).unwrap_err().to_string();
+        for part in [&admin.to_string(), "operators (HTTP)", "listen.admin", "another process"] {
+            assert!(error.contains(part), "{error}");
+        }
+    }
+
+    #[test]
+    fn gossip_and_streams_share_a_number() {
+        let listen = Listen { client: free(), internal: free(), admin: free(), insecure: false };
+        let ports = Ports::bind(&listen).unwrap();
+        assert_eq!(ports.gossip.local_addr().unwrap(), ports.internal.local_addr().unwrap());
+    }
+}

@@ -1,0 +1,304 @@
+//! One node from its start to its end.
+
+use std::pin::{Pin, pin};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use futures_util::FutureExt as _;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::ending::{ComesBack, Ending, Failed};
+use super::ports::{PortError, Reserved, ReservedPort};
+use super::shutdown_delay;
+use super::start::{Node, Prepared, Startup};
+use crate::api::backend::Backend;
+use crate::config::Config;
+use crate::config::budget::{Budget, Threads};
+use crate::gossip::ControlCore;
+use crate::node::handle::NodeHandle;
+use crate::node::health::reports::Reports;
+use crate::node::health::{availability, disk_watch, peer_answers, readiness, rebuild_reports};
+use crate::node::host::hosted::HostedWorker;
+use crate::node::telemetry::hint_age;
+use crate::redis;
+use crate::telemetry::{self, TelemetryError};
+
+const LOG_TARGET: &str = "coterie::node::run";
+/// Requests under way may end for so long after the node was told to stop.
+const DRAIN_FOR: Duration = Duration::from_secs(5);
+/// Calls that have been answered may close for so long.
+const CLOSE_FOR: Duration = Duration::from_millis(500);
+/// What is queued may take so long to reach the disk.
+const STOP_FOR: Duration = Duration::from_secs(10);
+/// Between two looks at requests under way: at the end only.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// A service that runs.
+pub type Served = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
+
+/// Serves one port until the token is cancelled.
+type Server<B> = Box<dyn FnOnce(TcpListener, B, &Config, CancellationToken) -> Served + Send>;
+
+/// The servers of a node's ports.
+pub(crate) struct Servers<B> {
+    /// Runs on the data path's threads.
+    pub grpc: Server<B>,
+    /// Runs on the admin threads.
+    pub admin: Server<B>,
+}
+
+/// Runs a node until `shutdown`, or until it fails. Binds every port before anything is written
+/// to disk.
+///
+/// # Errors
+/// Why it could not start, or had to stop; each says what to do.
+pub(crate) fn run_node<W: HostedWorker, K: ControlCore + Reports>(
+    settings: &Config,
+    cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
+    services: Servers<NodeHandle<W, K>>,
+    shutdown: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let budget = Budget::claim(settings)?;
+    let ports = Reserved::bind(&settings.listen, settings.redis.listen)?;
+    let data = data_runtime(budget.threads).context("starting the data path's threads")?;
+    let mut shutdown = pin!(shutdown);
+    // Opening may take long. What is asked for meanwhile is heard from here on.
+    let is_asked = data.block_on(async {
+        tokio::select! {
+            biased;
+            () = &mut shutdown => true,
+            () = std::future::ready(()) => false,
+        }
+    });
+    if is_asked {
+        return Ok(());
+    }
+    let prepared = Prepared::from_config(settings)?;
+    // Health must answer even if the data path does not.
+    let admin = Builder::new_multi_thread()
+        .worker_threads(Threads::ADMIN)
+        .max_blocking_threads(Threads::ADMIN_BLOCKING)
+        .thread_name("admin")
+        .enable_all()
+        .build()
+        .context("starting the admin threads")?;
+    let result = data.block_on(live(settings, cores, services, ports, prepared, &admin, shutdown));
+    admin.shutdown_background();
+    // Scans that still run hold the store; the process ends anyway.
+    data.shutdown_timeout(CLOSE_FOR);
+    result
+}
+
+/// One thread: the caller's. A runtime of many threads costs a fifth of the throughput on a
+/// machine of two cores, so it must be asked for.
+fn data_runtime(threads: Threads) -> std::io::Result<Runtime> {
+    let mut builder = match threads.requests {
+        1 => Builder::new_current_thread(),
+        _ => Builder::new_multi_thread(),
+    };
+    if threads.requests > 1 {
+        builder.worker_threads(threads.requests).thread_name("data");
+    }
+    builder.enable_all().max_blocking_threads(threads.scanners).build()
+}
+
+async fn live<W: HostedWorker, K: ControlCore + Reports>(
+    settings: &Config,
+    cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
+    services: Servers<NodeHandle<W, K>>,
+    ports: Reserved,
+    prepared: Prepared,
+    admin: &Runtime,
+    shutdown: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let id = prepared.node_id().to_string();
+    let logs = {
+        // Exports run on the admin threads, away from requests.
+        let _admin = admin.enter();
+        telemetry::init_node(settings, &id)
+    };
+    let logs = match logs {
+        // A program that runs a node within it may have set up logs of its own.
+        Err(TelemetryError::Twice(_)) => None,
+        logs => Some(logs?),
+    };
+    let traces = logs.as_ref().map(telemetry::Guard::traces).unwrap_or_default();
+    let node =
+        Node::launch(settings, prepared, ports.internal.listen()?, ports.gossip, cores, traces)?;
+    node.warm_up().await;
+    // Together, so that a node whose probe says "ready" also accepts clients.
+    let (client_port, admin_port) = (ports.client.listen(), ports.admin.listen());
+    let redis = ports.redis.and_then(|port| serve_redis(port, &node, settings));
+    let listen = &settings.listen;
+    tracing::info!(
+        target: LOG_TARGET,
+        name = %settings.node.name, client = %listen.client, internal = %listen.internal,
+        admin = %listen.admin, redis = settings.redis.listen.map(tracing::field::display),
+        data = %settings.node.data.display(), "listening"
+    );
+
+    let close = CancellationToken::new();
+    let spawn =
+        |runtime: &Handle, what: &'static str, serve: Server<_>, port: Result<_, PortError>| {
+            let (handle, settings) = (node.handle.clone(), settings.clone());
+            let (close, ending) = (close.clone(), node.ending().clone());
+            let task = async move {
+                let served = async {
+                    let listener = TcpListener::from_std(port?)?;
+                    serve(listener, handle, &settings, close.clone()).await
+                };
+                let ended = served.await;
+                if !close.is_cancelled() {
+                    let why = ended
+                        .err()
+                        .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
+                    ending.fail(format!("cannot serve the {what} port: {why}"));
+                }
+            };
+            runtime.spawn(task.boxed())
+        };
+    admin.spawn(peer_answers::answer_peers(node.handle.clone(), close.clone()).boxed());
+    admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());
+    admin.spawn(hint_age::watch(node.handle.clone(), close.clone()).boxed());
+    let metrics = logs.as_ref().and_then(telemetry::Guard::metrics).map(|metrics| {
+        let handle = node.handle.clone();
+        admin.spawn(metrics.send(move || handle.metrics(), close.clone()).boxed())
+    });
+    let (handle, ending) = (node.handle.clone(), node.ending().clone());
+    let watch =
+        admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
+    let admin = spawn(admin.handle(), "admin", services.admin, admin_port);
+    let grpc = spawn(&Handle::current(), "client", services.grpc, client_port);
+    until_told(&node, redis, shutdown).await;
+    watch.abort();
+    let ending = node.ending().clone();
+    stop(node).await;
+    // Whoever still waited has been let go, and is told now.
+    close.cancel();
+    let closed = async {
+        let _ = (grpc.await, admin.await);
+        if let Some(metrics) = metrics {
+            let _ = metrics.await;
+        }
+    };
+    let _ = tokio::time::timeout(CLOSE_FOR, closed).await;
+    let reason = ending.reason();
+    if reason.is_none() {
+        tracing::info!(target: LOG_TARGET, "stopped");
+    }
+    if let Some(logs) = logs {
+        logs.flush().await;
+    }
+    match reason {
+        Some(reason) if ending.comes_back() => Err(ComesBack(reason).into()),
+        Some(reason) => Err(Failed(reason).into()),
+        None => Ok(()),
+    }
+}
+
+/// A failure ends the node.
+fn serve_redis<W: HostedWorker, K: ControlCore + Reports>(
+    port: ReservedPort,
+    node: &Node<W, K>,
+    settings: &Config,
+) -> Option<redis::Server> {
+    let listen = || anyhow::Ok(TcpListener::from_std(port.listen()?)?);
+    let fail = |error| node.ending().fail(format!("cannot serve the Redis port: {error:#}"));
+    let listener = listen().map_err(fail).ok()?;
+    Some(redis::Server::start(listener, node.handle.clone(), node.bus(), settings))
+}
+
+/// Waits until the node is told to stop, has left or must not go on, and then for the requests under way.
+async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
+    node: &Node<W, K>,
+    redis: Option<redis::Server>,
+    shutdown: impl Future<Output = ()>,
+) {
+    let ready = tokio::spawn(readiness::watch(node.handle.clone()).boxed());
+    let reports = tokio::spawn(rebuild_reports::collect(node.handle.clone()).boxed());
+    let shutdown = async {
+        shutdown.await;
+        if node.handle.is_on_kubernetes() {
+            shutdown_delay::wait(&node.handle).await;
+        }
+    };
+    tokio::select! {
+        () = shutdown => tracing::info!(target: LOG_TARGET, "stopping: no longer accepting requests"),
+        () = node.ending().left() => {}
+        () = node.ending().failed() => {}
+    }
+    ready.abort();
+    reports.abort();
+    if !node.ending().has_failed() {
+        // First, because a draining node refuses the commands that the port has already read.
+        if let Some(redis) = redis {
+            redis.stop(DRAIN_FOR).await;
+        }
+        node.drain();
+        tokio::select! {
+            () = drained(&node.handle) => {}
+            () = node.ending().failed() => {}
+        }
+    }
+}
+
+/// Stops the node on a new thread. A disk that hangs must not keep the process from ending, and
+/// hung scans may occupy the whole blocking pool.
+async fn stop<W: HostedWorker, K: ControlCore + Reports>(node: Node<W, K>) {
+    let (ending, (done, stopped)) = (node.ending().clone(), oneshot::channel());
+    let thread = std::thread::Builder::new().name("stop".into()).spawn(move || {
+        node.stop();
+        let _ = done.send(());
+    });
+    if let Err(error) = thread {
+        return ending.fail(format!("cannot start a thread to close the store: {error}"));
+    }
+    match tokio::time::timeout(STOP_FOR, stopped).await {
+        Ok(Ok(())) => {}
+        Ok(Err(_)) => tracing::error!(target: LOG_TARGET, "shutdown failed"),
+        Err(_) => ending.fail("the store did not close in time"),
+    }
+}
+
+async fn tidy_store<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+    loop {
+        let handle = handle.clone();
+        // What has panicked there is tried again.
+        let _ = tokio::task::spawn_blocking(move || handle.tidy_store()).await;
+        tokio::time::sleep(disk_watch::CHECK_EVERY).await;
+    }
+}
+
+/// Ends the node if its disk hangs: the process, if the data path waits for the disk, too, and hears of nothing.
+async fn watch_disk<W: HostedWorker, K: ControlCore + Reports>(
+    handle: &NodeHandle<W, K>,
+    ending: &Ending,
+) {
+    loop {
+        tokio::time::sleep(disk_watch::CHECK_EVERY).await;
+        if let Some(why) = handle.check_disk() {
+            ending.fail(why);
+            tokio::time::sleep(DRAIN_FOR + STOP_FOR).await;
+            std::process::exit(1);
+        }
+    }
+}
+
+/// Waits until no request is under way, but not for long.
+async fn drained<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+    let start = Instant::now();
+    loop {
+        // The workers have yet to hear of it when this begins.
+        tokio::time::sleep(LOOK_EVERY).await;
+        let left = handle.in_flight();
+        if left == 0 {
+            return;
+        }
+        if start.elapsed() > DRAIN_FOR {
+            return tracing::warn!(target: LOG_TARGET, left, "aborting requests that are still running");
+        }
+    }
+}

@@ -1,0 +1,404 @@
+//! Wiring: from a data folder and bound ports to a node that runs.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use futures_util::FutureExt as _;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::ending::Ending;
+use super::wires::{Completions, News, Switchboard, tell_news};
+use crate::config::budget::Budget;
+use crate::config::{Config, Seed as ConfiguredSeed, units};
+use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
+use crate::node::handle::{Beats, NodeHandle};
+use crate::node::health::collector::Collector;
+use crate::node::health::directory_watch::DirectoryWatch;
+use crate::node::health::reports::Reports;
+use crate::node::health::watched_store::WatchedStore;
+use crate::node::host::hosted::HostedWorker;
+use crate::node::host::{Host, Surroundings};
+use crate::node::requests::orders::Orders;
+use crate::node::requests::window::Window;
+use crate::peers::bus::Bus;
+use crate::peers::{Limits, Peers};
+use crate::protocol::control::{self, ControlInput, Identity};
+use crate::security::Security;
+use crate::store::{self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, StoreOptions};
+use crate::telemetry::Traces;
+use crate::types::{Boot, NodeId, Now, Stamp};
+
+const LOG_TARGET: &str = "coterie::node::start";
+/// The data path's loop turns at least this often, so that one can see that it does.
+const BEAT_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a restarted node keeps its client port closed while it reconnects to its peers. After
+/// that it answers anyway, so that operators and probes can see what it waits for.
+const WARM_UP_MAX: Duration = Duration::from_millis(500);
+const WARM_UP_CHECK_EVERY: Duration = Duration::from_millis(5);
+
+/// For tests and benchmarks: a duration for [`FjallStore::delay_reads`].
+const READ_DELAY_VARIABLE: &str = "COTERIE_READ_DELAY";
+
+/// What the workers and the control core start from.
+pub(crate) struct Startup {
+    pub identity: Identity,
+    /// How many workers to make.
+    pub workers: usize,
+    /// The clock of the newest commit.
+    pub clock: Stamp,
+    /// The control core's durable state, sorted by name.
+    pub meta: Vec<(bytes::Bytes, bytes::Bytes)>,
+    pub now: Now,
+}
+
+/// What was opened before anything runs: may take a while, and blocks.
+pub struct Prepared {
+    opened: Opened,
+    meta: Vec<(bytes::Bytes, bytes::Bytes)>,
+    /// Acknowledged writes that the disk has lost.
+    loss: Option<Loss>,
+    security: Option<Security>,
+}
+
+/// A node that runs.
+pub struct Node<W, K> {
+    /// For the services.
+    pub handle: NodeHandle<W, K>,
+    switchboard: Arc<Switchboard<W, K>>,
+    gossip: Gossip,
+    tasks: CancellationToken,
+    directory: DirectoryWatch,
+    /// Holds the folder's lock until everything else is gone.
+    _folder: DataFolder,
+}
+
+impl Prepared {
+    /// Reads the security files, then opens the data folder and reads what the control core needs.
+    ///
+    /// # Errors
+    /// Each says what to do.
+    pub(crate) fn from_config(settings: &Config) -> anyhow::Result<Self> {
+        let security = Security::load(&settings.security, &settings.node.name)
+            .context("cannot use the security files")?;
+        let budget = Budget::of(settings);
+        let options = StoreOptions {
+            cache_bytes: budget.memory.block_cache,
+            min_free: settings.storage.min_free,
+        };
+        let resources = store::Resources {
+            memtable_bytes: budget.memory.memtables,
+            open_files: budget.files.tables,
+        };
+        let since = SystemClock::start().now().wall;
+        let partitions = settings.control().partitions;
+        let begin = |durable: &[(bytes::Bytes, bytes::Bytes)], has_past, before| {
+            let id = NodeId(rand::random());
+            (id, control::forget(durable, has_past, before, id, partitions, since))
+        };
+        let (node, name) = (&settings.node, &settings.node.name);
+        if security.is_some() {
+            DataFolder::create_private(&node.data)?;
+        }
+        let (mut opened, loss) =
+            store::open_anew_with(&node.data, name, &options, resources, &begin)?;
+        if let Err(error) = opened.folder.note_security(security.is_some()) {
+            tracing::warn!(target: LOG_TARGET, %error, "failed to record the security mode in the data directory");
+        }
+        let meta = control_meta(&opened)?;
+        if control::was_removed(&meta, opened.folder.id()) {
+            return Self::begin_empty(settings, opened, &options, resources, &begin, security);
+        }
+        // A disk that has forgotten something says so before it is known under another id.
+        if let Some(id) = control::goes_on_as(&meta).filter(|id| *id != opened.folder.id()) {
+            opened.folder.become_disk(id)?;
+        }
+        Ok(Self { opened, meta, loss, security })
+    }
+
+    /// The disk was removed from its cluster: what it holds counts no more, and is set aside.
+    fn begin_empty(
+        settings: &Config,
+        opened: Opened,
+        options: &StoreOptions,
+        resources: store::Resources,
+        begin: Begin<'_>,
+        security: Option<Security>,
+    ) -> anyhow::Result<Self> {
+        let before = opened.folder.id();
+        let aside = store::set_aside(opened)?;
+        let (node, name) = (&settings.node, &settings.node.name);
+        // That nothing is there is no loss: it was meant.
+        let (mut opened, _) = store::open_anew_with(&node.data, name, options, resources, begin)?;
+        if opened.folder.id() == before {
+            opened.folder.become_disk(NodeId(rand::random()))?;
+        }
+        let meta = control_meta(&opened)?;
+        tracing::warn!(
+            target: LOG_TARGET,
+            "node ID {before} was removed from the cluster; its data is quarantined in {} and no \
+             longer used; this node starts empty with the new ID {}",
+            aside.display(),
+            opened.folder.id()
+        );
+        Ok(Self { opened, meta, loss: None, security })
+    }
+
+    /// The id of the data folder's disk.
+    #[must_use]
+    pub fn node_id(&self) -> NodeId {
+        self.opened.folder.id()
+    }
+}
+
+fn control_meta(opened: &Opened) -> anyhow::Result<Vec<(bytes::Bytes, bytes::Bytes)>> {
+    store::scan_meta(&*opened.store, control::META_PREFIX).context("reading the data directory")
+}
+
+fn warn_of_loss(prepared: &Prepared) {
+    if let Some(loss) = &prepared.loss {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
+             node ID ({}) and is rebuilt from the other replicas",
+            prepared.opened.folder.id()
+        );
+    }
+}
+
+fn identity(Opened { folder, recovered, .. }: &Opened) -> Identity {
+    Identity {
+        id: folder.id(),
+        name: folder.name().clone(),
+        generation: folder.generation(),
+        boot: Boot(rand::random()),
+        recovered: recovered.number,
+    }
+}
+
+impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
+    /// Starts a node on the present runtime; the services are not started.
+    ///
+    /// # Errors
+    /// If the system refuses a thread or a socket.
+    pub(crate) fn launch(
+        settings: &Config,
+        prepared: Prepared,
+        internal: std::net::TcpListener,
+        gossip: std::net::UdpSocket,
+        cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
+        traces: Traces,
+    ) -> anyhow::Result<Self> {
+        let runtime = tokio::runtime::Handle::current();
+        let budget = Budget::of(settings);
+        budget.log(settings);
+        warn_of_loss(&prepared);
+        let Prepared { opened, meta, security, .. } = prepared;
+        let identity = identity(&opened);
+        let Opened { folder, store, recovered, mark } = opened;
+        if let Some(security) = &security {
+            security.watch_files().context("watching the security files")?;
+        }
+        inject_read_delay(&store)?;
+        let watched = WatchedStore::new(store.clone());
+        let (clock, ending) = (SystemClock::start(), Ending::default());
+        let directory = DirectoryWatch::start(folder.path(), ending.clone())
+            .context("watching the data directory")?;
+        let (mailbox, letters) = Mailbox::new();
+
+        let (me, workers, now) = (identity.id, budget.threads.workers, clock.now());
+        let (made, core) = cores(Startup { identity, workers, clock: recovered.clock, meta, now })?;
+        let core = Arc::new(Mutex::new(core));
+
+        let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));
+        let completions = Completions::new(&mailbox, &ending, clock);
+        let reports = completions.clone();
+        let guarded = Arc::new(store::FormatGuard::new(store, folder.path()));
+        let committer = Committer::start(guarded, durability, mark, recovered, move |batch| {
+            reports.push(batch);
+        });
+        let committer = Arc::new(committer.context("starting the committer")?);
+        let peers = peers(&budget, runtime.clone(), security.clone());
+        let around = Surroundings {
+            me,
+            clock,
+            store: watched.clone(),
+            commits: committer.clone(),
+            peers: peers.clone(),
+            control: mailbox.clone(),
+            runtime,
+            ending: ending.clone(),
+            traces,
+        };
+        let (news, news_of_control) = mpsc::unbounded_channel();
+        let switchboard = Arc::new(Switchboard {
+            me,
+            host: Host::with_readers(around, made, budget.threads.readers),
+            core: core.clone(),
+            peers: peers.clone(),
+            bus: Bus::new(),
+            committer,
+            mailbox: mailbox.clone(),
+            orders: Orders::default(),
+            collector: Collector::new(settings, &budget.files, peers.clone()),
+            notes: AtomicU64::new(1),
+            news,
+            synced: Arc::default(),
+            clock,
+            ending,
+        });
+        let tasks = CancellationToken::new();
+        let data_beat = spawn_tasks(&tasks, &switchboard, &completions, news_of_control);
+        let note = note_cluster(switchboard.host.clone(), settings.clone());
+        spawn(&tasks, &switchboard.ending, "the cluster's name", note);
+
+        let inbox = Arc::downgrade(&switchboard);
+        let listener = tokio::net::TcpListener::from_std(internal)?;
+        switchboard.peers.start_with(listener, Box::new(move || Some(inbox.upgrade()?)));
+        let outlet: Arc<dyn Outlet> = switchboard.clone();
+        let options = Options { socket: gossip, seeds: seeds(settings), clock };
+        let (mail, sessions) = ((mailbox, letters), peers.sessions());
+        let gossip = Gossip::start_with_sessions(core, mail, outlet, options, sessions)
+            .context("starting the gossip thread")?;
+        let beats = Beats { data: data_beat, gossip: gossip.beat_cell() };
+        let handle = NodeHandle::new(
+            settings.clone(),
+            security,
+            switchboard.clone(),
+            completions,
+            beats,
+            watched,
+            Window::new(budget.memory.write_window()),
+        );
+        Ok(Self { handle, switchboard, gossip, tasks, directory, _folder: folder })
+    }
+
+    /// Waits briefly until a member of a cluster can serve quorum requests.
+    pub(crate) async fn warm_up(&self) {
+        let Switchboard { core, host, .. } = &*self.switchboard;
+        let is_cold = || {
+            let serves = host.is_serving();
+            core.lock().is_ok_and(|core| core.has_placement() && !(serves && core.settled()))
+        };
+        let start = Instant::now();
+        while is_cold() && start.elapsed() < WARM_UP_MAX {
+            tokio::time::sleep(WARM_UP_CHECK_EVERY).await;
+        }
+    }
+
+    pub(crate) fn bus(&self) -> Bus {
+        self.switchboard.bus.clone()
+    }
+
+    /// How it ends.
+    #[must_use]
+    pub fn ending(&self) -> &Ending {
+        &self.switchboard.ending
+    }
+
+    /// No new requests from now on.
+    pub fn drain(&self) {
+        self.switchboard.mailbox.input(ControlInput::Draining);
+    }
+
+    /// Ends everything: what was acknowledged is on disk, and so is the mark.
+    pub fn stop(mut self) {
+        self.switchboard.host.give_up();
+        self.switchboard.committer.stop();
+        self.switchboard.peers.stop();
+        self.gossip.stop();
+        self.tasks.cancel();
+        self.directory.stop();
+    }
+}
+
+/// Gives the store the read delay, if one is injected.
+fn inject_read_delay(store: &FjallStore) -> anyhow::Result<()> {
+    if let Ok(text) = std::env::var(READ_DELAY_VARIABLE) {
+        let delay = units::duration(&text).with_context(|| {
+            format!("{READ_DELAY_VARIABLE} is `{text}`: expected a duration such as 1ms")
+        })?;
+        tracing::warn!(target: LOG_TARGET, "{READ_DELAY_VARIABLE} is set: uncached reads are delayed by {text}");
+        store.delay_reads(delay);
+    }
+    Ok(())
+}
+
+fn peers(budget: &Budget, runtime: tokio::runtime::Handle, security: Option<Security>) -> Peers {
+    let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+    let limits = Limits {
+        streams_max: budget.files.peers,
+        strangers_max: budget.files.handshakes,
+        queue_bytes_max: size(budget.memory.peer_queue()),
+    };
+    Peers::with_security(limits, size(budget.memory.peers), runtime, security)
+}
+
+/// Starts everything that must go on until the node ends; the last one notes that its loop turns.
+fn spawn_tasks<W: HostedWorker, K: ControlCore>(
+    tasks: &CancellationToken,
+    switchboard: &Arc<Switchboard<W, K>>,
+    completions: &Arc<Completions>,
+    news: mpsc::UnboundedReceiver<News>,
+) -> Arc<AtomicU64> {
+    let Switchboard { host, synced, mailbox, clock, ending, collector, .. } = &**switchboard;
+    let beat = Arc::new(AtomicU64::new(clock.mono().0));
+    spawn(tasks, ending, "timers", host.clone().keep_time());
+    spawn(tasks, ending, "commits", host.clone().keep_committing());
+    spawn(tasks, ending, "commit reports", completions.clone().deliver(host.clone()));
+    spawn(tasks, ending, "news", tell_news(host.clone(), news, collector.timeline.clone()));
+    spawn(tasks, ending, "synced numbers", synced.clone().tell(mailbox.clone()));
+    let outlet = switchboard.clone();
+    let bus = switchboard.bus.clone().run(switchboard.me, move |to, frame| outlet.send(to, frame));
+    spawn(tasks, ending, "the bus", bus);
+    spawn(tasks, ending, "the beat", keep_beat(*clock, beat.clone()));
+    beat
+}
+
+/// Shows that the data path's loop turns.
+async fn keep_beat(clock: SystemClock, beat: Arc<AtomicU64>) {
+    loop {
+        beat.store(clock.mono().0, Ordering::Relaxed);
+        tokio::time::sleep(BEAT_EVERY).await;
+    }
+}
+
+/// Once the cluster is founded, leaves its name beside the data, for `serve --check`. Nothing
+/// depends on it but what an operator is told.
+async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
+    while host.view().is_none() {
+        tokio::time::sleep(BEAT_EVERY).await;
+    }
+    let note = move || DataFolder::note_cluster(&settings.node.data, &settings.cluster.name);
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(note).await {
+        tracing::warn!(target: LOG_TARGET, %error, "failed to record the cluster name in the data directory");
+    }
+}
+
+/// Starts a task that must not end before the node does.
+fn spawn(
+    tasks: &CancellationToken,
+    ending: &Ending,
+    what: &'static str,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let (tasks, ending) = (tasks.clone(), ending.clone());
+    let work = tokio::spawn(tasks.run_until_cancelled_owned(work).boxed());
+    let task = async move {
+        if work.await.is_err_and(|error| error.is_panic()) {
+            ending.defect(&format!("the task for {what} panicked"));
+        }
+    };
+    tokio::spawn(task.boxed());
+}
+
+fn seeds(settings: &Config) -> Vec<Seed> {
+    let seed = |seed: &ConfiguredSeed| match seed {
+        ConfiguredSeed::Host(at) => Seed::one(at.host(), at.port()),
+        ConfiguredSeed::Dns(at) => Seed::all(at.host(), at.port()),
+    };
+    settings.bootstrap.seeds.iter().map(seed).collect()
+}

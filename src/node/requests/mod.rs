@@ -1,0 +1,226 @@
+//! Takes the requests of a call through the [`Window`] to the workers, and repeats oversized ones.
+
+pub(super) mod inspect;
+pub(super) mod inspect_register;
+pub(super) mod orders;
+pub(super) mod window;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use futures_util::future::{Either, join_all, ready};
+use smallvec::SmallVec;
+
+use self::window::{CALL_BYTES_MAX, Turn, Window};
+use super::host::hosted::HostedWorker;
+use super::host::{Attempt, Host, overloaded};
+use crate::api::admission::caller::Caller;
+use crate::api::full_reply::FullReply;
+use crate::protocol::allowance::{Allowance, Oversized};
+use crate::protocol::op::{Action, Op, Outcome};
+use crate::protocol::register::{
+    Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request,
+};
+use crate::types::TraceContext;
+
+type Trace = Option<TraceContext>;
+
+pub(super) struct Requests<'a, W> {
+    pub host: &'a Host<W>,
+    pub window: &'a Window,
+    pub deadline: Instant,
+}
+
+impl<W> Clone for Requests<'_, W> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<W> Copy for Requests<'_, W> {}
+
+impl<'a, W: HostedWorker> Requests<'a, W> {
+    pub async fn one(self, op: Op, trace: Trace) -> FullReply {
+        let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
+        let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace).await;
+        drop(turn);
+        self.finish(op, first, trace).await
+    }
+
+    /// Returns the replies in order.
+    pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<FullReply> {
+        let Some(turn) = self.enter(&ops).await else {
+            return ops.iter().map(|_| overloaded()).collect();
+        };
+        let begun =
+            self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
+        join_all(self.finish_each(ops, begun, turn, trace)).await
+    }
+
+    /// Starts reads together, and returns their future replies in order.
+    pub async fn begin_reads(
+        self,
+        ops: Vec<Op>,
+        trace: Trace,
+    ) -> Vec<impl Future<Output = FullReply> + use<'a, W>> {
+        let turn = self.window.enter_reads(ops.len());
+        let begun =
+            self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
+        self.finish_each(ops, begun, turn, trace)
+    }
+
+    /// Chains each retry to its own first attempt. The turn ends with the last of those attempts.
+    fn finish_each<F: Future<Output = Attempt>>(
+        self,
+        ops: Vec<Op>,
+        begun: Vec<F>,
+        turn: Turn<'a>,
+        trace: Trace,
+    ) -> Vec<impl Future<Output = FullReply> + use<'a, W, F>> {
+        let turn = Arc::new(turn);
+        let replies = ops.into_iter().zip(begun).map(|(op, first)| {
+            let turn = turn.clone();
+            async move {
+                let first = first.await;
+                drop(turn);
+                self.finish(op, first, trace).await
+            }
+        });
+        replies.collect()
+    }
+
+    /// Returns the results in order. It repeats only the first few oversized requests, because the caller
+    /// gets all results at once. The others keep that refusal, as do watches that get no room in time.
+    pub async fn registers(self, requests: Vec<(Request, Trace)>) -> Vec<RegisterResult> {
+        let (turn, begun) = self.begin_registers(&requests).await;
+        let (turn, bytes) = (Arc::new(turn), &AtomicUsize::new(0));
+        let mut chained = Vec::with_capacity(requests.len());
+        for (request, first) in requests.into_iter().zip(begun) {
+            let turn = turn.clone();
+            chained.push(async move {
+                let result = first.await;
+                drop(turn);
+                match oversized(&result) {
+                    Some(size) if bytes.fetch_add(size.bytes(), Relaxed) < CALL_BYTES_MAX => {
+                        Box::pin(self.retry_register(request, size)).await
+                    }
+                    _ => result,
+                }
+            });
+        }
+        drop(turn);
+        let results = join_all(chained).await;
+        Caller::note_read(results.iter().flatten().map(|answer| answer.value.len()).sum());
+        results
+    }
+
+    async fn enter(self, ops: &[Op]) -> Option<Turn<'a>> {
+        let writes = total(ops.iter().filter_map(|op| match &op.action {
+            Action::Put(put) => {
+                Some(op.key.bytes().len() + put.value.as_deref().map_or(0, <[u8]>::len))
+            }
+            Action::Get => None,
+        }));
+        self.window.enter(ops.len(), writes, self.left()).await
+    }
+
+    async fn finish(self, op: Op, first: Attempt, trace: Trace) -> FullReply {
+        let reply = match first {
+            Ok(reply) => reply,
+            Err(size) => {
+                let attempt =
+                    |allowance, left| self.host.attempt(op.clone(), allowance, micros(left), trace);
+                Box::pin(self.window.retry(size, op.action.is_write(), self.deadline, attempt))
+                    .await
+                    .unwrap_or_else(|_| overloaded())
+            }
+        };
+        if let Outcome::Read(read) = &reply.outcome {
+            Caller::note_read(read.visible.iter().map(|it| it.value.len()).sum());
+        }
+        reply
+    }
+
+    /// If the writes get no room, the reads still run.
+    async fn begin_registers(
+        self,
+        requests: &[(Request, Trace)],
+    ) -> (Turn<'a>, SmallVec<[impl Future<Output = RegisterResult> + use<W>; 1]>) {
+        let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
+        let writes = total(
+            (requests.iter().filter(|it| it.0.operation.is_write()))
+                .map(|(it, _)| it.key.stored().bytes().len() + it.operation.value_bytes()),
+        );
+        let turn = self.window.enter(count, writes, self.left()).await;
+        let may_write = turn.is_some();
+        let turn = turn.unwrap_or_else(|| self.window.enter_reads(count));
+        let runs = |request: &Request| may_write || !request.operation.is_write();
+        let admitted = (requests.iter().filter(|it| runs(&it.0)))
+            .map(|(it, trace)| {
+                // Watches hold no room while they wait, and one write can wake all of them.
+                let allowance = if it.operation.is_watch() {
+                    Allowance::of(REPEATED_BYTES_MAX)
+                } else {
+                    turn.allowance
+                };
+                (Request { allowance, ..it.clone() }, *trace)
+            })
+            .collect();
+        let mut begun = self.host.begin_registers(admitted, micros(self.left())).into_iter();
+        let mut results = SmallVec::<[_; 1]>::with_capacity(requests.len());
+        for (request, _) in requests {
+            results.push(match runs(request).then(|| begun.next()).flatten() {
+                Some(result) => Either::Left(result),
+                None => Either::Right(ready::<RegisterResult>(Err(RegisterError::NotStarted(
+                    Refusal::Overloaded,
+                )))),
+            });
+        }
+        (turn, results)
+    }
+
+    async fn retry_register(
+        self,
+        (mut request, trace): (Request, Trace),
+        size: Oversized,
+    ) -> RegisterResult {
+        if let Operation::Watch { micros, .. } = &mut request.operation {
+            *micros = 0;
+        }
+        let attempt = |allowance, left| {
+            let requests = SmallVec::from_buf([(Request { allowance, ..request.clone() }, trace)]);
+            let result = self.host.begin_registers(requests, micros(left)).remove(0);
+            async move {
+                let result = result.await;
+                oversized(&result).map_or(Ok(result), Err)
+            }
+        };
+        match self.window.retry(size, request.operation.is_write(), self.deadline, attempt).await {
+            Ok(result) => result,
+            Err(size) if request.operation.is_watch() => Err(size.into()),
+            Err(_) => Err(RegisterError::NotStarted(Refusal::Overloaded)),
+        }
+    }
+
+    fn left(self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}
+
+pub(super) fn micros(timeout: Duration) -> u64 {
+    u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// The number and the sum of the sizes.
+fn total(sizes: impl Iterator<Item = usize>) -> (usize, usize) {
+    sizes.fold((0, 0), |(count, sum), size| (count + 1, sum + size))
+}
+
+fn oversized(result: &RegisterResult) -> Option<Oversized> {
+    if let Err(RegisterError::NotStarted(Refusal::Oversized(size))) = result {
+        Some(*size)
+    } else {
+        None
+    }
+}
