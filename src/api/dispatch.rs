@@ -18,10 +18,10 @@ use super::admission::arriving::{Arriving, Room};
 use super::admission::guard;
 use super::admission::identity;
 use super::admission::usage::Usage;
-use super::backend::Backend;
 use super::calls::Calls;
 use super::data::kv::{self, KvService};
 use super::data::registers::RegisterService;
+use super::node::NodeApi;
 use super::operator::admin::AdminService;
 use super::operator::cluster::ClusterService;
 use super::operator::fencing::FencingService;
@@ -52,7 +52,7 @@ const REFLECTION_BYTES_MAX: usize = 16 << 10;
 const HEALTH_BYTES_MAX: usize = 1 << 10;
 
 /// The services of the client port.
-pub(super) struct Dispatch<B: Backend> {
+pub(super) struct Dispatch<B: NodeApi> {
     keys: Arc<KvService<B>>,
     registers: Arc<RegisterService<B>>,
     /// All services, for the calls that do not take the [`unary`] path.
@@ -66,7 +66,7 @@ pub(super) struct Dispatch<B: Backend> {
 
 type Pending = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-impl<B: Backend> Dispatch<B> {
+impl<B: NodeApi> Dispatch<B> {
     pub(super) fn new(backend: B, settings: Settings) -> Self {
         let bytes_max = settings.request_bytes_max();
         let room = Arc::new(Room::new(kv::bytes_max(&settings), settings.request_timeout));

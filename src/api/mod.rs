@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  server ──────▶ dispatch ─────────▶ Kv · Registers · Admin · Cluster · Upgrade · health · reflection
-//!  (HTTP/2, TLS)  (roles, identity,   parse ─▶ Backend ─▶ answer or error
+//!  (HTTP/2, TLS)  (roles, identity,   parse ─▶ NodeApi ─▶ answer or error
 //!                  deadline, metrics)
 //! ```
 //!
@@ -17,10 +17,12 @@ pub mod backend;
 pub(crate) mod cache;
 pub mod calls;
 pub mod codec;
+pub(crate) mod compat;
 mod data;
 mod dispatch;
 pub(crate) mod error;
 pub(crate) mod full_reply;
+pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod register_error;
 mod request;
@@ -30,13 +32,13 @@ mod settings;
 pub(crate) mod trace;
 pub(crate) mod transport;
 
-use std::future::Future;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use self::backend::Backend;
+pub use self::compat::serve;
 use self::dispatch::Dispatch;
+use self::node::NodeApi;
 pub use self::settings::Settings;
 use self::transport::connection::{Incoming, Patience};
 use crate::security::Port;
@@ -46,19 +48,15 @@ const FIRST_WORD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Serves until `shutdown` completes; then no new calls are taken, and those under way may end
 /// within [`Settings::grace`].
-///
-/// # Errors
-/// None at present: a failed connection does not stop the server.
-pub async fn serve<B: Backend>(
+pub(crate) async fn serve_node<B: NodeApi>(
     listener: TcpListener,
     backend: B,
     settings: Settings,
     shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), tonic::transport::Error> {
+) {
     let patience = Patience::FirstWord(FIRST_WORD_WITHIN);
     let incoming = Incoming::new(listener, settings.connections_max, patience)
         .secured(backend.security(), Port::Client);
     let (grace, disconnect) = (settings.grace, backend.disconnect_signal());
     server::serve(incoming, Dispatch::new(backend, settings), disconnect, shutdown, grace).await;
-    Ok(())
 }

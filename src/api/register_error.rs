@@ -2,8 +2,8 @@
 
 use tonic::{Code, Status};
 
-use super::backend::Backend;
 use super::error::{self, not_begun};
+use super::node::NodeApi;
 use crate::protocol::control::FeatureReport;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::Reason;
@@ -16,7 +16,7 @@ const BLOCKERS_MAX: usize = 16;
 pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
 
 /// The status of an operation on a register that failed.
-pub(crate) fn register_failed(error: RegisterError, backend: &impl Backend) -> Status {
+pub(crate) fn register_failed(error: RegisterError, backend: &impl NodeApi) -> Status {
     register_failed_as("register", error, backend)
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn register_failed(error: RegisterError, backend: &impl Backend) -> S
 pub(crate) fn register_failed_as(
     noun: &str,
     error: RegisterError,
-    backend: &impl Backend,
+    backend: &impl NodeApi,
 ) -> Status {
     let rejected = |name, why: &str| {
         not_begun(name, Code::FailedPrecondition, format!("{why}{NOTHING_CHANGED}"))
@@ -91,7 +91,7 @@ pub(crate) fn register_failed_as(
 pub(crate) fn upgrade_required(
     plural: &str,
     needed: FeatureLevel,
-    backend: &impl Backend,
+    backend: &impl NodeApi,
 ) -> Status {
     let FeatureReport { level, mut blockers, .. } = backend.features();
     blockers.truncate(BLOCKERS_MAX);

@@ -19,8 +19,8 @@ use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected as _;
 
 use super::admission::usage::STREAMS_PER_CONNECTION;
-use super::backend::Backend;
 use super::dispatch::Dispatch;
+use super::node::NodeApi;
 use super::transport::backlog::Backlog;
 use super::transport::closing::Closing;
 use super::transport::connection::{Connection, Incoming};
@@ -44,7 +44,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCAL_RESETS_MAX: usize = 1 << 24;
 
 /// Serves until `shutdown` completes, and then waits up to `grace` for the running calls.
-pub(super) async fn serve<B: Backend>(
+pub(super) async fn serve<B: NodeApi>(
     mut incoming: Incoming,
     dispatch: Dispatch<B>,
     disconnect: Option<Arc<Notify>>,
@@ -70,7 +70,7 @@ pub(super) async fn serve<B: Backend>(
     }
 }
 
-async fn serve_connection<B: Backend>(
+async fn serve_connection<B: NodeApi>(
     stream: Connection,
     dispatch: Arc<Dispatch<B>>,
     stop: CancellationToken,

@@ -16,6 +16,7 @@
 //! On a secured node, everything but the two probes needs TLS, and a role: `guard.rs` has the rules.
 //! Requests are small, or refused before they are read.
 
+mod compat;
 mod console;
 mod debug;
 mod evicting;
@@ -25,7 +26,6 @@ mod index;
 mod table;
 mod unavailable;
 
-use std::future::Future;
 use std::time::Duration;
 
 use axum::Router;
@@ -37,12 +37,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
 
+pub use self::compat::{router, serve};
 use self::evicting::Evicting;
 use self::guard::Origin;
 pub(crate) use self::hosts::Hosts;
 use self::index::INDEX;
 use self::unavailable::{NO_PEERS, NO_RING, unavailable};
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::api::operator::cluster;
 use crate::api::transport::connection::Patience;
 use crate::config::budget::Files;
@@ -61,20 +62,8 @@ const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long answers under way may take to end when the node stops.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Serves until `shutdown` completes.
-///
-/// # Errors
-/// If the listener cannot be used.
-pub async fn serve<B: Backend>(
-    listener: TcpListener,
-    backend: B,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-) -> std::io::Result<()> {
-    serve_to(Hosts::default(), listener, backend, shutdown).await
-}
-
-/// Like [`serve`], but only for requests that name one of `hosts`.
-pub(crate) async fn serve_to<B: Backend>(
+/// Serves the requests that name one of `hosts`, until `shutdown` completes.
+pub(crate) async fn serve_to<B: NodeApi>(
     hosts: Hosts,
     listener: TcpListener,
     backend: B,
@@ -87,7 +76,7 @@ pub(crate) async fn serve_to<B: Backend>(
         shutdown.await;
         drop(stopping);
     };
-    let router = router(backend).layer(middleware::from_fn_with_state(hosts, hosts::check));
+    let router = routes(backend).layer(middleware::from_fn_with_state(hosts, hosts::check));
     let service = router.into_make_service_with_connect_info::<Origin>();
     let server = axum::serve(incoming, service).with_graceful_shutdown(signal);
     let give_up = async {
@@ -101,8 +90,7 @@ pub(crate) async fn serve_to<B: Backend>(
     }
 }
 
-/// All endpoints. If security is enforced, they answer only probes unless [`serve`] runs them.
-pub fn router<B: Backend>(backend: B) -> Router {
+fn routes<B: NodeApi>(backend: B) -> Router {
     Router::new()
         .route("/", get(index::page))
         .route("/healthz", get(healthz::<B>))
@@ -134,14 +122,14 @@ async fn guarded(
     }
 }
 
-async fn healthz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
+async fn healthz<B: NodeApi>(State(backend): State<B>) -> (StatusCode, String) {
     match backend.stuck() {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(what) => (StatusCode::SERVICE_UNAVAILABLE, format!("stuck: {what}\n")),
     }
 }
 
-async fn readyz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
+async fn readyz<B: NodeApi>(State(backend): State<B>) -> (StatusCode, String) {
     readiness(backend.not_ready())
 }
 
@@ -149,7 +137,7 @@ async fn readyz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
 /// would keep out the requests that still work, such as the deletes that make room.
 ///
 /// `strict` is a parameter and not a path, so that the probe still passes after a rollback.
-async fn servingz<B: Backend>(State(backend): State<B>, uri: Uri) -> (StatusCode, String) {
+async fn servingz<B: NodeApi>(State(backend): State<B>, uri: Uri) -> (StatusCode, String) {
     let mut parameters = uri.query().unwrap_or_default().split('&');
     let is_strict =
         parameters.any(|it| matches!(it, "strict" | "strict=" | "strict=1" | "strict=true"));
@@ -163,7 +151,7 @@ fn readiness(obstacle: Option<String>) -> (StatusCode, String) {
     }
 }
 
-async fn scrape<B: Backend>(State(backend): State<B>) -> impl IntoResponse {
+async fn scrape<B: NodeApi>(State(backend): State<B>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, metrics::TEXT_TYPE)], metrics::text(&backend.metrics()))
 }
 
@@ -183,7 +171,7 @@ struct ViewQuery {
 /// The parts of a request that choose a [`Format`].
 type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 
-async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
+async fn cluster_status<B: NodeApi>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
             let vitals = backend.vitals();
@@ -197,18 +185,18 @@ async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat
     }
 }
 
-async fn gossip<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
+async fn gossip<B: NodeApi>(State(backend): State<B>, asked: AskedFormat) -> Response {
     written(&backend.gossip(), asked)
 }
 
-async fn ring<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
+async fn ring<B: NodeApi>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.view() {
         Some(view) => written(&debug::ring(&view, &backend.status()), asked),
         None => unavailable(NO_RING),
     }
 }
 
-async fn hints<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
+async fn hints<B: NodeApi>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.hints(COUNT_FOR).await {
         Ok(held) => written(&debug::hints(&backend.status().name, &held), asked),
         Err(ReadFailed) => unavailable("the store could not be read; see the node's log\n"),

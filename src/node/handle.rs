@@ -17,15 +17,19 @@ use super::health::reports::Reports;
 use super::health::strict::{CutOff, has_intact_peer};
 use super::health::watched_store::WatchedStore;
 use super::health::{availability, vitals};
+use super::host::Host;
 use super::host::hosted::HostedWorker;
 use super::lifecycle::wires::{Completions, Switchboard};
 use super::requests::window::Window;
 use super::requests::{Requests, micros};
 use super::requests::{inspect, inspect_register};
 use super::telemetry::metrics::{self, Meters, OldestHint};
-use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
+use crate::api::backend::{HintsHeld, MemberStatus, NodeStatus};
 use crate::api::calls::Calls;
 use crate::api::full_reply::FullReply;
+use crate::api::node::{
+    Administration, ClusterState, DataPath, NodeApi, Readiness, Scanned, Trace,
+};
 use crate::api::operator::admin;
 use crate::config::{Config, Seed};
 use crate::gossip::{ControlCore, Outlet};
@@ -34,18 +38,17 @@ use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, Refusal};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::op::{Failure, Op, Outcome};
+use crate::protocol::op::{Op, Outcome};
 use crate::protocol::placement::{Placement, View};
-use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
-use crate::protocol::step::{MergedPage, ReadFailed};
+use crate::protocol::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
 use crate::store::{Beat, Store};
 use crate::sync::lock;
 use crate::telemetry::Traces;
-use crate::types::{ClusterId, Key, Mono, NodeId, Now, Partition, TraceContext, Wall};
+use crate::types::{ClusterId, Key, Mono, NodeId, Now, Partition, Wall};
 
 /// So long after the store has refused something the node calls itself ready again.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
@@ -203,6 +206,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         })
     }
 
+    pub(super) fn host(&self) -> &Host<W> {
+        &self.0.node.host
+    }
+
     fn requests(&self, timeout: Duration) -> Requests<'_, W> {
         // An `Instant` cannot hold every duration.
         let deadline = Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()));
@@ -242,126 +249,9 @@ impl<W: HostedWorker, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
-    async fn run(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Outcome {
-        self.requests(timeout).one(op, trace).await.outcome
-    }
-
-    async fn run_many(
-        &self,
-        ops: Vec<Op>,
-        timeout: Duration,
-        trace: Option<TraceContext>,
-    ) -> Vec<Outcome> {
-        let outcomes = self.0.node.host.run_many(ops, micros(timeout), trace).await;
-        self.0.meters.calls.count_keys_read(outcomes.iter());
-        outcomes
-    }
-
-    fn run_each(
-        &self,
-        ops: Vec<Op>,
-        timeout: Duration,
-        trace: Option<TraceContext>,
-    ) -> impl Stream<Item = (usize, Outcome)> + Send {
-        let begun = stream::once(self.requests(timeout).begin_reads(ops, trace));
-        begun.flat_map(move |replies| {
-            let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
-                let FullReply { outcome, .. } = reply.await;
-                self.0.meters.calls.count_keys_read(std::iter::once(&outcome));
-                (at, outcome)
-            });
-            outcomes.collect::<FuturesUnordered<_>>()
-        })
-    }
-
-    async fn write(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Reply {
-        Reply::of(self.put(op, timeout, trace).await)
-    }
-
-    async fn put(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> FullReply {
-        self.requests(timeout).one(op, trace).await
-    }
-
-    async fn write_many(
-        &self,
-        ops: Vec<Op>,
-        timeout: Duration,
-        trace: Option<TraceContext>,
-    ) -> Vec<Reply> {
-        self.put_many(ops, timeout, trace).await.into_iter().map(Reply::of).collect()
-    }
-
-    async fn put_many(
-        &self,
-        ops: Vec<Op>,
-        timeout: Duration,
-        trace: Option<TraceContext>,
-    ) -> Vec<FullReply> {
-        let replies = self.requests(timeout).many(ops, trace).await;
-        self.0.meters.calls.count_keys_written(replies.iter().map(|reply| &reply.outcome));
-        replies
-    }
-
-    async fn registers(
-        &self,
-        requests: Vec<(register::Request, Option<TraceContext>)>,
-        timeout: Duration,
-    ) -> Vec<RegisterResult> {
-        self.requests(timeout).registers(requests).await
-    }
-
-    async fn run_keyless(
-        &self,
-        program: register::Program,
-        time: register::Time,
-        timeout: Duration,
-    ) -> Option<Bytes> {
-        self.0.node.host.run_keyless(program, time, micros(timeout)).await
-    }
-
-    async fn scan(
-        &self,
-        partition: Partition,
-        after: Bytes,
-        bytes_max: u32,
-        consistency: Consistency,
-        timeout: Duration,
-    ) -> Result<MergedPage, Failure> {
-        self.0.node.host.scan(partition, after, bytes_max, consistency, micros(timeout)).await
-    }
-
-    async fn scan_partial(
-        &self,
-        partition: Partition,
-        after: Bytes,
-        bytes_max: u32,
-        consistency: Consistency,
-        timeout: Duration,
-    ) -> Result<(MergedPage, bool), Failure> {
-        let (partial, filter) = (true, ScanFilter::default());
-        let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
-        self.0.node.host.page(query, micros(timeout)).await
-    }
-
-    async fn scan_filtered(
-        &self,
-        query: ScanQuery,
-        timeout: Duration,
-    ) -> Result<(MergedPage, bool), Failure> {
-        self.0.node.host.page(query, micros(timeout)).await
-    }
-
-    fn distance_micros(&self) -> u64 {
-        self.0.node.host.distance_micros()
-    }
-
-    fn scan_pool(&self) -> Option<Arc<Semaphore>> {
-        (self.view()?.feature_level() >= FeatureLevel::RESILIENCE).then(|| self.0.scan_pool.clone())
-    }
-
-    async fn empty_partitions(&self, query: ProbeQuery, timeout: Duration) -> Vec<Partition> {
-        self.0.node.host.probe(query, micros(timeout)).await
+impl<W: HostedWorker, K: ControlCore + Reports> ClusterState for NodeHandle<W, K> {
+    fn cluster(&self) -> Option<(ClusterId, u16)> {
+        self.0.node.host.view().map(|view| (view.cluster, view.partitions()))
     }
 
     fn view(&self) -> Option<Arc<View>> {
@@ -372,67 +262,18 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         self.core().placements()
     }
 
-    fn cluster_time(&self) -> Wall {
-        let now = self.0.node.clock.now();
-        self.view().map_or(now, |view| view.expiry_clock().correct(now)).wall
-    }
-
     fn expiry_time(&self) -> Wall {
         let now = self.0.node.clock.now();
         self.view().map_or(now.wall, |view| view.expiry_clock().earliest(now))
     }
 
-    async fn inspect(&self, view: Arc<View>, key: Key) -> Result<Inspection, ReadFailed> {
-        inspect::key(self.0.store.clone(), view, key).await
+    fn cluster_time(&self) -> Wall {
+        let now = self.0.node.clock.now();
+        self.view().map_or(now, |view| view.expiry_clock().correct(now)).wall
     }
 
-    async fn inspect_register(
-        &self,
-        key: register::RegisterKey,
-    ) -> Result<InspectRegisterResponse, RegisterError> {
-        inspect_register::collect(self, key).await
-    }
-
-    async fn hints(&self, limit: Duration) -> Result<HintsHeld, ReadFailed> {
-        let _one = self.0.counting.lock().await;
-        inspect::hints(self.0.store.clone(), limit).await
-    }
-
-    async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
-        self.0.node.orders.give(order, &self.0.node.mailbox).await
-    }
-
-    fn cluster(&self) -> Option<(ClusterId, u16)> {
-        self.0.node.host.view().map(|view| (view.cluster, view.partitions()))
-    }
-
-    fn not_ready(&self) -> Option<String> {
-        NodeHandle::not_ready(self)
-    }
-
-    fn not_serving(&self) -> Option<String> {
-        let alone = || {
-            (!self.has_reached_majority()).then(|| no_majority(&self.placements(), &self.members()))
-        };
-        self.obstacle().map(|why| why.text).or_else(alone)
-    }
-
-    fn disruption(&self) -> Option<String> {
-        let NodeStatus { members, rebuilding, .. } = self.status();
-        if !self.0.quorums.is_cut_off(&self.placements(), &members) {
-            // If all members rebuild, they still accept writes, and clients have no better choice.
-            let vitals = || self.collector().calls.vitals();
-            rebuilding.filter(|_| has_intact_peer(self.id(), &members, &vitals()))
-        } else if self.0.cut_off.has_lasted() {
-            let missing = missing_members(&self.placements(), &members);
-            Some(format!("the node is cut off from {}", missing.join(", ")))
-        } else {
-            rebuilding
-        }
-    }
-
-    fn disconnect_signal(&self) -> Option<Arc<Notify>> {
-        self.is_on_kubernetes().then(|| self.0.cut_off.disconnect.clone())
+    fn distance_micros(&self) -> u64 {
+        self.0.node.host.distance_micros()
     }
 
     fn status(&self) -> NodeStatus {
@@ -472,40 +313,101 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         }
     }
 
-    async fn cluster_view(
-        &self,
-        request: CollectRequest,
-        max_age: Option<Duration>,
-    ) -> Option<ClusterView> {
-        Some(collector::view(self, request, max_age).await)
-    }
-
-    fn reaches_majority(&self) -> bool {
-        let vitals = || self.collector().calls.vitals();
-        self.0.quorums.has_most(&self.placements(), self.members(), vitals)
-    }
-
-    fn permissive_nodes(&self) -> Vec<String> {
-        collector::permissive_nodes(self)
+    fn features(&self) -> FeatureReport {
+        self.core().features()
     }
 
     fn vitals(&self) -> BTreeMap<String, Vitals> {
         collector::vitals(self)
     }
+}
 
-    fn features(&self) -> FeatureReport {
-        self.core().features()
+impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
+    async fn get(&self, op: Op, timeout: Duration, trace: Trace) -> Outcome {
+        self.requests(timeout).one(op, trace).await.outcome
     }
 
-    fn gossip(&self) -> serde_json::Value {
-        let report = self.core().gossip_report(self.0.node.clock.now());
-        let mut report = match report {
-            serde_json::Value::Object(report) => report,
-            other => serde_json::Map::from_iter([("gossip".to_owned(), other)]),
+    fn get_each(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Trace,
+    ) -> impl Stream<Item = (usize, Outcome)> + Send {
+        let begun = stream::once(self.requests(timeout).begin_reads(ops, trace));
+        begun.flat_map(move |replies| {
+            let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
+                let FullReply { outcome, .. } = reply.await;
+                self.0.meters.calls.count_keys_read(std::iter::once(&outcome));
+                (at, outcome)
+            });
+            outcomes.collect::<FuturesUnordered<_>>()
+        })
+    }
+
+    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> FullReply {
+        self.requests(timeout).one(op, trace).await
+    }
+
+    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<FullReply> {
+        let replies = self.requests(timeout).many(ops, trace).await;
+        self.0.meters.calls.count_keys_written(replies.iter().map(|reply| &reply.outcome));
+        replies
+    }
+
+    async fn registers(
+        &self,
+        requests: Vec<(register::Request, Trace)>,
+        timeout: Duration,
+    ) -> Vec<RegisterResult> {
+        self.requests(timeout).registers(requests).await
+    }
+
+    async fn run_keyless(
+        &self,
+        program: register::Program,
+        time: register::Time,
+        timeout: Duration,
+    ) -> Option<Bytes> {
+        self.0.node.host.run_keyless(program, time, micros(timeout)).await
+    }
+
+    async fn scan(&self, query: ScanQuery, timeout: Duration) -> Scanned {
+        self.0.node.host.page(query, micros(timeout)).await
+    }
+
+    async fn empty_partitions(&self, query: ProbeQuery, timeout: Duration) -> Vec<Partition> {
+        self.0.node.host.probe(query, micros(timeout)).await
+    }
+
+    fn scan_pool(&self) -> Option<Arc<Semaphore>> {
+        (self.view()?.feature_level() >= FeatureLevel::RESILIENCE).then(|| self.0.scan_pool.clone())
+    }
+}
+
+impl<W: HostedWorker, K: ControlCore + Reports> Readiness for NodeHandle<W, K> {
+    fn not_ready(&self) -> Option<String> {
+        NodeHandle::not_ready(self)
+    }
+
+    fn not_serving(&self) -> Option<String> {
+        let alone = || {
+            (!self.has_reached_majority()).then(|| no_majority(&self.placements(), &self.members()))
         };
-        report.insert("datagrams".into(), json!(self.0.node.mailbox.report()));
-        report.insert("streams".into(), json!(self.0.node.peers.report()));
-        report.into()
+        self.obstacle().map(|why| why.text).or_else(alone)
+    }
+
+    fn disruption(&self) -> Option<String> {
+        let NodeStatus { members, rebuilding, .. } = self.status();
+        if !self.0.quorums.is_cut_off(&self.placements(), &members) {
+            // If all members rebuild, they still accept writes, and clients have no better choice.
+            let vitals = || self.collector().calls.vitals();
+            rebuilding.filter(|_| has_intact_peer(self.id(), &members, &vitals()))
+        } else if self.0.cut_off.has_lasted() {
+            let missing = missing_members(&self.placements(), &members);
+            Some(format!("the node is cut off from {}", missing.join(", ")))
+        } else {
+            rebuilding
+        }
     }
 
     fn stuck(&self) -> Option<String> {
@@ -527,12 +429,68 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         }
     }
 
-    fn calls(&self) -> Arc<Calls> {
-        self.0.meters.calls.clone()
+    fn reaches_majority(&self) -> bool {
+        let vitals = || self.collector().calls.vitals();
+        self.0.quorums.has_most(&self.placements(), self.members(), vitals)
     }
 
+    fn disconnect_signal(&self) -> Option<Arc<Notify>> {
+        self.is_on_kubernetes().then(|| self.0.cut_off.disconnect.clone())
+    }
+}
+
+impl<W: HostedWorker, K: ControlCore + Reports> Administration for NodeHandle<W, K> {
+    async fn inspect(&self, view: Arc<View>, key: Key) -> Result<Inspection, ReadFailed> {
+        inspect::key(self.0.store.clone(), view, key).await
+    }
+
+    async fn inspect_register(
+        &self,
+        key: register::RegisterKey,
+    ) -> Result<InspectRegisterResponse, RegisterError> {
+        inspect_register::collect(self, key).await
+    }
+
+    async fn hints(&self, limit: Duration) -> Result<HintsHeld, ReadFailed> {
+        let _one = self.0.counting.lock().await;
+        inspect::hints(self.0.store.clone(), limit).await
+    }
+
+    async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
+        self.0.node.orders.give(order, &self.0.node.mailbox).await
+    }
+
+    async fn cluster_view(
+        &self,
+        request: CollectRequest,
+        max_age: Option<Duration>,
+    ) -> Option<ClusterView> {
+        Some(collector::view(self, request, max_age).await)
+    }
+
+    fn permissive_nodes(&self) -> Vec<String> {
+        collector::permissive_nodes(self)
+    }
+
+    fn gossip(&self) -> serde_json::Value {
+        let report = self.core().gossip_report(self.0.node.clock.now());
+        let mut report = match report {
+            serde_json::Value::Object(report) => report,
+            other => serde_json::Map::from_iter([("gossip".to_owned(), other)]),
+        };
+        report.insert("datagrams".into(), json!(self.0.node.mailbox.report()));
+        report.insert("streams".into(), json!(self.0.node.peers.report()));
+        report.into()
+    }
+}
+
+impl<W: HostedWorker, K: ControlCore + Reports> NodeApi for NodeHandle<W, K> {
     fn security(&self) -> Option<Security> {
         self.0.security.clone()
+    }
+
+    fn calls(&self) -> Arc<Calls> {
+        self.0.meters.calls.clone()
     }
 
     fn traces(&self) -> Traces {

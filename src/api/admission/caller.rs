@@ -4,7 +4,7 @@
 //! node's window at a time, so that connections take turns there. None does while the client leaves
 //! large responses unread, so a slow reader holds neither the window nor much memory.
 //!
-//! The methods of [`Backend`](crate::api::backend::Backend) do not name a connection, so the window finds
+//! The methods of [`DataPath`](crate::api::node::DataPath) do not name a connection, so the window finds
 //! it through the call's task.
 
 use std::cell::Cell;

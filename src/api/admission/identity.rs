@@ -8,8 +8,8 @@ use axum::http::{HeaderName, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use crate::api::backend::Backend;
 use crate::api::error;
+use crate::api::node::ClusterState;
 use crate::proto::identity::{
     ALL_NODE_IDS, ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, WRONG_CLUSTER, WRONG_NODE,
 };
@@ -23,7 +23,7 @@ const ALL_NODE_IDS_MAX: usize = 100;
 
 /// Checks the expectations of a call. Returns the cluster's fingerprint if the client asks for it.
 pub(crate) fn check(
-    backend: &impl Backend,
+    backend: &impl ClusterState,
     head: &Parts,
     is_for_keys: bool,
 ) -> Result<Option<HeaderValue>, Status> {
@@ -52,7 +52,7 @@ pub(crate) fn check(
 }
 
 fn check_node(
-    backend: &impl Backend,
+    backend: &impl ClusterState,
     expected: &HeaderValue,
     view: Option<&View>,
 ) -> Result<(), Status> {
@@ -75,7 +75,7 @@ fn check_node(
 /// Lists the node IDs of all current and former members, if the request asks for them. A list that
 /// is too long is left out, because callers rely on it being complete.
 pub(crate) fn add_all_node_ids(
-    backend: &impl Backend,
+    backend: &impl ClusterState,
     request: &MetadataMap,
     response: &mut MetadataMap,
 ) {

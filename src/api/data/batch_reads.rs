@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::SelectAll;
 
 use super::batch::ANSWER_BYTES_MAX;
-use crate::api::backend::Backend;
+use crate::api::node::DataPath;
 use crate::protocol::op::{Op, Outcome};
 use crate::types::TraceContext;
 
@@ -25,7 +25,7 @@ const ROUND_WAIT_DIVISOR: u32 = 16;
 /// Returns the outcome of each read, in order. It is `None` if the response was full before the read
 /// ended.
 pub(super) async fn read_until_full(
-    backend: &impl Backend,
+    backend: &impl DataPath,
     ops: Vec<Op>,
     timeout: Duration,
     trace: Option<TraceContext>,
@@ -38,7 +38,7 @@ pub(super) async fn read_until_full(
         let round: Vec<Op> = waiting.by_ref().take(progress.next_round(first)).collect();
         if !round.is_empty() {
             let left = deadline.saturating_duration_since(Instant::now());
-            let outcomes = backend.run_each(round, left, trace);
+            let outcomes = backend.get_each(round, left, trace);
             running.push(Box::pin(outcomes.map(move |(at, outcome)| (first + at, outcome))));
         }
         let all_ended = async {

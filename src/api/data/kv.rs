@@ -15,8 +15,8 @@ use super::convert::{Answering, PutParts, get, put, shown, written};
 use crate::api::admission::access::Grant;
 use crate::api::admission::gate::{Gate, Place};
 use crate::api::admission::usage::Usage;
-use crate::api::backend::Backend;
 use crate::api::error;
+use crate::api::node::NodeApi;
 use crate::api::request::{self, Fields};
 use crate::api::scan::walk::{Scope, Walk};
 use crate::api::settings::Settings;
@@ -93,7 +93,7 @@ pub(crate) fn places(bytes: usize) -> usize {
     bytes.div_ceil(PLACE_BYTES).max(1)
 }
 
-impl<B: Backend> KvService<B> {
+impl<B: NodeApi> KvService<B> {
     pub(crate) fn new(backend: B, settings: Settings) -> Self {
         let of_requests = "requests (a batch or a large write counts as several)";
         let requests = Gate::new(Limit::RequestsInFlight, of_requests, settings.in_flight_max);
@@ -133,7 +133,7 @@ impl<B: Backend> KvService<B> {
         let op = get(message.key, message.consistency, message.strict)?;
         let (cluster, _) = self.cluster()?;
         let asked = Answering::of(&op);
-        let outcome = self.backend.run(op, call.timeout, call.traced.context()).await;
+        let outcome = self.backend.get(op, call.timeout, call.traced.context()).await;
         call.traced.note_outcomes([&outcome]);
         shown(outcome, cluster, &asked, message.all_siblings)
     }
@@ -260,7 +260,7 @@ impl<B: Backend> KvService<B> {
 }
 
 #[tonic::async_trait]
-impl<B: Backend> Kv for KvService<B> {
+impl<B: NodeApi> Kv for KvService<B> {
     async fn get(
         &self,
         request: Request<proto::GetRequest>,

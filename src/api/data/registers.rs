@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::kv::{Call, KvService, Leveled, places, unless_given_up};
 use crate::api::admission::gate::Gate;
-use crate::api::backend::Backend;
 use crate::api::error;
+use crate::api::node::NodeApi;
 use crate::api::register_error::{register_failed, upgrade_required};
 use crate::api::request::{self, Fields};
 use crate::api::scan::walk::{Scope, register_entry};
@@ -60,7 +60,7 @@ at_quorum!(
     RegisterLoadRequest
 );
 
-impl<B: Backend> RegisterService<B> {
+impl<B: NodeApi> RegisterService<B> {
     pub(crate) fn new(keys: Arc<KvService<B>>) -> Self {
         Self { keys, watches: Gate::new(Limit::RegisterWatches, "watches", WATCHES_MAX) }
     }
@@ -220,7 +220,7 @@ impl<B: Backend> RegisterService<B> {
 }
 
 #[tonic::async_trait]
-impl<B: Backend> Registers for RegisterService<B> {
+impl<B: NodeApi> Registers for RegisterService<B> {
     async fn get(
         &self,
         request: Request<proto::RegisterGetRequest>,

@@ -12,8 +12,9 @@ use tonic::{Request, Response, Status};
 use super::{changes, discovery, inspection, orders};
 use crate::api::admission::access::Grant;
 use crate::api::admission::identity;
-use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus};
+use crate::api::backend::{HintsHeld, MemberStatus, NodeStatus};
 use crate::api::error;
+use crate::api::node::NodeApi;
 use crate::api::request::{Fields, timeout};
 use crate::proto;
 use crate::proto::admin_server::Admin;
@@ -28,7 +29,7 @@ const COUNT_FOR: Duration = Duration::from_secs(2);
 
 pub(crate) struct AdminService<B>(pub(crate) B);
 
-impl<B: Backend> AdminService<B> {
+impl<B: NodeApi> AdminService<B> {
     fn view(&self) -> Result<Arc<View>, Status> {
         let not_founded = || error::failed(&Failure::before(Reason::NotFounded), &Action::Get);
         self.0.view().ok_or_else(not_founded)
@@ -36,14 +37,14 @@ impl<B: Backend> AdminService<B> {
 }
 
 /// This node's status, with the traffic of both key spaces.
-pub(super) fn status_of(backend: &impl Backend) -> proto::StatusResponse {
+pub(super) fn status_of(backend: &impl NodeApi) -> proto::StatusResponse {
     let mut own = backend.status();
     backend.calls().add_register_traffic(&mut own.stats);
     status(own)
 }
 
 #[tonic::async_trait]
-impl<B: Backend> Admin for AdminService<B> {
+impl<B: NodeApi> Admin for AdminService<B> {
     async fn status(
         &self,
         request: Request<proto::StatusRequest>,

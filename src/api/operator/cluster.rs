@@ -11,7 +11,7 @@ use super::admin::{self, AdminService};
 use super::discovery;
 use super::upgrade::UpgradeService;
 use crate::api::admission::access::{Grant, Rule};
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::health::vitals::Vitals;
 use crate::health::{self, Availability, Commits, Scope, ZoneTolerance};
 use crate::proto::admin_server::Admin;
@@ -32,7 +32,7 @@ pub(crate) static HEALTH_POOL: LazyLock<ThreadPool> =
 
 pub(crate) struct ClusterService<B>(pub(crate) B);
 
-impl<B: Backend> ClusterService<B> {
+impl<B: NodeApi> ClusterService<B> {
     async fn view(
         &self,
         request: CollectRequest,
@@ -54,7 +54,7 @@ impl<B: Backend> ClusterService<B> {
 }
 
 #[tonic::async_trait]
-impl<B: Backend> Cluster for ClusterService<B> {
+impl<B: NodeApi> Cluster for ClusterService<B> {
     async fn health(
         &self,
         request: Request<proto::ClusterHealthRequest>,
@@ -121,7 +121,7 @@ impl<B: Backend> Cluster for ClusterService<B> {
 
 /// Judges a view that this node has collected, and adds the security warnings.
 pub(crate) async fn verdict(
-    backend: &impl Backend,
+    backend: &impl NodeApi,
     view: ClusterView,
     vitals: BTreeMap<String, Vitals>,
 ) -> (proto::ClusterHealth, Availability, Option<ZoneTolerance>) {
@@ -145,7 +145,7 @@ fn with_counts<T>(message: T, availability: &Availability) -> Response<T> {
 }
 
 /// This node's status, as the `Admin` service returns it.
-pub(crate) fn status(backend: &impl Backend) -> proto::StatusResponse {
+pub(crate) fn status(backend: &impl NodeApi) -> proto::StatusResponse {
     admin::status_of(backend)
 }
 
@@ -153,7 +153,7 @@ pub(crate) fn status(backend: &impl Backend) -> proto::StatusResponse {
 ///
 /// # Errors
 /// Why a requested part could not be read.
-pub(crate) async fn report<B: Backend>(
+pub(crate) async fn report<B: NodeApi>(
     backend: &B,
     request: CollectRequest,
 ) -> Result<NodeReport, String> {

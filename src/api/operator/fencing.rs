@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
 use crate::api::admission::access::Grant;
-use crate::api::backend::Backend;
 use crate::api::error;
+use crate::api::node::NodeApi;
 use crate::api::register_error::register_failed;
 use crate::api::request::Fields;
 use crate::proto::fencing_server::Fencing;
@@ -18,6 +18,7 @@ use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::Action;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, Ballot, Operation, Refusal, RegisterError, RegisterKey};
+use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::types::Partition;
 
 /// The partitions of one call, which run concurrently.
@@ -32,7 +33,7 @@ const PAGE_BYTES: u32 = 1024;
 pub(crate) struct FencingService<B>(pub(crate) B);
 
 #[tonic::async_trait]
-impl<B: Backend> Fencing for FencingService<B> {
+impl<B: NodeApi> Fencing for FencingService<B> {
     async fn highest_ballot(
         &self,
         request: Request<BallotsRequest>,
@@ -42,11 +43,14 @@ impl<B: Backend> Fencing for FencingService<B> {
         // A majority has promised every ballot that was used.
         let promise = |index| {
             let partition = Partition(index).registers();
-            self.0.scan(partition, BEFORE_PROMISE, PAGE_BYTES, Consistency::Quorum, TIMEOUT)
+            let (after, bytes_max, consistency) = (BEFORE_PROMISE, PAGE_BYTES, Consistency::Quorum);
+            let (partial, filter) = (false, ScanFilter::default());
+            let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
+            self.0.scan(query, TIMEOUT)
         };
         let pages = join_all(window.clone().map(promise)).await;
         let pages = until_failure(pages).map_err(|it| error::failed(&it, &Action::Get))?;
-        for (_, record) in pages.iter().flat_map(|page| &page.entries) {
+        for (_, record) in pages.iter().flat_map(|(page, _)| &page.entries) {
             ballot = ballot.max(Ballot::of(record.seen().highest()).0);
         }
         Ok(response(window, pages.len(), partitions, ballot))
@@ -73,7 +77,7 @@ impl<B: Backend> Fencing for FencingService<B> {
     }
 }
 
-impl<B: Backend> FencingService<B> {
+impl<B: NodeApi> FencingService<B> {
     /// The partitions of a call, and the number of all partitions.
     fn window(&self, first: u32, level: FeatureLevel) -> Result<(Range<u16>, u16), Status> {
         let refused = |why| register_failed(RegisterError::NotStarted(why), &self.0);

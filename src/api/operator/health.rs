@@ -12,7 +12,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::api::admission::usage::Usage;
-use crate::api::backend::Backend;
+use crate::api::node::Readiness;
 use crate::metrics::Limit;
 
 /// The services that can be asked about; the empty name is the node as a whole.
@@ -37,7 +37,7 @@ struct Checks {
 }
 
 impl Checks {
-    fn of(backend: &impl Backend) -> Self {
+    fn of(backend: &impl Readiness) -> Self {
         Self {
             is_ready: backend.not_ready().is_none(),
             is_serving: backend.not_serving().is_none(),
@@ -63,7 +63,7 @@ pub(crate) struct HealthService<B> {
     extra_watches_max: usize,
 }
 
-impl<B: Backend> HealthService<B> {
+impl<B: Readiness> HealthService<B> {
     /// Must be called within a tokio runtime.
     pub(crate) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
         let status = Arc::new(watch::Sender::new(Checks::default()));
@@ -74,7 +74,7 @@ impl<B: Backend> HealthService<B> {
 }
 
 /// Runs until the service is dropped.
-async fn keep_current<B: Backend>(backend: B, status: Weak<watch::Sender<Checks>>) {
+async fn keep_current<B: Readiness>(backend: B, status: Weak<watch::Sender<Checks>>) {
     loop {
         tokio::time::sleep(WATCH_EVERY).await;
         let Some(status) = status.upgrade() else { return };
@@ -84,7 +84,7 @@ async fn keep_current<B: Backend>(backend: B, status: Weak<watch::Sender<Checks>
     }
 }
 
-fn refresh<B: Backend>(backend: &B, status: &watch::Sender<Checks>) {
+fn refresh<B: Readiness>(backend: &B, status: &watch::Sender<Checks>) {
     let current = Checks::of(backend);
     status.send_if_modified(|known| std::mem::replace(known, current) != current);
 }
@@ -94,7 +94,7 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
 }
 
 #[tonic::async_trait]
-impl<B: Backend> Health for HealthService<B> {
+impl<B: Readiness> Health for HealthService<B> {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,

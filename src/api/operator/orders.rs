@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use crate::api::backend::Backend;
 use crate::api::error;
+use crate::api::node::Administration;
 use crate::api::request::Fields;
 use crate::health::lost_hints;
 use crate::proto;
@@ -27,7 +27,7 @@ use crate::types::NodeName;
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 
 /// Gives an order to the node, and tells what came of it.
-pub(super) async fn give<B: Backend>(
+pub(super) async fn give<B: Administration>(
     backend: &B,
     order: Order,
     within: Duration,
@@ -45,7 +45,7 @@ pub(super) async fn give<B: Backend>(
 
 /// Refuses a removal that may lose hinted writes. The control core cannot judge that, because it
 /// takes the reports of other nodes.
-pub(super) async fn check_hints<B: Backend>(
+pub(super) async fn check_hints<B: Administration>(
     backend: &B,
     ring: Option<proto::RingResponse>,
     name: &str,

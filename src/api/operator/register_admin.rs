@@ -3,7 +3,7 @@
 use tonic::{Request, Response, Status};
 
 use crate::api::admission::access::Grant;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::api::register_error::register_failed;
 use crate::api::request::Fields;
 use crate::proto::register_admin_server::RegisterAdmin;
@@ -12,7 +12,7 @@ use crate::proto::{InspectRegisterRequest, InspectRegisterResponse};
 pub(crate) struct RegisterAdminService<B>(pub(crate) B);
 
 #[tonic::async_trait]
-impl<B: Backend> RegisterAdmin for RegisterAdminService<B> {
+impl<B: NodeApi> RegisterAdmin for RegisterAdminService<B> {
     async fn inspect(
         &self,
         request: Request<InspectRegisterRequest>,
@@ -25,7 +25,7 @@ impl<B: Backend> RegisterAdmin for RegisterAdminService<B> {
 
 /// Asks the replicas of the register `name`. The caller has checked the role.
 pub(crate) async fn inspect(
-    backend: &impl Backend,
+    backend: &impl NodeApi,
     database: u32,
     name: &[u8],
 ) -> Result<InspectRegisterResponse, Status> {

@@ -2,14 +2,14 @@
 
 use tonic::{Request, Response, Status};
 
-use crate::api::backend::Backend;
+use crate::api::node::ClusterState;
 use crate::proto::upgrade_server::Upgrade;
 use crate::proto::{FeatureLevelRequest, FeatureLevelResponse};
 
 pub(crate) struct UpgradeService<B>(pub(crate) B);
 
 #[tonic::async_trait]
-impl<B: Backend> Upgrade for UpgradeService<B> {
+impl<B: ClusterState> Upgrade for UpgradeService<B> {
     async fn feature_level(
         &self,
         _: Request<FeatureLevelRequest>,

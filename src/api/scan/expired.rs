@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::backend::Backend;
+use crate::api::node::DataPath;
 use crate::protocol::record::Record;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, State};
 use crate::types::{Key, Wall};
@@ -23,7 +23,7 @@ const READS_MAX: usize = 128;
 
 /// Keeps the registers that exist, or that may and whose proposer does not answer within `patience`.
 pub(super) async fn remove(
-    backend: &impl Backend,
+    backend: &impl DataPath,
     entries: &mut Vec<(Key, Record)>,
     now: Wall,
     patience: Duration,

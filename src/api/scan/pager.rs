@@ -16,8 +16,8 @@ use tonic::Status;
 use super::expired;
 use super::fetch::{Fetched, PAGE_BYTES, Read, fetch, next_page};
 use super::plan::Plan;
-use crate::api::backend::Backend;
 use crate::api::error;
+use crate::api::node::DataPath;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
@@ -118,7 +118,7 @@ impl Position {
     }
 }
 
-impl<B: Backend> Pager<B> {
+impl<B: DataPath> Pager<B> {
     pub(crate) fn new(backend: B, selection: Selection, position: Position) -> Self {
         let (end, ahead) = (Partition(selection.partitions), VecDeque::new());
         let plan = Plan::new(position.partition.0..end.0, !selection.prefix.is_empty());
@@ -269,11 +269,11 @@ impl<B: Backend> Pager<B> {
     }
 }
 
-async fn read_page<B: Backend>(backend: B, query: ScanQuery, timeout: Duration) -> Read {
+async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration) -> Read {
     let (partition, consistency, partial) = (query.partition, query.consistency, query.partial);
     // A bounded page gets a second attempt.
     let limit = if bound_of(query.bytes_max).is_some() { timeout / 4 } else { timeout };
-    let (mut page, is_complete) = backend.scan_filtered(query, limit).await?;
+    let (mut page, is_complete) = backend.scan(query, limit).await?;
     if partition.holds_registers() {
         // A proposer needs a majority, which other scans must not wait for.
         let has_majority = is_complete && consistency != Consistency::One;
@@ -285,7 +285,7 @@ async fn read_page<B: Backend>(backend: B, query: ScanQuery, timeout: Duration) 
 }
 
 /// The time by which a scan counts values as expired.
-pub(super) fn expiry_time(backend: &impl Backend, is_partial: bool) -> Wall {
+pub(super) fn expiry_time(backend: &impl DataPath, is_partial: bool) -> Wall {
     match backend.expiry_time() {
         // A lone survivor has nobody to verify its clock with.
         Wall(0) if is_partial => backend.cluster_time(),
@@ -305,7 +305,7 @@ fn just_before(prefix: &[u8]) -> Bytes {
 
 /// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or
 /// no longer.
-fn refused(backend: &impl Backend, failure: &Failure) -> Status {
+fn refused(backend: &impl DataPath, failure: &Failure) -> Status {
     if failure.reason != Reason::NotFounded {
         return error::failed(failure, &Action::Get);
     }

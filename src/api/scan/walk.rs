@@ -17,8 +17,8 @@ use tonic::metadata::MetadataMap;
 use super::pager::{Gap, Order, Page, Pager, Position, Selection, expiry_time};
 use super::token::{self, PageToken};
 use crate::api::admission::gate::{Gate, Place};
-use crate::api::backend::Backend;
 use crate::api::error;
+use crate::api::node::DataPath;
 use crate::api::request::{self, Fields};
 use crate::api::settings::Settings;
 use crate::api::trace::Traced;
@@ -155,7 +155,7 @@ impl Walk {
     }
 
     /// Walks in a task of its own, which ends when the client goes, or takes nothing any more.
-    pub(crate) fn start<B: Backend>(
+    pub(crate) fn start<B: DataPath>(
         mut self,
         backend: B,
         place: Place<Arc<Gate>>,
@@ -186,7 +186,7 @@ impl Walk {
         ReceiverStream::new(receiver)
     }
 
-    async fn walk<B: Backend>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
+    async fn walk<B: DataPath>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
         let mut gathered = Gathered::new();
         let mut pager = Pager::new(backend.clone(), self.selection.clone(), self.position.clone());
         let ended = loop {
@@ -210,7 +210,7 @@ impl Walk {
         ended.map_err(End::Failed)
     }
 
-    fn gather(&mut self, backend: &impl Backend, page: Page, gathered: &mut Gathered) {
+    fn gather(&mut self, backend: &impl DataPath, page: Page, gathered: &mut Gathered) {
         if let (Some(gaps), Some(gap)) = (&mut self.gaps, page.gap) {
             let list = match gap {
                 Gap::Incomplete => &mut gaps.incomplete,

@@ -18,8 +18,8 @@ use bytes::Bytes;
 
 use super::unavailable::{NO_PEERS, NO_RING, unavailable};
 use crate::api::admission::access::{Grant, Route, Rule};
-use crate::api::backend::Backend;
 use crate::api::cache::Cache;
+use crate::api::node::NodeApi;
 use crate::api::operator::admin::locate;
 use crate::api::operator::register_admin;
 use crate::health::explain::document::Document;
@@ -92,7 +92,7 @@ pub(super) fn rules() -> impl Iterator<Item = Route> {
     files.chain([(SLASH, Rule::Tls), (STATE, Rule::Monitor), (KEY, Rule::Read)])
 }
 
-pub(super) fn router<B: Backend>() -> Router<B> {
+pub(super) fn router<B: NodeApi>() -> Router<B> {
     let cache = Arc::new(Cache::default());
     let mut router = Router::new()
         .route(SLASH, get(|| async { Redirect::temporary("../ui") }))
@@ -114,14 +114,14 @@ pub(super) fn protected(mut response: Response) -> Response {
 }
 
 /// All consoles on this node share the encoded document.
-async fn state<B: Backend>(backend: B, cache: Arc<Cache<Option<Bytes>>>) -> Response {
+async fn state<B: NodeApi>(backend: B, cache: Arc<Cache<Option<Bytes>>>) -> Response {
     match cache.get(STATE_AGE_MAX, encoded_state(&backend)).await {
         Some(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
         None => unavailable(NO_PEERS),
     }
 }
 
-async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
+async fn encoded_state(backend: &impl NodeApi) -> Option<Bytes> {
     let view = backend.cluster_view(CollectRequest::default(), Some(STATE_AGE_MAX)).await?;
     let mut differences: Vec<Difference> = Vec::new();
     if view.nodes.iter().any(|node| node.report.is_none()) {
@@ -144,7 +144,7 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
     serde_json::to_vec(&state).ok().map(Bytes::from)
 }
 
-async fn key<B: Backend>(
+async fn key<B: NodeApi>(
     State(backend): State<B>,
     grant: Option<Extension<Grant>>,
     query: Result<Query<KeyQuery>, QueryRejection>,
@@ -178,7 +178,7 @@ async fn key<B: Backend>(
         .into_response()
 }
 
-async fn register(backend: &impl Backend, name: &[u8]) -> Response {
+async fn register(backend: &impl NodeApi, name: &[u8]) -> Response {
     match register_admin::inspect(backend, 0, name).await {
         Ok(found) => Json(Explanation::of(&found)).into_response(),
         Err(status) => {

@@ -1,5 +1,6 @@
 //! The released ways to embed a node, as adapters around the ones that the product uses.
 
+mod backend;
 mod host;
 mod start;
 

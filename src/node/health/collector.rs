@@ -9,8 +9,8 @@ use tokio::sync::Semaphore;
 use super::gauges::LastGauges;
 use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
-use crate::api::backend::Backend;
 use crate::api::cache::Cache;
+use crate::api::node::NodeApi;
 use crate::api::operator::cluster;
 use crate::client::{Client, Options};
 use crate::config::Config;
@@ -29,7 +29,7 @@ use crate::sync::lock;
 use crate::types::NodeId;
 
 /// The node that a collector runs on.
-pub(crate) trait LocalNode: Backend {
+pub(crate) trait LocalNode: NodeApi {
     fn id(&self) -> NodeId;
     fn collector(&self) -> &Collector;
     fn outlet(&self) -> &impl Outlet;
@@ -108,7 +108,7 @@ impl Collector {
     }
 }
 
-/// Implements [`Backend::cluster_view`].
+/// Implements `Administration::cluster_view`.
 pub(crate) async fn view(
     node: &impl LocalNode,
     request: CollectRequest,
@@ -137,13 +137,13 @@ pub(crate) async fn connected_view(node: &impl LocalNode) -> ClusterView {
     view
 }
 
-/// Implements [`Backend::permissive_nodes`].
+/// Implements `Administration::permissive_nodes`.
 pub(crate) fn permissive_nodes(node: &impl LocalNode) -> Vec<String> {
     let own = (node.collector().mode == Mode::Permissive).then(|| node.id());
     node.collector().calls.permissive().into_iter().chain(own).map(|id| id.to_string()).collect()
 }
 
-/// Implements [`Backend::vitals`].
+/// Implements `ClusterState::vitals`.
 pub(crate) fn vitals(node: &impl LocalNode) -> BTreeMap<String, Vitals> {
     let Collector { calls, peers, .. } = node.collector();
     let mut all = calls.vitals();

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::majority::missing_members;
 use super::reports::Reports;
-use crate::api::backend::Backend as _;
+use crate::api::node::ClusterState as _;
 use crate::config::Seed;
 use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;

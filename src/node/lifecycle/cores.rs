@@ -36,7 +36,8 @@ pub(crate) fn run_server(
         grpc: Box::new(|listener, node, settings, close| {
             let settings = api::Settings::from_config(settings);
             Box::pin(async move {
-                Ok(api::serve(listener, node, settings, close.cancelled_owned()).await?)
+                api::serve_node(listener, node, settings, close.cancelled_owned()).await;
+                Ok(())
             })
         }),
         admin: Box::new(|listener, node, settings, close| {

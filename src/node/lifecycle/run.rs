@@ -14,7 +14,7 @@ use super::ending::{ComesBack, Ending, Failed};
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::shutdown_delay;
 use super::start::{Node, Prepared, Startup};
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::config::Config;
 use crate::config::budget::{Budget, Threads};
 use crate::gossip::ControlCore;

@@ -10,7 +10,7 @@ use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, Sta
 use crate::protocol::worker::inspect::StoredCopy;
 use crate::types::{Key, NodeId, Wall};
 
-/// Implements [`Backend::inspect_register`](crate::api::backend::Backend::inspect_register).
+/// Implements [`Administration::inspect_register`](crate::api::node::Administration::inspect_register).
 pub(crate) async fn collect(
     node: &impl LocalNode,
     key: RegisterKey,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::api::backend::Backend;
+use crate::api::node::Administration;
 use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;
 use crate::node::health::reports::Reports;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::backend::Backend;
+use crate::api::node::DataPath;
 use crate::api::scan::pager::{Order, Pager, Position, Selection};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{RegisterKey, State};
@@ -52,7 +52,7 @@ impl Census {
     }
 
     /// Counts again if the ration allows it. A count that outlasts the wait continues.
-    pub(super) async fn refresh(&self, backend: &impl Backend, timeout: Duration, is_named: bool) {
+    pub(super) async fn refresh(&self, backend: &impl DataPath, timeout: Duration, is_named: bool) {
         let (wait, advance) =
             if is_named { (BURST, BURST * TIME_DIVISOR) } else { (BRIEF_WAIT, Duration::ZERO) };
         let refresh = async {
@@ -78,7 +78,7 @@ impl Census {
     }
 }
 
-async fn count(backend: impl Backend, timeout: Duration) -> Option<Count> {
+async fn count(backend: impl DataPath, timeout: Duration) -> Option<Count> {
     let (began, now) = (Instant::now(), backend.cluster_time());
     let partitions = backend.view()?.partitions();
     let selection = Selection {

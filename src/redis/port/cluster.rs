@@ -10,13 +10,13 @@ use bytes::Bytes;
 use super::hello::Client;
 use super::node::Node;
 use super::slot_map::{Server, SlotMap, Slots, padded};
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::protocol::register::RegisterKey;
 use crate::redis::reply::{Error, Outcome, Reply, is};
 
 const DOWN: Error = Error::fixed("CLUSTERDOWN this node is not serving, or reaches no majority");
 
-pub(super) fn command<B: Backend>(node: &Node<B>, client: &Client, args: &[Bytes]) -> Outcome {
+pub(super) fn command<B: NodeApi>(node: &Node<B>, client: &Client, args: &[Bytes]) -> Outcome {
     if client.detects_cluster_mode() {
         return Err(Error::fixed("ERR This instance has cluster support disabled"));
     }

@@ -20,7 +20,7 @@ use tonic::transport::server::Connected as _;
 use super::memory::{OWN_BYTES, Share};
 use super::node::Node;
 use super::session::Session;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::api::transport::connection::Connection as Stream;
 use crate::metrics::{CommandMeters, Limit};
 use crate::redis::parser::{Parsed, Parser};
@@ -72,7 +72,7 @@ struct Output<'a> {
 }
 
 /// `running` is dropped once every command that was read has its reply.
-pub(super) async fn serve<B: Backend>(
+pub(super) async fn serve<B: NodeApi>(
     stream: Stream,
     node: Arc<Node<B>>,
     stop: CancellationToken,
@@ -107,7 +107,7 @@ pub(super) async fn serve<B: Backend>(
     }
 }
 
-impl<B: Backend> Connection<'_, B> {
+impl<B: NodeApi> Connection<'_, B> {
     async fn run(&mut self, stop: &CancellationToken) {
         let mut stopped = std::pin::pin!(stop.cancelled());
         loop {

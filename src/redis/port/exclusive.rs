@@ -13,7 +13,7 @@ use super::transaction::Watch;
 use super::{info, pubsub};
 use crate::api::admission::access::Grant;
 use crate::api::admission::usage::Usage;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::protocol::register::{
     Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
 };
@@ -42,7 +42,7 @@ struct Requests<'a, B> {
 }
 
 impl Exclusive {
-    pub(super) async fn run<B: Backend>(
+    pub(super) async fn run<B: NodeApi>(
         &self,
         node: &Node<B>,
         client: &Arc<Usage>,
@@ -77,7 +77,7 @@ impl Exclusive {
     }
 }
 
-impl<B: Backend> Requests<'_, B> {
+impl<B: NodeApi> Requests<'_, B> {
     /// Copies the value, and deletes the source if it is unchanged. Otherwise it restores the
     /// destination and starts again. The value is under at least one of the keys at all times.
     async fn rename(&self, from: &RegisterKey, to: &RegisterKey) -> Result<Reply, Failure> {

@@ -9,13 +9,13 @@ use super::hello::REDIS_VERSION;
 use super::node::Node;
 use super::plan::Plan;
 use crate::api::admission::access::Grant;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::metrics::{CommandMeters, ProcessUsage};
 use crate::protocol::feature::FeatureLevel;
 use crate::redis::reply::{Reply, is};
 
 /// Like [`report`], but it may count the keys first.
-pub(super) async fn fresh_report<B: Backend>(
+pub(super) async fn fresh_report<B: NodeApi>(
     node: &Node<B>,
     grant: &Grant,
     args: &[Bytes],
@@ -26,7 +26,7 @@ pub(super) async fn fresh_report<B: Backend>(
     report(node, grant, args)
 }
 
-pub(super) fn report<B: Backend>(node: &Node<B>, grant: &Grant, args: &[Bytes]) -> Reply {
+pub(super) fn report<B: NodeApi>(node: &Node<B>, grant: &Grant, args: &[Bytes]) -> Reply {
     let (meters, usage) = (&node.meters, ProcessUsage::own());
     let count = node.census.last().filter(|_| shows_keys(node, grant));
     let (channels, patterns, subscribers) = node.hub.counts();
@@ -103,7 +103,7 @@ fn includes(args: &[Bytes], section: &str) -> bool {
     is_named(args, section) || wants_default && section != "Commandstats"
 }
 
-fn shows_keys<B: Backend>(node: &Node<B>, grant: &Grant) -> bool {
+fn shows_keys<B: NodeApi>(node: &Node<B>, grant: &Grant) -> bool {
     (grant.may_monitor() || grant.may_read(b""))
         && node.has_level(FeatureLevel::REGISTERS)
         && !node.is_cut_off()

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::node::{Cause, Failure, Node};
 use super::pipeline::{REPLY_BYTES_MAX, too_large};
 use crate::api::admission::access::Grant;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::api::register_error::register_failed;
 use crate::api::scan::pager::{Order, Page, Pager, Position, Selection};
 use crate::protocol::feature::FeatureLevel;
@@ -47,7 +47,7 @@ pub(super) struct Found {
     cursor: u64,
 }
 
-pub(super) async fn count<B: Backend>(
+pub(super) async fn count<B: NodeApi>(
     node: &Node<B>,
     database: u8,
     grant: &Grant,
@@ -59,7 +59,7 @@ pub(super) async fn count<B: Backend>(
     Ok(Reply::count(count))
 }
 
-pub(super) async fn keys<B: Backend>(
+pub(super) async fn keys<B: NodeApi>(
     node: &Node<B>,
     database: u8,
     grant: &Grant,
@@ -83,7 +83,7 @@ pub(super) async fn keys<B: Backend>(
     Ok(Reply::Array(keys))
 }
 
-pub(super) async fn scan<B: Backend>(
+pub(super) async fn scan<B: NodeApi>(
     node: &Node<B>,
     database: u8,
     grant: &Grant,
@@ -143,7 +143,7 @@ fn scan_options(options: &[Bytes]) -> Result<(Glob, usize, Option<&'static str>)
     Ok((Glob::new(pattern)?, count.min(SCAN_KEYS_MAX), kind))
 }
 
-impl<'a, B: Backend> Walk<'a, B> {
+impl<'a, B: NodeApi> Walk<'a, B> {
     /// Starts at the partition `first`.
     pub(super) async fn start(
         node: &'a Node<B>,
@@ -209,7 +209,7 @@ impl<'a, B: Backend> Walk<'a, B> {
     }
 }
 
-fn unavailable<B: Backend>(node: &Node<B>, status: &tonic::Status) -> Failure {
+fn unavailable<B: NodeApi>(node: &Node<B>, status: &tonic::Status) -> Failure {
     Failure::new(
         if node.is_cut_off() { Cause::CutOff } else { Cause::Unavailable },
         status.message(),

@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::node::Node;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::api::transport::closing::Closing;
 use crate::api::transport::connection::{Incoming, Patience};
 use crate::config::Config;
@@ -59,7 +59,7 @@ impl Server {
     /// Serves on the current runtime.
     pub(crate) fn start(
         listener: TcpListener,
-        backend: impl Backend,
+        backend: impl NodeApi,
         bus: Bus,
         settings: &Config,
     ) -> Self {

@@ -12,7 +12,7 @@ use super::hub::Hub;
 use super::memory::Pool;
 use super::scripts::Scripts;
 use crate::api::admission::usage::Usage;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::api::register_error::{NOTHING_CHANGED, register_failed_as, upgrade_required};
 use crate::api::trace::{Sampling, Traced};
 use crate::config::budget::Budget;
@@ -80,7 +80,7 @@ pub(super) enum Cause {
     Unknown,
 }
 
-impl<B: Backend> Node<B> {
+impl<B: NodeApi> Node<B> {
     pub(super) fn new(backend: B, bus: Bus, settings: &Config) -> Self {
         let (redis, telemetry) = (settings.redis.clone(), &settings.telemetry);
         let limits =

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::hub::{Delivery, Kind};
 use super::node::{Cause, Failure, Node};
 use crate::api::admission::access::Grant;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::peers::bus::Listener;
 use crate::protocol::broadcast::frame::{Counts, Verb};
 use crate::protocol::feature::FeatureLevel;
@@ -41,7 +41,7 @@ pub(super) struct Subscriptions<'a, B> {
 }
 
 /// Serves the bus, and disconnects the subscribers while the node is cut off.
-pub(super) fn start<B: Backend>(node: &Arc<Node<B>>, stop: &CancellationToken) {
+pub(super) fn start<B: NodeApi>(node: &Arc<Node<B>>, stop: &CancellationToken) {
     node.bus.listen(Box::new(Arc::downgrade(node)));
     let node = node.clone();
     let watch = async move {
@@ -58,7 +58,7 @@ pub(super) fn start<B: Backend>(node: &Arc<Node<B>>, stop: &CancellationToken) {
     tokio::spawn(stop.clone().run_until_cancelled_owned(watch).boxed());
 }
 
-pub(super) fn check_publish<B: Backend>(
+pub(super) fn check_publish<B: NodeApi>(
     node: &Node<B>,
     grant: &Grant,
     args: &[Bytes],
@@ -70,7 +70,7 @@ pub(super) fn check_publish<B: Backend>(
 }
 
 /// Sends messages in order, and returns how many subscriptions each has reached.
-pub(super) async fn publish<B: Backend>(
+pub(super) async fn publish<B: NodeApi>(
     node: &Node<B>,
     messages: Vec<(Bytes, Bytes)>,
 ) -> Vec<Result<usize, Failure>> {
@@ -91,7 +91,7 @@ pub(super) async fn publish<B: Backend>(
 }
 
 /// PUBSUB.
-pub(super) async fn query<B: Backend>(
+pub(super) async fn query<B: NodeApi>(
     node: &Node<B>,
     grant: &Grant,
     args: &[Bytes],
@@ -119,13 +119,13 @@ pub(super) async fn query<B: Backend>(
 }
 
 /// Loads a script on every node that answers. Without one, they forget all scripts.
-pub(super) async fn share_script<B: Backend>(node: &Node<B>, source: Option<Bytes>) {
+pub(super) async fn share_script<B: NodeApi>(node: &Node<B>, source: Option<Bytes>) {
     if has_bus(node) {
         node.bus.call(Verb::Script, source.into_iter().collect()).await;
     }
 }
 
-impl<B: Backend> Listener for Weak<Node<B>> {
+impl<B: NodeApi> Listener for Weak<Node<B>> {
     fn serve(&self, verb: Verb, args: &[Bytes]) -> Counts {
         let Some(node) = self.upgrade() else { return Counts::new() };
         let (hub, mut counts) = (&node.hub, Counts::new());
@@ -164,7 +164,7 @@ impl<B: Backend> Listener for Weak<Node<B>> {
     }
 }
 
-impl<'a, B: Backend> Subscriptions<'a, B> {
+impl<'a, B: NodeApi> Subscriptions<'a, B> {
     pub(super) fn new(node: &'a Node<B>) -> Self {
         Self { node, joined: None, grant: Grant::default(), is_listening: false }
     }
@@ -276,7 +276,7 @@ impl<B> Drop for Subscriptions<'_, B> {
 }
 
 /// Sentinel's clients need no role. Their patterns, such as `*`, match only what the user may read.
-fn check_subscribe<B: Backend>(
+fn check_subscribe<B: NodeApi>(
     node: &Node<B>,
     grant: &Grant,
     kind: Kind,
@@ -298,7 +298,7 @@ fn check_subscribe<B: Backend>(
     check_connected(node).map_err(|failure| failure.error)
 }
 
-fn check_connected<B: Backend>(node: &Node<B>) -> Result<(), Failure> {
+fn check_connected<B: NodeApi>(node: &Node<B>) -> Result<(), Failure> {
     if lock(&node.hub.connected_at).is_none_or(|at| at.elapsed() >= CHECK_EVERY) {
         if node.is_cut_off() {
             return Err(Failure::new(Cause::CutOff, "this node is cut off; nothing was changed"));
@@ -308,7 +308,7 @@ fn check_connected<B: Backend>(node: &Node<B>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn has_bus<B: Backend>(node: &Node<B>) -> bool {
+fn has_bus<B: NodeApi>(node: &Node<B>) -> bool {
     node.backend.view().is_some_and(|view| view.feature_level() >= FeatureLevel::RESILIENCE)
 }
 
@@ -322,7 +322,7 @@ fn disconnect_all<B>(node: &Node<B>, why: &str) {
 
 /// Calls every node, and fails unless half of them respond. A node takes seconds to notice that it is
 /// cut off, and must not confirm messages meanwhile: if it then dies, nobody sees their gap.
-async fn call<B: Backend>(
+async fn call<B: NodeApi>(
     node: &Node<B>,
     verb: Verb,
     args: Vec<Bytes>,
@@ -350,7 +350,7 @@ async fn call<B: Backend>(
 }
 
 /// The distinct names of all nodes. A node that has too many answers with a count of zero.
-async fn list<B: Backend>(
+async fn list<B: NodeApi>(
     node: &Node<B>,
     verb: Verb,
     args: &[Bytes],

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 
 use super::node::Node;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::redis::reply::{Error, Outcome, Reply, is};
 
 /// SENTINEL.
-pub(super) fn query<B: Backend>(node: &Node<B>, args: &[Bytes]) -> Outcome {
+pub(super) fn query<B: NodeApi>(node: &Node<B>, args: &[Bytes]) -> Outcome {
     let is_any = |word: &Bytes, names: &[&str]| names.iter().any(|name| is(word, name));
     let (host, port) = &node.address;
     match &args[1..] {
@@ -39,7 +39,7 @@ pub(super) fn pong(args: &[Bytes]) -> Reply {
 }
 
 /// Describes this node as the master of any name.
-fn master<B: Backend>(node: &Node<B>) -> impl Fn(Bytes) -> Reply {
+fn master<B: NodeApi>(node: &Node<B>) -> impl Fn(Bytes) -> Reply {
     let ((host, port), others) = (node.address.clone(), sentinels(node).len());
     let flags = if node.is_cut_off() { "master,s_down,o_down" } else { "master" };
     move |name| {
@@ -57,7 +57,7 @@ fn master<B: Backend>(node: &Node<B>) -> impl Fn(Bytes) -> Reply {
 }
 
 /// The other nodes that have reported an open Redis port.
-fn sentinels<B: Backend>(node: &Node<B>) -> Vec<Reply> {
+fn sentinels<B: NodeApi>(node: &Node<B>) -> Vec<Reply> {
     let (status, mut vitals) = (node.backend.status(), node.backend.vitals());
     let others = status.members.into_iter().filter(|member| member.node_id != status.node_id);
     let described = others.filter_map(|member| {

@@ -18,7 +18,7 @@ use super::transaction::{self, Transaction, Watch, aborted, not_atomic};
 use super::{cluster, info, sentinel};
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{self, Answer, Operation, RegisterKey, Time};
 use crate::redis::channels::is_sentinel_channel;
@@ -49,7 +49,7 @@ pub(super) struct Session<'a, B> {
     is_closing: bool,
 }
 
-impl<'a, B: Backend> Session<'a, B> {
+impl<'a, B: NodeApi> Session<'a, B> {
     pub(super) fn new(node: &'a Node<B>, usage: Arc<Usage>) -> Self {
         Self {
             node,
@@ -528,7 +528,7 @@ fn unsupported_name(plan: &Plan) -> Option<String> {
 }
 
 /// The time for commands and scripts without a key.
-fn cluster_time(backend: &impl Backend) -> Time {
+fn cluster_time(backend: &impl NodeApi) -> Time {
     let now = backend.cluster_time();
     Time { earliest: now, latest: now }
 }

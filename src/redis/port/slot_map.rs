@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::node::Node;
-use crate::api::backend::Backend;
+use crate::api::node::NodeApi;
 use crate::protocol::register::RegisterKey;
 use crate::types::Partition;
 
@@ -31,7 +31,7 @@ pub(super) struct Slots {
 impl SlotMap {
     /// Ranks each partition's replicas as the core does when it picks a proposer. With
     /// `has_one_master`, this node gets all slots. `None` if this node is cut off.
-    pub(super) fn of<B: Backend>(node: &Node<B>, has_one_master: bool) -> Option<Self> {
+    pub(super) fn of<B: NodeApi>(node: &Node<B>, has_one_master: bool) -> Option<Self> {
         let view = node.backend.view().filter(|_| !node.is_cut_off())?;
         let (status, vitals) = (node.backend.status(), node.backend.vitals());
         let (host, port) = node.address.clone();

@@ -1,0 +1,143 @@
+//! What the gRPC, admin and Redis servers need of a node. Implementations are cheap to clone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::Stream;
+use tokio::sync::{Notify, Semaphore};
+
+use super::backend::{HintsHeld, NodeStatus};
+use super::calls::Calls;
+use super::full_reply::FullReply;
+use crate::health::vitals::Vitals;
+use crate::metrics::Page;
+use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
+use crate::protocol::control::{Agreed, FeatureReport, Order, Refusal};
+use crate::protocol::op::{Failure, Op, Outcome};
+use crate::protocol::placement::{Placement, View};
+use crate::protocol::register::{self, RegisterError, RegisterResult};
+use crate::protocol::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::step::{MergedPage, ReadFailed};
+use crate::protocol::worker::inspect::Inspection;
+use crate::security::Security;
+use crate::telemetry::Traces;
+use crate::types::{ClusterId, Key, Partition, TraceContext, Wall};
+
+pub(crate) type Trace = Option<TraceContext>;
+/// A page of a partition, and whether R replicas contributed to it.
+pub(crate) type Scanned = Result<(MergedPage, bool), Failure>;
+
+/// What a node knows about the cluster without asking a peer.
+pub(crate) trait ClusterState: Clone + Send + Sync + 'static {
+    /// The cluster's ID and number of partitions, after the bootstrap.
+    fn cluster(&self) -> Option<(ClusterId, u16)>;
+    fn view(&self) -> Option<Arc<View>>;
+    /// The live versions, oldest first. A replacement node knows them before it has a view.
+    fn placements(&self) -> Vec<Arc<Placement>>;
+    /// The time by which values count as expired.
+    fn expiry_time(&self) -> Wall;
+    /// The best estimate of the cluster time.
+    fn cluster_time(&self) -> Wall;
+    /// The round trip to the farthest reachable member, or zero if all are near.
+    fn distance_micros(&self) -> u64;
+    fn status(&self) -> NodeStatus;
+    fn features(&self) -> FeatureReport;
+    /// By node ID, the vitals of this node and those in its peers' last reports.
+    fn vitals(&self) -> BTreeMap<String, Vitals>;
+}
+
+/// Reads and writes. Each call ends soon after its timeout.
+pub(crate) trait DataPath: ClusterState {
+    fn get(&self, op: Op, timeout: Duration, trace: Trace) -> impl Future<Output = Outcome> + Send;
+    /// Yields each outcome with its position as soon as it is known.
+    fn get_each(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Trace,
+    ) -> impl Stream<Item = (usize, Outcome)> + Send;
+    fn put(
+        &self,
+        op: Op,
+        timeout: Duration,
+        trace: Trace,
+    ) -> impl Future<Output = FullReply> + Send;
+    fn put_many(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Trace,
+    ) -> impl Future<Output = Vec<FullReply>> + Send;
+    fn registers(
+        &self,
+        requests: Vec<(register::Request, Trace)>,
+        timeout: Duration,
+    ) -> impl Future<Output = Vec<RegisterResult>> + Send;
+    /// Returns the program's output, or `None` if it was not started in time.
+    fn run_keyless(
+        &self,
+        program: register::Program,
+        time: register::Time,
+        timeout: Duration,
+    ) -> impl Future<Output = Option<Bytes>> + Send;
+    fn scan(&self, query: ScanQuery, timeout: Duration) -> impl Future<Output = Scanned> + Send;
+    /// Some of the partitions in which R replicas hold no record with the query's prefix.
+    fn empty_partitions(
+        &self,
+        query: ProbeQuery,
+        timeout: Duration,
+    ) -> impl Future<Output = Vec<Partition>> + Send;
+    /// The bytes that scans may read ahead. `None` unless all replicas serve bounded pages.
+    fn scan_pool(&self) -> Option<Arc<Semaphore>>;
+}
+
+/// Whether clients should use a node. Probes ask often.
+pub(crate) trait Readiness: Clone + Send + Sync + 'static {
+    /// Why the node cannot serve every kind of request.
+    fn not_ready(&self) -> Option<String>;
+    /// Why a load balancer should avoid it. A full disk is no reason.
+    fn not_serving(&self) -> Option<String>;
+    /// Why a serving node fails strict readiness: it is cut off, or rebuilding.
+    fn disruption(&self) -> Option<String>;
+    /// Which of its loops makes no progress.
+    fn stuck(&self) -> Option<String>;
+    /// Whether it has a majority for more partitions than the nodes that it does not reach.
+    fn reaches_majority(&self) -> bool;
+    /// Notified when clients should reconnect, so that a load balancer gives them another node.
+    fn disconnect_signal(&self) -> Option<Arc<Notify>>;
+}
+
+/// What operators ask of a node.
+pub(crate) trait Administration: ClusterState {
+    /// Reads only this node's disk.
+    fn inspect(
+        &self,
+        view: Arc<View>,
+        key: Key,
+    ) -> impl Future<Output = Result<Inspection, ReadFailed>> + Send;
+    /// Asks every replica.
+    fn inspect_register(
+        &self,
+        key: register::RegisterKey,
+    ) -> impl Future<Output = Result<InspectRegisterResponse, RegisterError>> + Send;
+    fn hints(&self, limit: Duration) -> impl Future<Output = Result<HintsHeld, ReadFailed>> + Send;
+    fn order(&self, order: Order) -> impl Future<Output = Result<Agreed, Refusal>> + Send;
+    /// Collects every node's report. With `max_age`, callers of the default request share one.
+    fn cluster_view(
+        &self,
+        request: CollectRequest,
+        max_age: Option<Duration>,
+    ) -> impl Future<Output = Option<ClusterView>> + Send;
+    fn permissive_nodes(&self) -> Vec<String>;
+    fn gossip(&self) -> serde_json::Value;
+}
+
+/// A whole node, with the security and telemetry that its servers share.
+pub(crate) trait NodeApi: DataPath + Readiness + Administration {
+    fn security(&self) -> Option<Security>;
+    fn calls(&self) -> Arc<Calls>;
+    fn traces(&self) -> Traces;
+    fn metrics(&self) -> Page;
+}
