@@ -17,19 +17,19 @@ pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
 
 /// The status of an operation on a register that failed.
 pub(crate) fn register_failed(error: RegisterError, backend: &impl NodeApi) -> Status {
-    register_failed_as("register", error, backend)
+    explain("register", error, backend).0
 }
 
-/// The same for a client that calls a register `noun`.
-pub(crate) fn register_failed_as(
+/// The same for a client that calls a register `noun`, and its message without [`NOTHING_CHANGED`].
+pub(crate) fn explain(
     noun: &str,
     error: RegisterError,
     backend: &impl NodeApi,
-) -> Status {
-    let rejected = |name, why: &str| {
-        not_begun(name, Code::FailedPrecondition, format!("{why}{NOTHING_CHANGED}"))
-    };
-    let refused = |reason, why: &str| error::refused(reason, format!("{why}{NOTHING_CHANGED}"));
+) -> (Status, String) {
+    let message = |why: &str| format!("{why}{NOTHING_CHANGED}");
+    let rejected =
+        |name, why: &str| (not_begun(name, Code::FailedPrecondition, message(why)), why.to_owned());
+    let refused = |reason, why: &str| (error::refused(reason, message(why)), why.to_owned());
     match error {
         RegisterError::NotAnInteger => rejected(
             "NOT_AN_INTEGER",
@@ -40,7 +40,8 @@ pub(crate) fn register_failed_as(
             rejected("WRONG_TYPE", &format!("the {noun} does not hold a plain value"))
         }
         RegisterError::NotStarted(Refusal::UpgradeRequired) => {
-            upgrade_required(&format!("{noun}s"), FeatureLevel::REGISTERS, backend)
+            let why = why_upgrade(&format!("{noun}s"), FeatureLevel::REGISTERS, backend);
+            rejected("UPGRADE_REQUIRED", &why)
         }
         RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
             refused(
@@ -55,7 +56,7 @@ pub(crate) fn register_failed_as(
             "TTLs are unavailable until the nodes' clocks agree (see `coterie status`)",
         ),
         RegisterError::NotStarted(Refusal::Zones(why)) => {
-            error::refused_for_zones(why, format!("{why}{NOTHING_CHANGED}"))
+            (error::refused_for_zones(why, message(&why.to_string())), why.to_string())
         }
         RegisterError::NotStarted(Refusal::ZonesNeedUpgrade) => rejected(
             "UPGRADE_REQUIRED",
@@ -82,7 +83,7 @@ pub(crate) fn register_failed_as(
                 "outcome unknown: a replica failed during the write, which may have taken effect; \
                  read the {noun} to find out"
             );
-            error::outcome_unknown(message)
+            (error::outcome_unknown(message.clone()), message)
         }
     }
 }
@@ -93,6 +94,11 @@ pub(crate) fn upgrade_required(
     needed: FeatureLevel,
     backend: &impl NodeApi,
 ) -> Status {
+    let message = why_upgrade(plural, needed, backend) + NOTHING_CHANGED;
+    not_begun("UPGRADE_REQUIRED", Code::FailedPrecondition, message)
+}
+
+pub(crate) fn why_upgrade(plural: &str, needed: FeatureLevel, backend: &impl NodeApi) -> String {
     let FeatureReport { level, mut blockers, .. } = backend.features();
     blockers.truncate(BLOCKERS_MAX);
     let why = if blockers.is_empty() {
@@ -100,6 +106,5 @@ pub(crate) fn upgrade_required(
     } else {
         format!("but the cluster is at level {level}: {}", blockers.join("; "))
     };
-    let message = format!("{plural} need feature level {}, {why}{NOTHING_CHANGED}", needed.0);
-    not_begun("UPGRADE_REQUIRED", Code::FailedPrecondition, message)
+    format!("{plural} need feature level {}, {why}", needed.0)
 }

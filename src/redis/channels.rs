@@ -10,7 +10,7 @@ const SENTINEL_BYTES_MAX: usize = 64;
 /// Fails unless messages may be published to this channel.
 pub(super) fn check_channel(name: &[u8]) -> Result<(), Error> {
     if is_sentinel_event(name) {
-        return Err(Error::refusal("this channel is reserved for Sentinel; nothing was changed"));
+        return Err(Error::refusal("this channel is reserved for Sentinel").unchanged());
     }
     check_name(name)
 }

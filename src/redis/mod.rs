@@ -13,6 +13,8 @@
 mod channels;
 pub(crate) mod client;
 mod commands;
+mod error;
+mod error_wire;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod glob;

@@ -18,8 +18,8 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes};
 
 use super::commands::Entry;
-use super::reply::{Error, Protocol, Reply};
-pub(super) use super::script::NEEDS_UPGRADE;
+use super::error_wire;
+use super::reply::{Error, ErrorKind, Protocol, Reply};
 use super::script::{self, Allowance, Message};
 use super::table::{Command, Run};
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
@@ -32,7 +32,6 @@ const WORK_BYTES: usize = 1 << 20;
 const SLACK_BYTES: usize = 8 << 20;
 /// The scripts of one transaction may together run this many times as long as one may.
 const SCRIPTS_PER_BLOCK: u32 = 5;
-const UNCHANGED: &str = "; nothing was changed";
 
 pub(crate) const INTERPRETER: Interpreter = Interpreter(|code, state, time, effort| {
     // The port reports an empty output as an error.
@@ -146,7 +145,7 @@ pub(super) fn decode_output(output: Bytes) -> Option<Vec<Result<Replies, Error>>
     while all.is_empty() || !reader.is_at_end() {
         all.push(match reader.varint().ok()? {
             0 => Ok(None),
-            1 => Err(Error::refusal(reader.text().ok()?.split_once(' ')?.1)),
+            1 => Err(error_wire::decode(&reader.text().ok()?)?),
             count => Ok(Some((2..count).map(|_| reader.bytes().ok()).collect::<Option<_>>()?)),
         });
     }
@@ -156,11 +155,8 @@ pub(super) fn decode_output(output: Bytes) -> Option<Vec<Result<Replies, Error>>
 /// Whether a script in the block with this result has run out of time.
 pub(super) fn has_timed_out(result: &Result<Replies, Error>) -> bool {
     match result {
-        Ok(replies) => {
-            let mut errors = replies.iter().flatten().filter_map(|reply| reply.strip_prefix(b"-"));
-            errors.any(|line| script::is_stopped(line.trim_ascii_end()))
-        }
-        Err(error) => script::is_stopped(error.0.as_bytes()),
+        Ok(replies) => replies.iter().flatten().any(|reply| error_wire::is_stopped(reply)),
+        Err(error) => error.kind == ErrorKind::Stopped,
     }
 }
 
@@ -187,7 +183,7 @@ fn interpret(
             Ok(None) => output.varint(0),
             Err(error) => {
                 output.varint(1);
-                output.bytes(error.0.as_bytes());
+                output.bytes(error_wire::encode(&error).as_bytes());
             }
             Ok(Some(replies)) => {
                 output.varint(replies.len() as u64 + 2);
@@ -232,7 +228,7 @@ impl Machine {
             Block::Watch => {}
             Block::Dump => replies.extend(self.entry.stored().map(dump)),
             Block::Restore(dumped) => {
-                self.entry.replace(Some(undump(dumped).map_err(|why| format!("ERR {why}"))?));
+                self.entry.replace(Some(undump(dumped).map_err(|why| why.to_string())?));
             }
         }
         Ok(Some(replies))
@@ -257,16 +253,14 @@ impl Machine {
             (self.work + bytes_max, self.limits.script_time * SCRIPTS_PER_BLOCK);
         let (mut replies, mut messages) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut commands = commands.into_iter();
-        let mut refusal = loop {
+        let refusal = loop {
             let Some(args) = commands.next() else {
                 replies.append(&mut messages);
                 return Ok(replies);
             };
             let (reply, published) = match self.run_command(args, channels) {
                 Ok(result) => result,
-                Err(error) if error.is_refusal() || script::is_stopped(error.0.as_bytes()) => {
-                    break error;
-                }
+                Err(error) if error.is_refusal() => break error,
                 Err(error) => (Reply::Error(error), Vec::new()),
             };
             for message in published {
@@ -276,7 +270,7 @@ impl Machine {
             }
             self.work += reply.size();
             if !is_one_write && self.script_time_used > time_max {
-                break script::stopped(time_max);
+                break error_wire::stopped(time_max);
             } else if !is_one_write && self.work > bytes_end {
                 break Error::refusal(format!("the reply would exceed {bytes_max} bytes"));
             }
@@ -285,10 +279,8 @@ impl Machine {
         if let Some(before) = before {
             self.entry = before;
         }
-        if !refusal.0.ends_with(UNCHANGED) {
-            refusal.0.to_mut().push_str(UNCHANGED);
-        }
-        self.work += refusal.0.len();
+        let refusal = refusal.unchanged();
+        self.work += error_wire::encode(&refusal).len();
         Err(refusal)
     }
 
@@ -326,7 +318,7 @@ impl Machine {
         let allowance = Allowance { may_write, time, room, payload_bytes, channels };
         let (outcome, took) = script::run(&mut self.entry, args, allowance);
         self.script_time_used = self.script_time_used.saturating_add(took);
-        if outcome.as_ref().is_err_and(|error| *error == script::stopped(time)) {
+        if outcome.as_ref().is_err_and(|error| *error == error_wire::stopped(time)) {
             self.effort.take_if(|effort| *effort == Effort::Quick);
         }
         outcome

@@ -39,7 +39,7 @@ impl Key {
     fn call(&mut self, words: &[&str]) -> String {
         let replies = match self.try_run(&[block(None, &[words])]).remove(0) {
             Ok(replies) => replies.unwrap(),
-            Err(refusal) => return format!("-{}", refusal.0),
+            Err(refusal) => return format!("-{}", refusal.text()),
         };
         String::from_utf8_lossy(&replies[0]).replace("\r\n", " ").trim_end().to_owned()
     }
@@ -230,7 +230,9 @@ fn the_output_of_a_program_is_bounded() {
     {
         let commands = [vec![&["EXPIRE", "k", "5"][..]], vec![command; 100]].concat();
         let results = key.try_run(&[block(None, &commands), block(None, &[&["DEL", "k"]])]);
-        assert!(matches!(&results[..], [Err(error)] if error.0.ends_with("nothing was changed")));
+        assert!(
+            matches!(&results[..], [Err(error)] if error.text().ends_with("nothing was changed"))
+        );
         assert_eq!(key.state, before);
     }
 }
@@ -388,7 +390,7 @@ fn a_refusal_undoes_its_transaction_and_only_a_commit_has_messages() {
     }
     let results = key.try_run(&blocks);
     let [Err(old), Err(_), Ok(Some(replies))] = &results[..] else { panic!("{results:?}") };
-    assert_eq!(*old, NEEDS_UPGRADE);
+    assert_eq!(*old, error_wire::NEEDS_UPGRADE);
     assert!(messages(&blocks[2], replies).eq([(1, Bytes::from("news"), Bytes::from("m"))]));
     key.play("GET k => $1 1");
 }

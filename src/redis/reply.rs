@@ -1,21 +1,18 @@
 //! Replies, and their encoding in RESP2 and RESP3.
 
-use std::borrow::Cow;
 use std::io::Write as _;
 
 use bytes::Bytes;
 
+pub(super) use super::error::{Error, ErrorKind, quoted};
 use crate::protocol::register;
 
-/// How much of a client's text an error repeats.
-const QUOTED_BYTES_MAX: usize = 128;
 /// More than the type byte, the length and the line ends of any element.
 const FRAMING_BYTES_MAX: usize = 16;
 
 pub(super) const OK: Reply = Reply::status("OK");
-pub(super) const SYNTAX: Error = Error::fixed("ERR syntax error");
-pub(super) const NOT_AN_INTEGER: Error =
-    Error::fixed("ERR value is not an integer or out of range");
+pub(super) const SYNTAX: Error = Error::fixed("syntax error");
+pub(super) const NOT_AN_INTEGER: Error = Error::fixed("value is not an integer or out of range");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
@@ -43,10 +40,6 @@ pub(super) enum Reply {
     Pairs(Vec<Reply>),
     Push(Vec<Reply>),
 }
-
-/// The text of an error reply. Its first word is the code on which clients match.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Error(pub(super) Cow<'static, str>);
 
 pub(super) type Outcome = Result<Reply, Error>;
 
@@ -84,7 +77,7 @@ impl Reply {
                 | Self::Bulk(bytes)
                 | Self::Double(bytes)
                 | Self::Text(bytes) => bytes.len(),
-                Self::Error(error) => error.0.len(),
+                Self::Error(error) => error.size(),
                 Self::Integer(_) | Self::Null | Self::NullArray => 0,
                 Self::Array(all)
                 | Self::Set(all)
@@ -109,7 +102,7 @@ impl Reply {
     fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         let (kind, elements) = match (self, protocol) {
             (Self::Status(text), _) => return line(b'+', text, out),
-            (Self::Error(error), _) => return line(b'-', error.0.as_bytes(), out),
+            (Self::Error(error), _) => return line(b'-', error.text().as_bytes(), out),
             (Self::Integer(number), _) => return header(b':', number, out),
             (Self::Bulk(bytes), _) | (Self::Double(bytes) | Self::Text(bytes), Protocol::Resp2) => {
                 return blob(b'$', bytes, out);
@@ -149,37 +142,6 @@ impl From<Outcome> for Reply {
     }
 }
 
-impl Error {
-    pub(super) const fn fixed(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
-    }
-
-    /// An error that Redis would not give. It has its own code, because phpredis returns `ERR` as
-    /// `false`, which is also a result.
-    pub(super) fn refusal(why: impl std::fmt::Display) -> Self {
-        format!("REFUSED {why}").into()
-    }
-
-    pub(super) fn is_refusal(&self) -> bool {
-        self.0.starts_with("REFUSED ")
-    }
-
-    pub(super) fn subcommand(args: &[Bytes]) -> Self {
-        let (command, name) = (quoted(&args[0].to_ascii_uppercase()), quoted(&args[1]));
-        format!("ERR unknown subcommand '{name}' of {command}, wrong arguments, or not supported by Coterie").into()
-    }
-
-    pub(super) fn arity(command: &str) -> Self {
-        format!("ERR wrong number of arguments for '{command}' command").into()
-    }
-}
-
-impl From<String> for Error {
-    fn from(text: String) -> Self {
-        Self(text.into())
-    }
-}
-
 /// A type byte and a number, on a line of their own.
 pub(super) fn header(kind: u8, number: impl std::fmt::Display, out: &mut Vec<u8>) {
     out.push(kind);
@@ -197,11 +159,6 @@ fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
     out.push(kind);
     out.extend(text.iter().map(|&byte| if byte.is_ascii_control() { b' ' } else { byte }));
     out.extend_from_slice(b"\r\n");
-}
-
-/// A client's text, as an error may repeat it.
-pub(super) fn quoted(text: &[u8]) -> String {
-    text[..text.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string()
 }
 
 pub(super) fn integer(text: &[u8]) -> Result<i64, Error> {
@@ -234,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_text_of_an_error_cannot_add_a_reply() {
-        let reply = Reply::Error(Error::fixed("ERR a\r\n+OK\x1b"));
+        let reply = Reply::Error(Error::fixed("a\r\n+OK\x1b"));
         assert_eq!(reply.encoded(Protocol::Resp2), "-ERR a  +OK \r\n");
     }
 }

@@ -388,10 +388,10 @@ impl Command {
 /// The keys of `EVAL script count key... argument...`.
 pub(super) fn script_keys(args: &[Bytes]) -> Result<&[Bytes], Error> {
     let count = usize::try_from(integer(&args[2])?);
-    let count = count.map_err(|_| Error::fixed("ERR Number of keys can't be negative"))?;
+    let count = count.map_err(|_| Error::fixed("Number of keys can't be negative"))?;
     args[3..]
         .get(..count)
-        .ok_or(Error::fixed("ERR Number of keys can't be greater than number of args"))
+        .ok_or(Error::fixed("Number of keys can't be greater than number of args"))
 }
 
 #[cfg(test)]

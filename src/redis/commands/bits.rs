@@ -23,7 +23,7 @@ pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let bit = match &args[3][..] {
         b"0" => 0,
         b"1" => mask,
-        _ => return Err(Error::fixed("ERR bit is not an integer or out of range")),
+        _ => return Err(Error::fixed("bit is not an integer or out of range")),
     };
     let old = entry.bytes()?.get(at).copied();
     let new = (old.unwrap_or(0) & !mask) | bit;
@@ -41,7 +41,7 @@ pub(in crate::redis) fn count(entry: &mut Entry, args: &[Bytes]) -> Outcome {
 
 pub(in crate::redis) fn position(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let bit @ (0 | 1) = integer(&args[2])? else {
-        return Err(Error::fixed("ERR The bit argument must be 1 or 0."));
+        return Err(Error::fixed("The bit argument must be 1 or 0."));
     };
     let span = Span::parse(&args[3..])?;
     let Some(string) = entry.string()? else { return Ok(Reply::Integer(-bit)) };
@@ -83,6 +83,6 @@ impl Span {
 /// The offset of a bit's byte, and its mask.
 fn parse_offset(text: &[u8]) -> Result<(usize, u8), Error> {
     let offset = integer(text).ok().and_then(|it| u32::try_from(it).ok());
-    let offset = offset.ok_or(Error::fixed("ERR bit offset is not an integer or out of range"))?;
+    let offset = offset.ok_or(Error::fixed("bit offset is not an integer or out of range"))?;
     Ok((offset as usize / 8, 0x80 >> (offset % 8)))
 }

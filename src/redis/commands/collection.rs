@@ -10,11 +10,11 @@ use bytes::Bytes;
 
 use crate::protocol::codec::Write as _;
 use crate::protocol::register::element_bytes;
-use crate::redis::reply::Error;
+use crate::redis::reply::{Error, ErrorKind};
 
 /// Balances the walk within a page against the renumbering of all pages after a change.
 const PAGE_BYTES: usize = 512;
-const DAMAGED: Error = Error::fixed("REFUSED the stored value is damaged");
+const DAMAGED: Error = Error::of(ErrorKind::Refused, "the stored value is damaged");
 
 /// Replaces the items in a range by these elements.
 pub(super) type Edit<'a> = (Range<usize>, &'a [Bytes]);

@@ -11,11 +11,11 @@ use bytes::Bytes;
 
 use super::collection::{Collection, Edit};
 use crate::protocol::register::{Kind, Step, Time, Value};
-use crate::redis::reply::Error;
+use crate::redis::reply::{Error, ErrorKind};
 use crate::types::Wall;
 
 pub(in crate::redis) const WRONG_TYPE: Error =
-    Error::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
+    Error::of(ErrorKind::WrongType, "Operation against a key holding the wrong kind of value");
 
 thread_local! {
     /// The collection that this thread's last program left, with its stored form. The programs of a

@@ -6,7 +6,7 @@ use num_bigint::{BigInt, BigUint, Sign};
 
 use crate::redis::reply::Error;
 
-pub(super) const NOT_A_FLOAT: Error = Error::fixed("ERR value is not a valid float");
+pub(super) const NOT_A_FLOAT: Error = Error::fixed("value is not a valid float");
 /// Redis's limit.
 const TEXT_BYTES_MAX: usize = 5119;
 /// Below the smallest subnormal number: one bit for the half, and one for any remainder.
@@ -57,7 +57,7 @@ impl Float {
 
     /// The sum as Redis prints it: with 17 decimals, less trailing zeros.
     pub(super) fn sum(self, other: Self) -> Result<Bytes, Error> {
-        const NOT_FINITE: Error = Error::fixed("ERR increment would produce NaN or Infinity");
+        const NOT_FINITE: Error = Error::fixed("increment would produce NaN or Infinity");
         let (Self::Finite(a), Self::Finite(b)) = (self, other) else { return Err(NOT_FINITE) };
         let (sign, sum) = (a + b).into_parts();
         let scaled =

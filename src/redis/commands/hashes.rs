@@ -55,7 +55,7 @@ pub(in crate::redis) fn set_if_absent(entry: &mut Entry, args: &[Bytes]) -> Outc
 
 pub(in crate::redis) fn increment(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let (delta, old) = (integer(&args[3])?, field(entry, args)?);
-    let sum = add(old.as_ref(), delta, Error::fixed("ERR hash value is not an integer"))?;
+    let sum = add(old.as_ref(), delta, Error::fixed("hash value is not an integer"))?;
     entry.insert(Kind::Hash, [args[2].clone(), sum.to_string().into()].chunks(2))?;
     Ok(Reply::Integer(sum))
 }
@@ -63,10 +63,10 @@ pub(in crate::redis) fn increment(entry: &mut Entry, args: &[Bytes]) -> Outcome 
 pub(in crate::redis) fn increment_float(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let delta = Float::parse(&args[3]).ok_or(NOT_A_FLOAT)?;
     if matches!(delta, Float::Infinite) {
-        return Err(Error::fixed("ERR value is NaN or Infinity"));
+        return Err(Error::fixed("value is NaN or Infinity"));
     }
     let old = Float::stored(field(entry, args)?.as_ref());
-    let sum = old.ok_or(Error::fixed("ERR hash value is not a float"))?.sum(delta)?;
+    let sum = old.ok_or(Error::fixed("hash value is not a float"))?.sum(delta)?;
     entry.insert(Kind::Hash, [args[2].clone(), sum.clone()].chunks(2))?;
     Ok(Reply::Bulk(sum))
 }

@@ -38,14 +38,14 @@ pub(in crate::redis) fn expire(entry: &mut Entry, args: &[Bytes], unit: Unit) ->
     let (names, mut flags) = (["nx", "xx", "gt", "lt"], [false; 4]);
     for option in &args[3..] {
         let at = names.iter().position(|name| is(option, name));
-        flags[at.ok_or_else(|| format!("ERR Unsupported option {}", quoted(option)))?] = true;
+        flags[at.ok_or_else(|| format!("Unsupported option {}", quoted(option)))?] = true;
     }
     let [nx, xx, gt, lt] = flags;
     if nx && (xx || gt || lt) {
-        let text = "ERR NX and XX, GT or LT options at the same time are not compatible";
+        let text = "NX and XX, GT or LT options at the same time are not compatible";
         return Err(Error::fixed(text));
     } else if gt && lt {
-        return Err(Error::fixed("ERR GT and LT options at the same time are not compatible"));
+        return Err(Error::fixed("GT and LT options at the same time are not compatible"));
     }
     let new = unit.expiry(integer(&args[2])?, entry.now()).ok_or_else(|| invalid_expiry(args))?;
     // A key without an expiry lives longer than any other.
@@ -90,5 +90,5 @@ pub(in crate::redis) fn kind(entry: &Entry) -> Reply {
 }
 
 pub(super) fn invalid_expiry(args: &[Bytes]) -> Error {
-    format!("ERR invalid expire time in '{}' command", quoted(&args[0].to_ascii_lowercase())).into()
+    format!("invalid expire time in '{}' command", quoted(&args[0].to_ascii_lowercase())).into()
 }

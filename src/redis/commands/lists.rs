@@ -9,7 +9,7 @@ use crate::protocol::register::Kind::List;
 use crate::redis::reply::{Error, OK, Outcome, Reply, SYNTAX, integer, is, quoted};
 
 const ZERO_RANK: Error = Error::fixed(
-    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
+    "RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
      or use negative to start from the end of the list",
 );
 
@@ -78,11 +78,11 @@ pub(in crate::redis) fn trim(entry: &mut Entry, args: &[Bytes]) -> Outcome {
 
 pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     if entry.collection(List)?.is_empty() {
-        return Err(Error::fixed("ERR no such key"));
+        return Err(Error::fixed("no such key"));
     }
     let range = parse_range(entry, &args[2], &args[2])?;
     if range.is_empty() {
-        return Err(Error::fixed("ERR index out of range"));
+        return Err(Error::fixed("index out of range"));
     }
     entry.edit(List, &[(range, &args[3..])]).map(|()| OK)
 }
@@ -105,7 +105,7 @@ pub(in crate::redis) fn remove(entry: &mut Entry, args: &[Bytes]) -> Outcome {
 pub(in crate::redis) fn position(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let (mut rank, mut is_backward, mut count, mut depth) = (1, false, None, usize::MAX);
     let limit = |name: &str, text: &Bytes| {
-        unsigned(text).map(or_unlimited).map_err(|_| format!("ERR {name} can't be negative"))
+        unsigned(text).map(or_unlimited).map_err(|_| format!("{name} can't be negative"))
     };
     for option in args[3..].chunks(2) {
         match option {

@@ -40,7 +40,7 @@ pub(super) fn time(entry: &Entry) -> Reply {
 /// Adds to a stored integer. `not_an_integer` is the error for any other value.
 fn add(old: Option<&Bytes>, delta: i64, not_an_integer: Error) -> Result<i64, Error> {
     let old = old.map_or(Ok(0), |old| integer(old)).map_err(|_| not_an_integer)?;
-    old.checked_add(delta).ok_or(Error::fixed("ERR increment or decrement would overflow"))
+    old.checked_add(delta).ok_or(Error::fixed("increment or decrement would overflow"))
 }
 
 fn bulk(bytes: &[u8]) -> Reply {
@@ -49,16 +49,14 @@ fn bulk(bytes: &[u8]) -> Reply {
 
 fn unsigned(text: &[u8]) -> Result<usize, Error> {
     let number = integer(text).ok().and_then(|number| usize::try_from(number).ok());
-    number.ok_or(Error::fixed("ERR value is out of range, must be positive"))
+    number.ok_or(Error::fixed("value is out of range, must be positive"))
 }
 
 /// The magnitude of a count, and whether it is negative.
 fn directed(text: &[u8]) -> Result<(usize, bool), Error> {
     let (number, max) = (integer(text)?, i64::MAX);
     if number < -max {
-        return Err(
-            format!("ERR value is out of range, value must between -{max} and {max}").into()
-        );
+        return Err(format!("value is out of range, value must between -{max} and {max}").into());
     }
     Ok((usize::try_from(number.abs()).unwrap_or(usize::MAX), number < 0))
 }

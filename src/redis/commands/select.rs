@@ -15,7 +15,7 @@ const MATCH_STEPS_MAX: usize = 1 << 24;
 /// Returns every match in one call, as Redis does for a small collection.
 pub(in crate::redis) fn scan(entry: &mut Entry, args: &[Bytes], kind: Kind) -> Outcome {
     if !str::from_utf8(&args[2]).is_ok_and(|cursor| cursor.parse::<u64>().is_ok()) {
-        return Err(Error::fixed("ERR invalid cursor"));
+        return Err(Error::fixed("invalid cursor"));
     }
     let all = entry.collection(kind)?;
     // Redis ignores the options if the key is absent.
@@ -49,7 +49,7 @@ pub(in crate::redis) fn random(entry: &mut Entry, args: &[Bytes], kind: Kind) ->
         _ => return Err(SYNTAX),
     };
     if with_values && count as u64 >= 1 << 62 {
-        return Err(Error::fixed("ERR value is out of range"));
+        return Err(Error::fixed("value is out of range"));
     }
     let all = entry.collection(kind)?;
     let indexes = if !repeats || all.is_empty() {
@@ -92,10 +92,10 @@ fn scan_options(words: &[Bytes], kind: Kind) -> Result<(Glob, bool), Error> {
             (b"count", _) if integer(words.next().ok_or(SYNTAX)?)? > 0 => {}
             (b"novalues", Kind::Hash) | (b"noscores", Kind::SortedSet) => with_values = false,
             (b"novalues", _) => {
-                return Err(Error::fixed("ERR NOVALUES option can only be used in HSCAN"));
+                return Err(Error::fixed("NOVALUES option can only be used in HSCAN"));
             }
             (b"noscores", _) => {
-                return Err(Error::fixed("ERR NOSCORES option can only be used in ZSCAN"));
+                return Err(Error::fixed("NOSCORES option can only be used in ZSCAN"));
             }
             _ => return Err(SYNTAX),
         }

@@ -16,7 +16,7 @@ use crate::protocol::register::{Kind, Score};
 use crate::redis::reply::{Error, Outcome, Reply, SYNTAX, integer, is};
 
 const KIND: Kind = Kind::SortedSet;
-const NOT_A_NUMBER: Error = Error::fixed("ERR resulting score is not a number (NaN)");
+const NOT_A_NUMBER: Error = Error::fixed("resulting score is not a number (NaN)");
 const EVERYTHING: Range<usize> = 0..usize::MAX;
 
 /// What the two ends of a range are.
@@ -54,12 +54,12 @@ pub(in crate::redis) fn add(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let (options, words) = args[2..].split_at(given.count());
     let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|name| options.iter().any(|word| is(word, name)));
     let (pairs @ [_, ..], []) = words.as_chunks::<2>() else { return Err(SYNTAX) };
-    forbid(nx && xx, "ERR XX and NX options at the same time are not compatible")?;
+    forbid(nx && xx, "XX and NX options at the same time are not compatible")?;
     forbid(
         (nx && (gt || lt)) || (gt && lt),
-        "ERR GT, LT, and/or NX options at the same time are not compatible",
+        "GT, LT, and/or NX options at the same time are not compatible",
     )?;
-    forbid(incr && pairs.len() > 1, "ERR INCR option supports a single increment-element pair")?;
+    forbid(incr && pairs.len() > 1, "INCR option supports a single increment-element pair")?;
     let scores = pairs.iter().map(|[text, _]| Score::parse(text).ok_or(NOT_A_FLOAT));
     let scores = scores.collect::<Result<Vec<_>, _>>()?;
 
@@ -158,11 +158,11 @@ pub(in crate::redis) fn range(
     let (by, order) = (by.unwrap_or(By::Rank), order.unwrap_or(Order::Ascending));
     forbid(
         by == By::Rank && limit != -1,
-        "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+        "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
     )?;
     forbid(
         by == By::Lex && with_scores,
-        "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+        "syntax error, WITHSCORES not supported in combination with BYLEX",
     )?;
     let (min, max) = if by != By::Rank && order == Order::Descending { (3, 2) } else { (2, 3) };
     let interval = Interval::parse(by, &args[min], &args[max])?;
@@ -257,7 +257,7 @@ fn score_bound(text: &[u8]) -> Result<Bound<Score>, Error> {
         [b'(', rest @ ..] => number(rest).map(Bound::Excluded),
         whole => number(whole).map(Bound::Included),
     };
-    bound.ok_or(Error::fixed("ERR min or max is not a float"))
+    bound.ok_or(Error::fixed("min or max is not a float"))
 }
 
 fn member_bound(text: &[u8]) -> Result<Bound<Member<'_>>, Error> {
@@ -266,7 +266,7 @@ fn member_bound(text: &[u8]) -> Result<Bound<Member<'_>>, Error> {
         b"+" => Ok(Bound::Excluded(Member::AboveAll)),
         [b'(', name @ ..] => Ok(Bound::Excluded(Member::Named(name))),
         [b'[', name @ ..] => Ok(Bound::Included(Member::Named(name))),
-        _ => Err(Error::fixed("ERR min or max not valid string range item")),
+        _ => Err(Error::fixed("min or max not valid string range item")),
     }
 }
 

@@ -167,7 +167,7 @@ pub(in crate::redis) fn increment(entry: &mut Entry, delta: i64) -> Outcome {
 
 pub(in crate::redis) fn decrement_by(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let delta = integer(&args[2])?.checked_neg();
-    increment(entry, delta.ok_or(Error::fixed("ERR decrement would overflow"))?)
+    increment(entry, delta.ok_or(Error::fixed("decrement would overflow"))?)
 }
 
 pub(in crate::redis) fn length(entry: &Entry) -> Outcome {
@@ -193,12 +193,12 @@ pub(in crate::redis) fn get_range(entry: &mut Entry, args: &[Bytes]) -> Outcome 
 
 pub(in crate::redis) fn set_range(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     let offset = usize::try_from(integer(&args[2])?);
-    let offset = offset.map_err(|_| Error::fixed("ERR offset is out of range"))?;
+    let offset = offset.map_err(|_| Error::fixed("offset is out of range"))?;
     let old_length = length(entry)?;
     if args[3].is_empty() {
         Ok(old_length)
     } else if offset.saturating_add(args[3].len()) > REDIS_STRING_BYTES_MAX {
-        Err(Error::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))
+        Err(Error::fixed("string exceeds maximum allowed size (proto-max-bulk-len)"))
     } else {
         entry.overwrite(offset, &args[3]).map(Reply::count)
     }

@@ -12,13 +12,14 @@ use super::node::Node;
 use super::slot_map::{Server, SlotMap, Slots, padded};
 use crate::api::node::NodeApi;
 use crate::protocol::register::RegisterKey;
-use crate::redis::reply::{Error, Outcome, Reply, is};
+use crate::redis::reply::{Error, ErrorKind, Outcome, Reply, is};
 
-const DOWN: Error = Error::fixed("CLUSTERDOWN this node is not serving, or reaches no majority");
+const DOWN: Error =
+    Error::of(ErrorKind::ClusterDown, "this node is not serving, or reaches no majority");
 
 pub(super) fn command<B: NodeApi>(node: &Node<B>, client: &Client, args: &[Bytes]) -> Outcome {
     if client.detects_cluster_mode() {
-        return Err(Error::fixed("ERR This instance has cluster support disabled"));
+        return Err(Error::fixed("This instance has cluster support disabled"));
     }
     let has_one_master =
         node.settings.single_master_clients.iter().any(|it| it == "*" || client.uses(it));

@@ -24,7 +24,7 @@ use crate::api::node::NodeApi;
 use crate::api::transport::connection::Connection as Stream;
 use crate::metrics::{CommandMeters, Limit};
 use crate::redis::parser::{Parsed, Parser};
-use crate::redis::reply::Error;
+use crate::redis::reply::{Error, ErrorKind};
 
 /// The replies that a connection may leave unread before it has to wait.
 const UNREAD_BYTES_MAX: usize = 32 << 20;
@@ -209,7 +209,7 @@ impl<B: NodeApi> Connection<'_, B> {
                 }
                 Ok(Some(Parsed::Command(args))) => session.admit(args, has_memory),
                 Ok(Some(Parsed::TooLarge)) if !is_known => {
-                    session.refuse(Error::fixed("NOAUTH Authentication required."));
+                    session.refuse(Error::of(ErrorKind::NoAuth, "Authentication required."));
                 }
                 Ok(Some(Parsed::TooLarge)) if !has_memory => session.refuse(node.out_of_memory()),
                 Ok(Some(Parsed::TooLarge)) => {
@@ -221,7 +221,7 @@ impl<B: NodeApi> Connection<'_, B> {
                         limits.value_bytes
                     )));
                 }
-                Err(error) => session.close_with(format!("ERR Protocol error: {error}").into()),
+                Err(error) => session.close_with(format!("Protocol error: {error}").into()),
             }
         }
         false

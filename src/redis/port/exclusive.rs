@@ -84,7 +84,7 @@ impl<B: NodeApi> Requests<'_, B> {
         let began = Instant::now();
         for attempt in 0..RENAME_ATTEMPTS {
             let (source_version, copy) = self.program(from, &[Block::Dump]).await?;
-            let copy = copy.ok_or(Error::fixed("ERR no such key"))?;
+            let copy = copy.ok_or(Error::fixed("no such key"))?;
             if from == to {
                 return Ok(OK);
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::login::Login;
 use crate::api::admission::access::Rule;
-use crate::redis::reply::{Error, OK, Outcome, Protocol, Reply, integer, is, quoted};
+use crate::redis::reply::{Error, ErrorKind, OK, Outcome, Protocol, Reply, integer, is, quoted};
 use crate::redis::table::{COMMANDS, Command, Keys};
 
 /// The release of Redis whose behaviour the commands have. Libraries choose commands by it.
@@ -64,9 +64,11 @@ impl Client {
             None => self.protocol,
             Some(Ok(2)) => Protocol::Resp2,
             Some(Ok(3)) => Protocol::Resp3,
-            Some(Ok(_)) => return Err(Error::fixed("NOPROTO unsupported protocol version")),
+            Some(Ok(_)) => {
+                return Err(Error::of(ErrorKind::NoProto, "unsupported protocol version"));
+            }
             Some(Err(_)) => {
-                return Err(Error::fixed("ERR Protocol version is not an integer or out of range"));
+                return Err(Error::fixed("Protocol version is not an integer or out of range"));
             }
         };
         let (mut options, mut name, mut credentials) =
@@ -82,9 +84,7 @@ impl Client {
                     rest
                 }
                 _ => {
-                    return Err(
-                        format!("ERR Syntax error in HELLO option '{}'", quoted(option)).into()
-                    );
+                    return Err(format!("Syntax error in HELLO option '{}'", quoted(option)).into());
                 }
             };
         }
@@ -140,11 +140,11 @@ pub(super) fn commands(args: &[Bytes]) -> Outcome {
 }
 
 fn keys_of(call: &[Bytes]) -> Outcome {
-    let command = Command::named(&call[0]).ok_or(Error::fixed("ERR Invalid command specified"))?;
+    let command = Command::named(&call[0]).ok_or(Error::fixed("Invalid command specified"))?;
     if command.keys == Keys::NoKey {
-        Err(Error::fixed("ERR The command has no key arguments"))
+        Err(Error::fixed("The command has no key arguments"))
     } else if Command::of(call).is_err() {
-        Err(Error::fixed("ERR Invalid number of arguments specified for command"))
+        Err(Error::fixed("Invalid number of arguments specified for command"))
     } else {
         Ok(Reply::Array(Reply::bulks(command.keys_in(call))))
     }
@@ -153,7 +153,7 @@ fn keys_of(call: &[Bytes]) -> Outcome {
 /// An empty name removes the name.
 fn valid_name(name: &[u8]) -> Result<Option<Bytes>, Error> {
     if !name.iter().all(u8::is_ascii_graphic) {
-        Err(Error::fixed("ERR Client names cannot contain spaces, newlines or special characters."))
+        Err(Error::fixed("Client names cannot contain spaces, newlines or special characters."))
     } else if name.len() > NAME_BYTES_MAX {
         Err(Error::refusal(format!("a client name is limited to {NAME_BYTES_MAX} bytes")))
     } else {

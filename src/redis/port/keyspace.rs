@@ -90,7 +90,7 @@ pub(super) async fn scan<B: NodeApi>(
     args: &[Bytes],
 ) -> Result<Reply, Failure> {
     let cursor = str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
-    let (cursor, began) = (cursor.ok_or(Error::fixed("ERR invalid cursor"))?, Instant::now());
+    let (cursor, began) = (cursor.ok_or(Error::fixed("invalid cursor"))?, Instant::now());
     let (glob, count, kind) = scan_options(&args[2..])?;
     let first = u16::try_from(cursor >> 32).unwrap_or(u16::MAX);
     let mut walk = Walk::start(node, database, &glob.prefix(), first).await?;
@@ -133,9 +133,7 @@ fn scan_options(options: &[Bytes]) -> Result<(Glob, usize, Option<&'static str>)
             }
             [name, value] if is(name, "type") => {
                 let known = TYPES.into_iter().find(|it| is(value, it));
-                kind = Some(
-                    known.ok_or_else(|| format!("ERR unknown type name '{}'", quoted(value)))?,
-                );
+                kind = Some(known.ok_or_else(|| format!("unknown type name '{}'", quoted(value)))?);
             }
             _ => return Err(SYNTAX),
         }

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use crate::api::admission::access::{self, Denial, Grant, Rule};
 use crate::api::admission::remote::Remote;
 use crate::redis::commands::strings::Options;
-use crate::redis::reply::Error;
+use crate::redis::reply::{Error, ErrorKind};
 use crate::redis::table::{Access, Command};
 use crate::security::{AuthError, Security};
 
 const WRONG_PASSWORD: Error =
-    Error::fixed("WRONGPASS invalid username-password pair or user is disabled.");
+    Error::of(ErrorKind::WrongPass, "invalid username-password pair or user is disabled.");
 /// The name that clients send if they were given only a password.
 const ANY_USER: &[u8] = b"default";
 
@@ -49,7 +49,7 @@ impl Login {
         let Some(security) = &self.security else {
             return match (user, name) {
                 (None, _) => Err(Error::fixed(
-                    "ERR AUTH <password> called without any password configured for the default \
+                    "AUTH <password> called without any password configured for the default \
                      user. Are you sure your configuration is correct?",
                 )),
                 (Some(_), None) => Ok(()),
@@ -106,10 +106,12 @@ impl From<Denial> for Error {
     fn from(denial: Denial) -> Self {
         match denial {
             Denial::Unauthenticated(AuthError::Missing) => {
-                Self::fixed("NOAUTH Authentication required.")
+                Self::of(ErrorKind::NoAuth, "Authentication required.")
             }
-            Denial::Plaintext | Denial::Unauthenticated(_) => format!("NOAUTH {denial}").into(),
-            Denial::Forbidden(_) => format!("NOPERM {denial}").into(),
+            Denial::Plaintext | Denial::Unauthenticated(_) => {
+                Self::new(ErrorKind::NoAuth, denial.to_string())
+            }
+            Denial::Forbidden(_) => Self::new(ErrorKind::NoPerm, denial.to_string()),
         }
     }
 }

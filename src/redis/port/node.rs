@@ -13,7 +13,7 @@ use super::memory::Pool;
 use super::scripts::Scripts;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
-use crate::api::register_error::{NOTHING_CHANGED, register_failed_as, upgrade_required};
+use crate::api::register_error::{explain, why_upgrade};
 use crate::api::trace::{Sampling, Traced};
 use crate::config::budget::Budget;
 use crate::config::{Config, Redis};
@@ -25,7 +25,7 @@ use crate::protocol::register::{
 };
 use crate::redis::commands::WRONG_TYPE;
 use crate::redis::program::Limits;
-use crate::redis::reply::Error;
+use crate::redis::reply::{Error, ErrorKind};
 use crate::redis::table::{Access, COMMANDS, Command};
 
 /// The port starts at most this part of `limits.in_flight`, and queues the rest. The core refuses
@@ -152,8 +152,8 @@ impl<B: NodeApi> Node<B> {
                 Ok(answer)
             }
             Err(error) => {
-                let status = register_failed_as("key", error, &self.backend);
-                let failure = self.failure(error, status.message());
+                let (status, why) = explain("key", error, &self.backend);
+                let failure = self.failure(error, &why);
                 let waits = matches!(failure.cause, Cause::Oversized(_));
                 traced.end(&if waits { Ok(()) } else { Err(status) });
                 Err(failure)
@@ -165,9 +165,7 @@ impl<B: NodeApi> Node<B> {
     /// Runs scripts without a key on this node, and returns their output.
     pub(super) async fn run_keyless(&self, program: Program, time: Time) -> Result<Bytes, Failure> {
         let output = self.backend.run_keyless(program, time, self.timeout).await;
-        output.ok_or_else(|| {
-            Failure::new(Cause::Overloaded, &format!("the node is overloaded{NOTHING_CHANGED}"))
-        })
+        output.ok_or_else(|| Failure::unchanged(Cause::Overloaded, "the node is overloaded"))
     }
 
     /// Whether this node is not serving, or is on the side of an outage with fewer quorums.
@@ -183,16 +181,17 @@ impl<B: NodeApi> Node<B> {
     pub(super) fn needs_upgrade(&self, plural: &str, level: FeatureLevel) -> Error {
         if self.backend.view().is_none() {
             let error = RegisterError::NotStarted(Refusal::NotBootstrapped);
-            let status = register_failed_as("key", error, &self.backend);
-            return self.failure(error, status.message()).error;
+            let (_, why) = explain("key", error, &self.backend);
+            return self.failure(error, &why).error;
         }
-        Error::refusal(upgrade_required(plural, level, &self.backend).message())
+        Error::refusal(why_upgrade(plural, level, &self.backend)).unchanged()
     }
 
     pub(super) fn out_of_memory(&self) -> Error {
         Limit::RequestBuffer.reached(self.requests.limit);
-        Error::fixed(
-            "UNAVAILABLE this node holds too many large requests; nothing was changed, so try again",
+        Error::of(
+            ErrorKind::Unavailable,
+            "this node holds too many large requests; nothing was changed, so try again",
         )
     }
 
@@ -211,7 +210,7 @@ impl<B: NodeApi> Node<B> {
             RegisterError::WrongType => {
                 return Failure { error: WRONG_TYPE, cause: Cause::WrongType };
             }
-            RegisterError::Unknown => Cause::Unknown,
+            RegisterError::Unknown => return Failure::new(Cause::Unknown, text),
             RegisterError::NotAnInteger | RegisterError::Overflow => Cause::Client,
             RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
             RegisterError::NotStarted(Refusal::Overloaded) => Cause::Overloaded,
@@ -219,22 +218,27 @@ impl<B: NodeApi> Node<B> {
             RegisterError::NotStarted(_) if self.is_cut_off() => Cause::CutOff,
             RegisterError::NotStarted(_) => Cause::Unavailable,
         };
-        Failure::new(cause, text)
+        Failure::unchanged(cause, text)
     }
 }
 
 impl Failure {
     pub(super) fn new(cause: Cause, text: &str) -> Self {
-        let code = match cause {
+        let kind = match cause {
             // Sentinel clients look for another node after this code, and after no other.
-            Cause::CutOff => "READONLY",
-            Cause::Client | Cause::WrongType | Cause::Unknown => "ERR",
+            Cause::CutOff => ErrorKind::ReadOnly,
+            Cause::Client | Cause::WrongType | Cause::Unknown => ErrorKind::Generic,
             // phpredis would return `ERR` as `false`, like an absent key.
             Cause::DiskFull | Cause::Overloaded | Cause::Oversized(_) | Cause::Unavailable => {
-                "UNAVAILABLE"
+                ErrorKind::Unavailable
             }
         };
-        Self { error: format!("{code} {text}").into(), cause }
+        Self { error: Error::new(kind, text), cause }
+    }
+
+    /// A failure that also says that nothing was changed.
+    pub(super) fn unchanged(cause: Cause, text: &str) -> Self {
+        Self { error: Self::new(cause, text).error.unchanged(), cause }
     }
 
     pub(super) fn result(&self) -> RequestResult {
@@ -249,10 +253,8 @@ impl Failure {
 
     /// The failure of a command that may already have changed other keys.
     pub(super) fn after_changes(&self) -> Self {
-        let why = self.error.0.split_once(' ').map_or("", |(_code, why)| why);
-        let why = why.trim_end_matches(NOTHING_CHANGED);
-        let text =
-            format!("ERR outcome unknown: other keys may have been changed; for one key, {why}");
+        let why = self.error.why();
+        let text = format!("outcome unknown: other keys may have been changed; for one key, {why}");
         Self { error: text.into(), cause: Cause::Unknown }
     }
 }
@@ -266,7 +268,7 @@ impl From<Error> for Failure {
 /// The failure for an answer that this build cannot decode.
 pub(super) fn unreadable() -> Failure {
     let error =
-        Error::fixed("ERR outcome unknown: a replica sent an answer that this node cannot read");
+        Error::fixed("outcome unknown: a replica sent an answer that this node cannot read");
     Failure { error, cause: Cause::Unknown }
 }
 

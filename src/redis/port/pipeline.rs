@@ -16,7 +16,7 @@ use crate::metrics::RequestResult;
 use crate::protocol::register::{Operation, Program, RegisterKey, Value, Write};
 use crate::redis::commands::strings::as_blind_write;
 use crate::redis::program::{self, Block, Limits};
-use crate::redis::reply::{Error, OK, Reply, is};
+use crate::redis::reply::{Error, ErrorKind, OK, Reply, is};
 use crate::redis::table::{Command, Run};
 
 /// Further commands stay in the socket while so many, or so many bytes of them, wait.
@@ -135,12 +135,12 @@ impl Pipeline {
         }
     }
 
-    /// Replaces [`program::NEEDS_UPGRADE`] in the replies that are next in order.
+    /// Replaces [`ErrorKind::NeedsUpgrade`] in the replies that are next in order.
     pub(super) fn explain_upgrade(&mut self, error: impl Fn() -> Error) {
         let next = self.queue.iter_mut().take_while(|it| it.has_run());
         for task in next.flat_map(|it| &mut it.plan.tasks) {
             if let Some(Err(failure)) = &mut task.result
-                && failure.error == program::NEEDS_UPGRADE
+                && failure.error.kind == ErrorKind::NeedsUpgrade
             {
                 failure.error = error();
             }

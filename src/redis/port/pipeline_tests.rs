@@ -39,7 +39,7 @@ fn output(replies: &[&str]) -> Returned {
 }
 
 fn failed(cause: Cause) -> Returned {
-    Returned::Failed(Failure { error: Error::fixed("ERR no"), cause })
+    Returned::Failed(Failure { error: Error::fixed("no"), cause })
 }
 
 /// Runs a round, which must have this many tasks for each key. Returns the replies that are ready.
@@ -151,7 +151,7 @@ fn a_node_that_is_cut_off_fails_a_long_pipeline_after_one_round() {
 fn scripts_run_one_at_a_time_after_one_was_stopped() {
     let commands: Vec<String> = (0..9).map(|key| format!("EVAL loop 1 {key}")).collect();
     let mut it = pipeline(Concurrent, &commands.iter().map(String::as_str).collect::<Vec<_>>());
-    let reply = format!("-{}", crate::redis::script::stopped(LIMITS.script_time).0);
+    let reply = format!("-{}", crate::redis::error_wire::stopped(LIMITS.script_time).text());
     let stopped = |count| (0..count).map(|_| output(&[&reply])).collect();
     round(&mut it, &[1; WIDTH_FIRST], stopped(WIDTH_FIRST));
     round(&mut it, &[1], stopped(1));

@@ -12,7 +12,7 @@ use crate::protocol::register::{RegisterKey, integer};
 use crate::redis::program::{self, Block, Replies};
 use crate::redis::reply::{Error, OK, Protocol, Reply, header};
 use crate::redis::table::{Command, Keys};
-use crate::redis::{parser, unsupported};
+use crate::redis::{error_wire, parser};
 
 pub(super) struct Plan {
     /// The command under which it is counted.
@@ -267,7 +267,7 @@ impl Plan {
         match shape {
             Shape::Encoded(reply) => out.extend_from_slice(reply),
             Shape::Failed(failure) => return Err(failure.clone()),
-            Shape::One(part) => unsupported::append_reply(self.reply(*part)?, out),
+            Shape::One(part) => error_wire::append_reply(self.reply(*part)?, out),
             Shape::Message(..) => {
                 let why = "the message was not published, because part of its transaction failed";
                 return Err(Error::refusal(why).into());
@@ -309,9 +309,7 @@ impl Plan {
     /// The replies for all keys of one command, unless one has failed or is an error.
     fn replies(&self, parts: &[Part]) -> Result<Vec<&[u8]>, Failure> {
         let reply = |part: &Part| match self.reply(*part)? {
-            [b'-', text @ ..] => {
-                Err(Error::from(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()).into())
-            }
+            [b'-', text @ ..] => Err(error_wire::decode_reply(text).into()),
             reply => Ok(reply),
         };
         let may_have_written = |part: &Part| {

@@ -301,7 +301,7 @@ fn check_subscribe<B: NodeApi>(
 fn check_connected<B: NodeApi>(node: &Node<B>) -> Result<(), Failure> {
     if lock(&node.hub.connected_at).is_none_or(|at| at.elapsed() >= CHECK_EVERY) {
         if node.is_cut_off() {
-            return Err(Failure::new(Cause::CutOff, "this node is cut off; nothing was changed"));
+            return Err(Failure::unchanged(Cause::CutOff, "this node is cut off"));
         }
         *lock(&node.hub.connected_at) = Some(Instant::now());
     }
@@ -345,7 +345,7 @@ async fn call<B: NodeApi>(
     Err(if publishes {
         Failure::new(Cause::Unknown, "outcome unknown: most nodes did not confirm the message")
     } else {
-        Failure::new(Cause::Unavailable, "most nodes did not answer; nothing was changed")
+        Failure::unchanged(Cause::Unavailable, "most nodes did not answer")
     })
 }
 

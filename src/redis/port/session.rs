@@ -23,12 +23,11 @@ use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{self, Answer, Operation, RegisterKey, Time};
 use crate::redis::channels::is_sentinel_channel;
 use crate::redis::commands::{Entry, check_size};
-use crate::redis::reply::{Error, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
+use crate::redis::reply::{Error, ErrorKind, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
 use crate::redis::table::{
     Access, Command, ConnectionCommand, ExclusiveCommand, Keys, Run, TransactionCommand,
     script_keys,
 };
-use crate::redis::unsupported;
 
 pub(super) struct Session<'a, B> {
     node: &'a Node<B>,
@@ -233,7 +232,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         match (run, &mut self.transaction) {
             (Some(Run::Transaction(TransactionCommand::Exec)), Some(_)) => {
                 (self.transaction, self.watch) = (None, Watch::Off);
-                return aborted(&error.0);
+                return aborted(&error);
             }
             (_, Some(transaction)) => transaction.doom(&error),
             (_, None) if !watched.is_empty() => self.watch.fail(watched),
@@ -280,7 +279,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 OK
             }
             (Run::Transaction(_), None) => {
-                return Err(format!("ERR {} without MULTI", command.name.to_uppercase()).into());
+                return Err(format!("{} without MULTI", command.name.to_uppercase()).into());
             }
             (Run::Exclusive(which), None) => {
                 let (database, began) = (self.database, Instant::now());
@@ -305,7 +304,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         {
             let allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET";
             let why = format!("only {allowed} are allowed in this context");
-            return Err(format!("ERR Can't execute '{name}': {why}").into());
+            return Err(format!("Can't execute '{name}': {why}").into());
         }
         self.check_level(command, args)?;
         if name == "publish" {
@@ -335,7 +334,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         let error = self.node.needs_upgrade(&plural, level);
         // Standalone clients probe with CLUSTER, and go on only after `ERR`.
         let is_probe = command.name == "cluster" && error.is_refusal();
-        Err(if is_probe { error.0.replacen("REFUSED", "ERR", 1).into() } else { error })
+        Err(if is_probe { error.message().into() } else { error })
     }
 
     fn exec(&mut self, exec: &'static Command, plan: &mut Plan) -> Result<Shape, Error> {
@@ -359,7 +358,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             *plan = Plan::new(self.client.protocol);
             plan.counted = counted;
             if !repeats_failure {
-                return Err(aborted(&error.0));
+                return Err(aborted(&error));
             }
             let failures = (0..count).map(|_| Shape::Failed(error.clone().into()));
             Ok(Shape::Transaction(failures.collect()))
@@ -427,7 +426,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
                     plan.channels = Some(grant.write_prefixes());
                 }
                 if command.name.starts_with("evalsha") {
-                    let missing = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
+                    let missing =
+                        Error::of(ErrorKind::NoScript, "No matching script. Please use EVAL.");
                     args[1] = self.node.scripts.source(&args[1]).ok_or(missing)?;
                 } else {
                     self.node.scripts.load(&args[1])?;
@@ -479,7 +479,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             ConnectionCommand::Select => {
                 let database =
                     u8::try_from(integer(&args[1])?).ok().filter(|it| *it < RegisterKey::DATABASES);
-                self.database = database.ok_or(Error::fixed("ERR DB index is out of range"))?;
+                self.database = database.ok_or(Error::fixed("DB index is out of range"))?;
                 OK
             }
             ConnectionCommand::Sentinel => sentinel::query(self.node, args)?,
@@ -519,12 +519,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
 }
 
 /// The unsupported command on which a finished plan, or a script in it, has failed.
-fn unsupported_name(plan: &Plan) -> Option<String> {
+fn unsupported_name(plan: &Plan) -> Option<&str> {
     if let Shape::Failed(failure) = &plan.shape {
-        return unsupported::name_in(&failure.error);
+        return failure.error.unsupported();
     }
     let mut failures = plan.tasks.iter().filter_map(|task| task.result.as_ref()?.as_ref().err());
-    failures.find_map(|failure| unsupported::name_in(&failure.error))
+    failures.find_map(|failure| failure.error.unsupported())
 }
 
 /// The time for commands and scripts without a key.

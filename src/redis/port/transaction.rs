@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::protocol::register::RegisterKey;
 use crate::redis::parser;
-use crate::redis::reply::Error;
+use crate::redis::reply::{Error, ErrorKind};
 use crate::redis::table::{Command, ConnectionCommand, ExclusiveCommand, Run};
 
 /// The size of the queued commands.
@@ -63,8 +63,10 @@ impl Transaction {
     pub(super) fn doom(&mut self, error: &Error) {
         let abort = match self.abort.take() {
             Some(first) => first,
-            None if error.is_refusal() => aborted(&error.0),
-            None => Error::fixed("EXECABORT Transaction discarded because of previous errors."),
+            None if error.is_refusal() => aborted(error),
+            None => {
+                Error::of(ErrorKind::ExecAbort, "Transaction discarded because of previous errors.")
+            }
         };
         *self = Self { abort: Some(abort), ..Self::default() };
     }
@@ -73,7 +75,7 @@ impl Transaction {
         use ConnectionCommand::{Auth, Hello, Select};
         let not_allowed = || format!("Command '{}' not allowed inside a transaction", command.name);
         if let Run::Transaction(_) | Run::Exclusive(ExclusiveCommand::Watch) = command.run {
-            return Err(format!("ERR {}", not_allowed()).into());
+            return Err(not_allowed().into());
         } else if command.is_subscription()
             || matches!(command.run, Run::Connection(Auth | Hello | Select))
         {
@@ -136,7 +138,7 @@ impl Transaction {
         if let Some(abort) = &self.abort {
             Err(abort.clone())
         } else if is_unprotected {
-            Err(aborted("an earlier WATCH on this connection has failed"))
+            Err(aborted(&Error::fixed("an earlier WATCH on this connection has failed")))
         } else {
             Ok(())
         }
@@ -147,9 +149,10 @@ pub(super) fn too_large() -> Error {
     Error::refusal(format!("a transaction is limited to {BYTES_MAX} bytes"))
 }
 
-pub(super) fn aborted(why: &str) -> Error {
-    let why = why.strip_prefix("ERR ").or_else(|| why.strip_prefix("REFUSED ")).unwrap_or(why);
-    format!("EXECABORT Transaction discarded because of: {why}").into()
+pub(super) fn aborted(cause: &Error) -> Error {
+    let hides_code = cause.kind == ErrorKind::Generic || cause.is_refusal();
+    let why = if hides_code { cause.message() } else { cause.text() };
+    Error::new(ErrorKind::ExecAbort, format!("Transaction discarded because of: {why}"))
 }
 
 pub(super) fn not_atomic(what: &str) -> Error {

@@ -18,7 +18,7 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply) -> mlua::Result<Value> {
     };
     match reply {
         Reply::Status(text) => field("ok", &text),
-        Reply::Error(error) => field("err", error.0.as_bytes()),
+        Reply::Error(error) => field("err", error.text().as_bytes()),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Bulk(bytes) | Reply::Double(bytes) | Reply::Text(bytes) => {
             lua.create_string(bytes).map(Value::String)
@@ -54,7 +54,7 @@ pub(super) fn to_reply(value: &Value, room: &mut usize, depth: usize) -> Option<
         Value::Number(number) => Reply::Integer(*number as i64),
         Value::String(text) => Reply::Bulk(take(&text.as_bytes())?),
         Value::Table(table) => match (text_field(table, "err"), text_field(table, "ok")) {
-            (Some(text), _) => Reply::Error(lossy(&take(&text.as_bytes())?).into()),
+            (Some(text), _) => Reply::Error(Error::verbatim(lossy(&take(&text.as_bytes())?))),
             (None, Some(text)) => Reply::Status(take(&text.as_bytes())?),
             (None, None) if depth == DEPTH_MAX => return None,
             (None, None) => table_reply(table, room, depth + 1)?,
@@ -103,7 +103,7 @@ pub(super) fn to_argument(value: &Value) -> Result<Bytes, Error> {
         Value::Integer(number) => Ok(number.to_string().into()),
         // The sum turns a negative zero into zero.
         Value::Number(number) => Ok(double_text(number + 0.0)),
-        _ => Err(Error::fixed("ERR Command arguments must be strings or integers")),
+        _ => Err(Error::fixed("Command arguments must be strings or integers")),
     }
 }
 

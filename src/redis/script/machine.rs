@@ -101,7 +101,7 @@ impl Machine {
         let function = chunk.set_environment(self.globals.clone()).into_function();
         let function = function.map_err(|error| match error {
             mlua::Error::SyntaxError { message, .. } => {
-                format!("ERR Error compiling script (new function): {message}").into()
+                format!("Error compiling script (new function): {message}").into()
             }
             _ => out_of_memory(),
         })?;
@@ -148,7 +148,7 @@ fn uncaught(raised: &Value, source: &[u8]) -> Option<Error> {
     let table = raised.as_table()?;
     let text = shortened(&table.raw_get::<LuaString>(1).ok()?.as_bytes());
     let line: i64 = table.raw_get(2).ok()?;
-    Some(format!("{text} script: {}, on @user_script:{line}.", sha1_hex(source)).into())
+    Some(Error::verbatim(format!("{text} script: {}, on @user_script:{line}.", sha1_hex(source))))
 }
 
 fn out_of_memory() -> Error {
@@ -160,7 +160,7 @@ fn declares_no_writes(source: &[u8]) -> Result<bool, Error> {
     const FLAGS: &str = "allow-cross-slot-keys allow-oom allow-stale no-cluster no-writes";
     let line = source.strip_prefix(b"#!").and_then(|rest| rest.split(|&byte| byte == b'\n').next());
     let line = String::from_utf8_lossy(line.unwrap_or_default());
-    let invalid = |why, word: &str| Err(format!("ERR {why}: {}", quoted(word.as_bytes())).into());
+    let invalid = |why, word: &str| Err(format!("{why}: {}", quoted(word.as_bytes())).into());
     let mut words = line.split_whitespace();
     if let Some(engine) = words.next().filter(|it| *it != "lua") {
         return invalid("Unexpected engine in script shebang", engine);

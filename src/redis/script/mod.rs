@@ -11,7 +11,6 @@ mod running;
 mod source;
 #[cfg(test)]
 mod tests;
-mod timeout;
 
 use std::time::Duration;
 
@@ -22,9 +21,9 @@ pub(super) use self::machine::sha1_hex;
 #[cfg(test)]
 pub(super) use self::runner::TEST_WAIT;
 use self::runner::{WAIT_MAX, with_machine};
-pub(super) use self::running::{Allowance, Message, NEEDS_UPGRADE};
-pub(super) use self::timeout::{is_stopped, stopped};
+pub(super) use self::running::{Allowance, Message};
 use super::commands::Entry;
+use super::error_wire::stopped;
 use super::reply::{Error, Reply};
 
 /// Runs `EVAL source count key... argument...`. Also returns the CPU time that it took.

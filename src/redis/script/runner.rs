@@ -82,5 +82,5 @@ impl Runner {
 }
 
 fn cannot_start(why: impl std::fmt::Display) -> Error {
-    Error::refusal(format!("cannot run a script: {why}; nothing was changed"))
+    Error::refusal(format!("cannot run a script: {why}")).unchanged()
 }

@@ -6,21 +6,18 @@ use bytes::Bytes;
 use mlua::{Lua, MultiValue, Value};
 
 use super::convert::to_argument;
-use super::timeout::stopped;
 use crate::protocol::feature::FeatureLevel;
 use crate::redis::channels::check_channel;
 use crate::redis::commands::{Entry, check_size};
-use crate::redis::reply::{Error, Outcome, Reply, is};
+use crate::redis::error_wire::{NEEDS_UPGRADE, stopped};
+use crate::redis::reply::{Error, ErrorKind, Outcome, Reply, is};
 use crate::redis::table::{Command, Run};
 use crate::redis::unsupported::unknown_command;
 use crate::sync::pool::cpu_time;
 
-/// The port replaces this by an error that names the nodes to upgrade.
-pub(in crate::redis) const NEEDS_UPGRADE: Error = Error::fixed(
-    "REFUSED the script calls a command that needs every node upgraded; nothing was changed",
-);
-const TOO_LARGE: Error = Error::fixed("REFUSED a command or its reply is too large for a script");
-const READ_ONLY: Error = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
+const TOO_LARGE: Error =
+    Error::of(ErrorKind::Refused, "a command or its reply is too large for a script");
+const READ_ONLY: Error = Error::fixed("Write commands are not allowed from read-only scripts.");
 /// Commands on the server or on several keys that only Redis lets a script call.
 const SERVER_COMMANDS: &str = "cluster command commandlog dbsize flushall flushdb info keys \
     lastsave lolwut memory pubsub rename scan select slowlog";
@@ -92,11 +89,11 @@ impl Running {
         }
         let args = values.iter().map(to_argument).collect::<Result<Vec<_>, _>>()?;
         let Some(name) = args.first() else {
-            return Err(Error::fixed("ERR Please specify at least one argument for this call"));
+            return Err(Error::fixed("Please specify at least one argument for this call"));
         };
         let named = Command::named(name).ok_or_else(|| unavailable(name))?;
         let command = Command::called(Some(named), &args)
-            .map_err(|_| Error::fixed("ERR Wrong number of args calling command from script"))?;
+            .map_err(|_| Error::fixed("Wrong number of args calling command from script"))?;
         if command.level() > FeatureLevel::REGISTERS && self.allowance.channels.is_none() {
             return Err(NEEDS_UPGRADE);
         } else if (command.writes() || command.name == "publish") && !self.allowance.may_write {
@@ -133,11 +130,11 @@ fn unavailable(name: &[u8]) -> Error {
     if let Some(name) = SERVER_COMMANDS.split(' ').find(|it| is(name, it)) {
         Error::refusal(format!("the '{name}' command is not allowed from scripts in Coterie"))
     } else if Command::named(name).is_some() {
-        Error::fixed("ERR This Redis command is not allowed from script")
+        Error::fixed("This Redis command is not allowed from script")
     } else if unknown.is_refusal() {
         unknown
     } else {
-        Error::fixed("ERR Unknown command called from script")
+        Error::fixed("Unknown command called from script")
     }
 }
 

@@ -17,9 +17,9 @@ fn eval(source: &str) -> Result<(Reply, running::Running), Error> {
 /// The error of a script that runs after a write, and whether that write is kept.
 fn failure(script: &str) -> (String, bool) {
     match eval(&format!("redis.call('set', KEYS[1], ('v'):rep(1e6)) {script}")) {
-        Ok((Reply::Error(error), ended)) => (error.0.to_string(), ended.entry.is_changed()),
+        Ok((Reply::Error(error), ended)) => (error.text(), ended.entry.is_changed()),
         Ok(_) => panic!("{script} has succeeded"),
-        Err(error) => (error.0.to_string(), false),
+        Err(error) => (error.text(), false),
     }
 }
 
@@ -58,14 +58,6 @@ fn a_failed_allocation_discards_the_writes() {
         let (error, is_kept) = failure(script);
         assert!(error.contains("bytes of memory") && !is_kept, "{script}: {error}");
     }
-}
-
-#[test]
-fn a_timeout_has_the_released_text() {
-    let text = "ERR the script was stopped after 20ms (see redis.script_time); nothing was changed";
-    assert_eq!(stopped(Duration::from_millis(20)).0, text);
-    assert!(is_stopped(text.as_bytes()));
-    assert!(!is_stopped(b"ERR the script was stopped after a failed check"));
 }
 
 #[test]

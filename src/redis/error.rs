@@ -1,0 +1,150 @@
+//! Error replies. Decisions use an error's kind, never its text.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::api::register_error::NOTHING_CHANGED;
+
+/// How much of a client's text an error repeats.
+const QUOTED_BYTES_MAX: usize = 128;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Error {
+    pub(super) kind: ErrorKind,
+    why: Cow<'static, str>,
+    says_unchanged: bool,
+    /// A thin pointer, because every element of a reply is as large as an error.
+    unsupported: Option<Arc<String>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ErrorKind {
+    Generic,
+    /// An error that Redis would not give. It has its own code, because phpredis returns `ERR` as
+    /// `false`, which is also a result.
+    Refused,
+    /// The refusal of a script that has run out of time.
+    Stopped,
+    /// The refusal of a script that needs a higher feature level. The port names the nodes to upgrade.
+    NeedsUpgrade,
+    /// A text that includes its code, such as a script's own error. It decides nothing.
+    Verbatim,
+    ClusterDown,
+    ExecAbort,
+    NoAuth,
+    NoPerm,
+    NoProto,
+    NoScript,
+    ReadOnly,
+    Unavailable,
+    WrongPass,
+    WrongType,
+}
+
+impl ErrorKind {
+    /// The start of the reply, on which clients match.
+    pub(super) fn prefix(self) -> &'static str {
+        match self {
+            Self::Generic => "ERR ",
+            Self::Refused | Self::Stopped | Self::NeedsUpgrade => "REFUSED ",
+            Self::Verbatim => "",
+            Self::ClusterDown => "CLUSTERDOWN ",
+            Self::ExecAbort => "EXECABORT ",
+            Self::NoAuth => "NOAUTH ",
+            Self::NoPerm => "NOPERM ",
+            Self::NoProto => "NOPROTO ",
+            Self::NoScript => "NOSCRIPT ",
+            Self::ReadOnly => "READONLY ",
+            Self::Unavailable => "UNAVAILABLE ",
+            Self::WrongPass => "WRONGPASS ",
+            Self::WrongType => "WRONGTYPE ",
+        }
+    }
+}
+
+impl Error {
+    pub(super) fn new(kind: ErrorKind, why: impl Into<String>) -> Self {
+        Self { kind, why: Cow::Owned(why.into()), says_unchanged: false, unsupported: None }
+    }
+
+    pub(super) const fn of(kind: ErrorKind, why: &'static str) -> Self {
+        Self { kind, why: Cow::Borrowed(why), says_unchanged: false, unsupported: None }
+    }
+
+    pub(super) const fn fixed(why: &'static str) -> Self {
+        Self::of(ErrorKind::Generic, why)
+    }
+
+    pub(super) fn refusal(why: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Refused, why)
+    }
+
+    pub(super) fn verbatim(text: String) -> Self {
+        Self::new(ErrorKind::Verbatim, text)
+    }
+
+    pub(super) fn subcommand(args: &[Bytes]) -> Self {
+        let (command, name) = (quoted(&args[0].to_ascii_uppercase()), quoted(&args[1]));
+        let what = format!("unknown subcommand '{name}' of {command}");
+        Self::from(what + ", wrong arguments, or not supported by Coterie")
+            .with_unsupported(format!("{command}|{name}"))
+    }
+
+    pub(super) fn arity(command: &str) -> Self {
+        format!("wrong number of arguments for '{command}' command").into()
+    }
+
+    /// Also tells the client that nothing was changed.
+    pub(super) const fn unchanged(mut self) -> Self {
+        self.says_unchanged = true;
+        self
+    }
+
+    pub(super) fn with_unsupported(self, name: String) -> Self {
+        Self { unsupported: Some(Arc::new(name)), ..self }
+    }
+
+    /// The command that Coterie lacks. A subcommand has the form `CLIENT|list`.
+    pub(super) fn unsupported(&self) -> Option<&str> {
+        self.unsupported.as_deref().map(String::as_str)
+    }
+
+    /// Whether it rolls back its script or transaction.
+    pub(super) fn is_refusal(&self) -> bool {
+        matches!(self.kind, ErrorKind::Refused | ErrorKind::Stopped | ErrorKind::NeedsUpgrade)
+    }
+
+    pub(super) fn why(&self) -> &str {
+        &self.why
+    }
+
+    /// The text without the code.
+    pub(super) fn message(&self) -> String {
+        self.parts()[1..].concat()
+    }
+
+    pub(super) fn text(&self) -> String {
+        self.parts().concat()
+    }
+
+    pub(super) fn size(&self) -> usize {
+        self.parts().map(str::len).iter().sum()
+    }
+
+    fn parts(&self) -> [&str; 3] {
+        [self.kind.prefix(), &self.why, if self.says_unchanged { NOTHING_CHANGED } else { "" }]
+    }
+}
+
+impl From<String> for Error {
+    fn from(why: String) -> Self {
+        Self::new(ErrorKind::Generic, why)
+    }
+}
+
+/// A client's text, as an error may repeat it.
+pub(super) fn quoted(text: &[u8]) -> String {
+    text[..text.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string()
+}
