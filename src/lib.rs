@@ -36,6 +36,7 @@
 pub mod client;
 mod codec;
 mod consistency;
+mod files;
 mod security;
 mod sync;
 mod text;

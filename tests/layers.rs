@@ -20,7 +20,7 @@ use self::modules::Modules;
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
 const LAYERS: &[&[&str]] = &[
-    &["types", "text", "sync", "codec", "consistency", "linearizability"],
+    &["types", "text", "sync", "files", "codec", "consistency", "linearizability"],
     &["protocol"],
     &["metrics", "health"],
     &["security"],

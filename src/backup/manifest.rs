@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::entry::{Entry, KeySpace};
+use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
 use crate::protocol::register::Ballot;
-use crate::store::Visibility;
 use crate::text::{count, grouped};
 use crate::types::Wall;
 
@@ -241,14 +241,12 @@ pub(super) fn store(
     document: &impl Serialize,
     visibility: Visibility,
 ) -> io::Result<()> {
-    let temporary = dir.join(TEMPORARY);
-    let mut file = visibility.create_file(&temporary)?;
-    let written = file.write_all(&encode(document)?).and_then(|()| file.sync_all());
-    written.inspect_err(|_| _ = fs::remove_file(&temporary))?;
+    let mut new = AtomicFile::create(dir.join(TEMPORARY), visibility)?;
+    new.file.write_all(&encode(document)?)?;
+    let (staged, path) = (new.sync()?, dir.join(name));
     // The data files that the document lists must have durable names first.
-    sync_directory(dir)?;
-    fs::rename(temporary, dir.join(name))?;
-    sync_directory(dir)
+    sync_parent(&path, DirectorySync::IfSupported)?;
+    staged.commit(&path, DirectorySync::IfSupported)
 }
 
 /// The text of a document, with its checksum.
@@ -284,14 +282,6 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], name: &str) -> anyhow::Res
          a newer release"
     );
     serde_json::from_slice(text).with_context(invalid)
-}
-
-pub(super) fn sync_directory(dir: &Path) -> io::Result<()> {
-    match File::open(dir)?.sync_all() {
-        // Some network file systems cannot sync a directory.
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
-        synced => synced,
-    }
 }
 
 /// The first two lines of a document.

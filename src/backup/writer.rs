@@ -19,8 +19,8 @@ use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
     Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
+use crate::files::{DirectorySync, Visibility, sync_parent};
 use crate::health::now_ms;
-use crate::store::Visibility;
 use crate::types::{Key, Partition};
 
 /// A file holds a quarter as much data as all files before it, within these bounds. A kill then
@@ -216,7 +216,7 @@ fn create_directory(dir: &Path, visibility: Visibility) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let new = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     visibility.create_dir_all(&dir)?;
-    dir.ancestors().skip(1).take(new).try_for_each(manifest::sync_directory)
+    dir.ancestors().take(new).try_for_each(|made| sync_parent(made, DirectorySync::IfSupported))
 }
 
 /// The checkpoint to resume from, or `None` if a new backup may begin in `dir`.

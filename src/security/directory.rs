@@ -286,7 +286,7 @@ impl Directory {
             }
             Step::Use => {
                 self.reissue(&self.authority(NEXT_CA_KEY)?, &self.in_use(&access)?, None)?;
-                fs::rename(&next, self.0.join(CA_KEY)).map_err(failed("rename", &next))?;
+                files::rename(&next, &self.0.join(CA_KEY))?;
             }
             Step::Remove => {
                 let kept = bundle.iter().filter(|der| !is_old(der));
@@ -314,7 +314,7 @@ impl Directory {
                 hashes.push(hash_text(&token.hash()));
                 batch.add(next, format!("{}\n", token.expose()));
             }
-            Step::Use => return fs::rename(&next, &current).map_err(failed("rename", &next)),
+            Step::Use => return files::rename(&next, &current),
             Step::Remove => {
                 let unknown = || Error::new("the token to keep is missing").in_file(&current);
                 *hashes = vec![in_use.ok_or_else(unknown)?];

@@ -5,9 +5,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use tempfile::NamedTempFile;
-
 use super::error::{Error, Result};
+use crate::files::{AtomicFile, DirectorySync, Staged, Visibility, parent, sync_parent};
 
 /// Far more than any CA bundle or access file. It keeps a wrong path from exhausting memory.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -64,33 +63,26 @@ impl Batch {
             let path = path.canonicalize().unwrap_or(path);
             create_directory(parent(&path))?;
             let file = stage(&path, &text).map_err(failed("write", &path))?;
-            staged.push((file.into_temp_path(), path));
+            staged.push((file, path));
         }
-        let mut directories = Vec::new();
-        for (file, path) in staged {
-            file.persist(&path).map_err(|error| failed("write", &path)(error.error))?;
-            directories.push(parent(&path).to_owned());
-        }
-        directories.dedup();
-        directories.iter().try_for_each(|path| {
-            File::open(path)
-                .and_then(|directory| directory.sync_all())
-                .map_err(failed("sync", path))
+        staged.into_iter().try_for_each(|(file, path)| {
+            file.commit(&path, DirectorySync::IfSupported).map_err(failed("write", &path))
         })
     }
 }
 
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+/// Renames a file durably, within its directory.
+pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
+    fs::rename(from, to).map_err(failed("rename", from))?;
+    sync_parent(to, DirectorySync::IfSupported).map_err(failed("sync", parent(to)))
 }
 
-/// A temporary file has mode 0600 from the start.
-fn stage(path: &Path, text: &str) -> io::Result<NamedTempFile> {
-    let mut file = NamedTempFile::new_in(parent(path))?;
+fn stage(path: &Path, text: &str) -> io::Result<Staged> {
+    let temporary = parent(path).join(format!(".tmp{:x}", rand::random::<u64>()));
+    let mut new = AtomicFile::create(temporary, Visibility::Owner)?;
     // The node must still be able to read what root has updated. Only root may give files away.
     let owner = fs::metadata(path).or_else(|_| fs::metadata(parent(path)))?;
-    let _ = fchown(file.as_file(), Some(owner.uid()), Some(owner.gid()));
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    Ok(file)
+    let _ = fchown(&new.file, Some(owner.uid()), Some(owner.gid()));
+    new.file.write_all(text.as_bytes())?;
+    new.sync()
 }

@@ -28,7 +28,7 @@ use bytes::{BufMut, Bytes};
 
 use super::point::{Secret, seal, unseal};
 use super::space;
-use super::visibility::Visibility;
+use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
 use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
@@ -390,13 +390,9 @@ pub(super) fn visibility_beside(path: &Path) -> Visibility {
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
-    let temporary = PathBuf::from(temporary);
-    let mut file = visibility_beside(path).create_file(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    drop(file);
-    std::fs::rename(&temporary, path)?;
-    sync_folder_of(path)
+    let mut new = AtomicFile::create(temporary.into(), visibility_beside(path))?;
+    new.file.write_all(bytes)?;
+    new.sync()?.commit(path, DirectorySync::Required)
 }
 
 /// What is in a folder that has not been locked yet.
@@ -649,12 +645,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), FolderError> {
 
 /// Makes the name of `path` durable.
 pub(super) fn sync_folder_of(path: &Path) -> io::Result<()> {
-    let above = match path.parent() {
-        Some(above) if above.as_os_str().is_empty() => Path::new("."),
-        Some(above) => above,
-        None => return Ok(()),
-    };
-    File::open(above)?.sync_all()
+    sync_parent(path, DirectorySync::Required)
 }
 
 fn failure(doing: &'static str, path: &Path, source: io::Error) -> FolderError {

@@ -52,7 +52,6 @@ mod suite;
 mod testing;
 mod trees;
 mod view;
-mod visibility;
 pub(crate) mod window;
 
 pub use self::committer::{Beat, Committer};
@@ -72,4 +71,4 @@ pub(crate) use self::open::open_anew_with;
 pub use self::open::{Amnesia, Begin, OpenError, Opened, open, open_anew, scan_meta, set_aside};
 pub use self::point::{COMMIT_KEY, CommitPoint};
 pub use self::queue::{Completion, Meters, NOTES, Submission};
-pub(crate) use self::visibility::Visibility;
+pub(crate) use crate::files::Visibility;

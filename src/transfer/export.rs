@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 use super::format::{self, Format};
 use super::sink::{Sink, Summary};
 use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
-use crate::store::Visibility;
+use crate::files::{AtomicFile, DirectorySync, Visibility};
 use crate::term::{self, Progress};
 
 /// Walks that fail this often in a row, without a page between, are given up.
@@ -30,45 +30,33 @@ pub async fn to_file(
     path: &Path,
     visibility: Visibility,
 ) -> anyhow::Result<Summary> {
+    let context = || format!("cannot write {}", path.display());
     if std::fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
         let file = std::fs::OpenOptions::new().write(true).truncate(true).open(path);
-        let file = file.with_context(|| format!("cannot write {}", path.display()))?;
+        let file = file.with_context(context)?;
         if visibility == Visibility::Owner && file.metadata()?.is_file() {
             file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))
                 .with_context(|| format!("cannot make {} private", path.display()))?;
         }
         let garbled = file.is_terminal() && format::is_gzip_name(path);
         ensure!(!garbled, "cannot write compressed data to a terminal");
-        return write(scan, format, term::Escaping::new(file), path).await;
+        let summary = write(scan, format, term::Escaping::new(file.try_clone()?), path).await?;
+        if file.metadata()?.is_file() {
+            file.sync_all().with_context(context)?;
+        }
+        return Ok(summary);
     }
     // Another export to the same file may be under way.
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".partial-{}", std::process::id()));
     let partial = PathBuf::from(name);
-    let written = to_new_file(scan, format, &partial, path, visibility).await;
-    if written.is_err() {
-        // It would be of no use, and it may be what has filled the disk.
-        let _ = std::fs::remove_file(&partial);
-    } else {
-        std::fs::rename(&partial, path).with_context(|| {
-            format!("cannot rename {} to {}", partial.display(), path.display())
-        })?;
-    }
-    written
-}
-
-/// Writes a file that will have the name `path`.
-async fn to_new_file(
-    scan: FullScan,
-    format: Format,
-    partial: &Path,
-    path: &Path,
-    visibility: Visibility,
-) -> anyhow::Result<Summary> {
-    let context = || format!("cannot write {}", path.display());
-    let file = visibility.create_file(partial).with_context(context)?;
-    let summary = write(scan, format, &file, path).await?;
-    file.sync_all().with_context(context)?;
+    let new = AtomicFile::create(partial.clone(), visibility).with_context(context)?;
+    let summary = write(scan, format, &new.file, path).await?;
+    let mut staged = new.sync().with_context(context)?;
+    staged.keep();
+    let renamed = staged.commit(path, DirectorySync::IfSupported);
+    renamed
+        .with_context(|| format!("cannot rename {} to {}", partial.display(), path.display()))?;
     Ok(summary)
 }
 

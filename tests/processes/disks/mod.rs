@@ -15,6 +15,8 @@
 mod clocks;
 #[cfg(target_os = "linux")]
 mod cuts;
+#[cfg(target_os = "linux")]
+mod export;
 mod flips;
 mod hung_reads;
 #[cfg(target_os = "linux")]

@@ -1,0 +1,77 @@
+//! Replaces files atomically and durably: write a temporary file, sync it, rename it, and sync the
+//! directory.
+
+mod visibility;
+
+use std::fs::{self, File};
+use std::io;
+use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+use std::path::{Path, PathBuf};
+
+pub(crate) use self::visibility::Visibility;
+
+/// A file that is being written under a temporary name. Dropping it removes the file.
+pub(crate) struct AtomicFile {
+    pub(crate) file: File,
+    name: Staged,
+}
+
+/// A synced file that waits for its final name. Dropping it removes the file.
+pub(crate) struct Staged {
+    temporary: PathBuf,
+    is_kept: bool,
+}
+
+/// Whether a directory must support syncing. An I/O error fails in either case.
+#[derive(Clone, Copy)]
+pub(crate) enum DirectorySync {
+    Required,
+    /// Some network file systems cannot sync a directory, and a write-only one cannot be opened.
+    IfSupported,
+}
+
+impl AtomicFile {
+    pub(crate) fn create(temporary: PathBuf, visibility: Visibility) -> io::Result<Self> {
+        let file = visibility.create_file(&temporary)?;
+        Ok(Self { file, name: Staged { temporary, is_kept: false } })
+    }
+
+    pub(crate) fn sync(self) -> io::Result<Staged> {
+        self.file.sync_all().map(|()| self.name)
+    }
+}
+
+impl Staged {
+    /// Leaves the file under its temporary name if it cannot be renamed.
+    pub(crate) fn keep(&mut self) {
+        self.is_kept = true;
+    }
+
+    /// Replaces `path`, which must be in the same directory.
+    pub(crate) fn commit(mut self, path: &Path, sync: DirectorySync) -> io::Result<()> {
+        fs::rename(&self.temporary, path)?;
+        self.keep();
+        sync_parent(path, sync)
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            let _ = fs::remove_file(&self.temporary);
+        }
+    }
+}
+
+/// Makes the name of `path` durable.
+pub(crate) fn sync_parent(path: &Path, sync: DirectorySync) -> io::Result<()> {
+    let synced = File::open(parent(path)).and_then(|directory| directory.sync_all());
+    synced.or_else(|error| match (sync, error.kind()) {
+        (DirectorySync::IfSupported, InvalidInput | PermissionDenied | Unsupported) => Ok(()),
+        _ => Err(error),
+    })
+}
+
+pub(crate) fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
