@@ -11,9 +11,10 @@ use crate::protocol::worker::services::{Context, Route};
 use crate::types::{Key, Mono};
 
 /// How far the majority check of one write has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MajorityCheck {
     /// The write has a context, or asks for one replica only.
+    #[default]
     NotRequired,
     /// The write is based on what a majority of the replicas stores.
     Passed,
@@ -22,15 +23,6 @@ pub enum MajorityCheck {
 }
 
 impl MajorityCheck {
-    /// The state once reading has ended.
-    pub fn after_reading(self, majority_answered: bool) -> Self {
-        match self {
-            Self::NotRequired => self,
-            _ if majority_answered => Self::Passed,
-            _ => Self::NotPassed,
-        }
-    }
-
     /// Whether an acknowledged write is reported as unchecked.
     pub fn is_unchecked(self, majority_stored: bool) -> bool {
         match self {

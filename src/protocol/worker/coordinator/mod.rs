@@ -9,11 +9,13 @@
 //! ```
 
 mod acks;
+mod findings;
 mod forwarding;
 mod get;
 mod majority_check;
 mod offer;
 mod origin;
+mod plan;
 mod probe;
 mod put;
 mod quorum_read;

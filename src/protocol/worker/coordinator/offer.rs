@@ -14,7 +14,8 @@
 //! In the last case a peer may store the offer. The write keeps that record if the read shows it, or
 //! shows nothing new. Otherwise a checked write supersedes the offer, which then cannot surface later.
 
-use super::write::{Applied, ClientWrite};
+use super::majority_check::MajorityCheck;
+use super::write::{Applied, ClientWrite, DotKind};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, Offer, PeerMessage, WriteRequest};
@@ -23,21 +24,30 @@ use crate::protocol::record::Record;
 use crate::protocol::record::digest::Digest;
 use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::{Dot, Mono, RoundNumber};
+use crate::types::{Mono, RoundNumber};
 
 const REPLICAS: usize = 3;
 /// A refused value is sent twice, which for a larger one can cost more than a round trip.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// An offer that has been sent.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SentOffer {
-    pub record: Record,
-    pub dot: Dot,
+    pub applied: Applied,
+    refusals: usize,
+    base: Digest,
+}
+
+/// An offer whose answers are awaited.
+#[derive(Debug)]
+pub struct OpenOffer {
+    pub sent: SentOffer,
+    /// The local copy that it is based on.
+    pub local: Record,
     /// The calls that are still open, by target.
     pub calls: [Option<CallId>; REPLICAS],
-    pub refusals: usize,
-    base: Digest,
+    /// What the peers that refused it store.
+    pub digest: Option<Box<Digest>>,
 }
 
 /// Until when an offer of this write would be awaited; none if it must not be made, or would not pay.
@@ -69,20 +79,23 @@ pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mon
     may_offer.then(|| env.now.mono.after_micros(wait))
 }
 
-impl SentOffer {
+impl OpenOffer {
+    /// Returns `None` if the write cannot be offered after all.
     /// Replication takes the calls over after a match, so each has its target's number as its ask.
     pub fn send(
         op: OpId,
         write: &ClientWrite,
-        Applied { record, dot, .. }: Applied,
-        base: Digest,
+        local: &Record,
         round: RoundNumber,
         route: &Route,
         cx: &mut Context,
-    ) -> Self {
+    ) -> Option<Self> {
+        let base = Some(Digest::of(local)).filter(|base| !write.is_retry(base))?;
+        let check = MajorityCheck::Passed;
+        let applied = write.apply(local, local, None, DotKind::Offer, route, check, cx).ok()?;
         let (partition, key) = (route.partition, &write.key);
-        let (sealed, digest) = (record.seal(partition, key), base.seal(partition, key));
-        cx.epochs.offers.open(partition, key.clone(), dot);
+        let (sealed, digest) = (applied.record.seal(partition, key), base.seal(partition, key));
+        cx.epochs.offers.open(partition, key.clone(), applied.dot);
         let message = |call| {
             let (key, record) = (key.clone(), sealed.clone());
             let write = WriteRequest { call, key, record, hint_for: None, round, from_hint: false };
@@ -94,10 +107,17 @@ impl SentOffer {
             Some(cx.rpc.call(node, purpose, partition, write.trace, message, &mut cx.env))
         });
         if cx.env.has(SeededDefect::OfferStoredEarly) {
-            let task = Task::Merge(record.clone().into(), Waiter::None);
+            let task = Task::Merge(applied.record.clone().into(), Waiter::None);
             cx.store.submit(RecordId::own(partition, key), task);
         }
-        Self { record, dot, calls, refusals: 0, base }
+        let sent = SentOffer { applied, refusals: 0, base };
+        Some(Self { sent, local: local.clone(), calls, digest: None })
+    }
+
+    pub fn on_refusal(&mut self, theirs: Digest, cx: &Context) {
+        self.sent.refusals += 1 + usize::from(cx.env.has(SeededDefect::FirstRefusalDecides));
+        let merged = self.digest.as_ref().map(|old| old.merge(&theirs));
+        self.digest = Some(Box::new(merged.unwrap_or(theirs)));
     }
 
     /// Ignores any further answer of a target.
@@ -106,7 +126,9 @@ impl SentOffer {
             cx.rpc.cancel(call, &mut cx.env);
         }
     }
+}
 
+impl SentOffer {
     pub fn may_be_stored(&self) -> bool {
         self.refusals < REPLICAS - 1
     }
@@ -119,12 +141,12 @@ impl SentOffer {
         digest: Option<&Digest>,
         read_majority: bool,
     ) -> Option<Applied> {
-        let has_matched = digest.map_or(known.seen(), Digest::seen).covers(self.dot);
+        let has_matched = digest.map_or(known.seen(), Digest::seen).covers(self.applied.dot);
         let would_match = read_majority && digest.is_none() && self.base.contains(known);
         (has_matched || would_match).then(|| {
-            let record = known.merge(&self.record);
-            let replaced = record.siblings().iter().all(|it| it.dot != self.dot);
-            Applied { record, dot: self.dot, replaced }
+            let record = known.merge(&self.applied.record);
+            let replaced = record.siblings().iter().all(|it| it.dot != self.applied.dot);
+            Applied { record, replaced, ..self.applied }
         })
     }
 }

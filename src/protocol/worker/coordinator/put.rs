@@ -2,48 +2,40 @@
 //! reply once W nodes store it.
 //!
 //! ```text
-//!   ReadingHints ──▶ Reading ──▶ Applying ──▶ Replicating
+//!   Plan::Read    ReadingHints ──▶ Reading ──▶ Loading ──▶ Replicating
+//!   Plan::Offer   Loading ──▶ Offering ──▶ Replicating, or on to Reading or Loading
+//!   Plan::Apply   Loading ──▶ Replicating, or on to Reading
 //! ```
 //!
-//! | The write | Starts at | Reads |
-//! |---|---|---|
-//! | is strict, was forwarded again, or has a context from the future | `Reading` | a majority, or fails |
-//! | can be [offered](super::offer) | `Applying`, then `Offering` | a majority, through the offer |
-//! | needs the majority check | `Reading` | a majority, for a bounded time |
-//! | is of a key that this node is rebuilding | `Reading` | whatever answers at once |
-//! | is coordinated by a node that is not a replica | `ReadingHints` | as above |
-//! | is any other | `Applying` | a majority, if its context is ahead of the local copy |
+//! A replica skips `ReadingHints`. Any other node has no local copy to load.
 //!
-//! A write without a context reads digests in place of the peers' records.
-//!
-//! A write gets its dot when it leaves `Applying`. Until then it has changed nothing, so if the local
+//! A write gets its dot when it leaves `Loading`. Until then it has changed nothing, so if the local
 //! copy is unreadable, the request declines it and another replica coordinates it. If the local copy is
 //! late, the request asks the other replicas to read the key, and declines only if one of them is
 //! faster. Otherwise a cluster of slow disks would spend the deadline on forwarding.
 
-use std::borrow::Cow;
 use std::mem;
 use std::sync::Arc;
 
 use super::acks::WriteProgress;
-use super::majority_check::{MajorityCheck, majority_read_due};
-use super::offer::{SentOffer, offer_due};
+use super::findings::{Findings, Known};
+use super::majority_check::MajorityCheck;
+use super::offer::{OpenOffer, SentOffer, offer_due};
 use super::origin::Origin;
+use super::plan::{Attempt, Plan, ReadPolicy};
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
-use super::write::{Applied, ClientWrite, DotKind};
-use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use super::write::{Applied, ClientWrite};
 use crate::protocol::message::{OfferAnswer, PeerMessage, SyncAsk};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::record::Record;
 use crate::protocol::record::digest::Digest;
-use crate::protocol::record::{Record, VersionVector};
-use crate::protocol::worker::continuation::{Incoming, OpId, Purpose, RecordId, Task, Waiter};
-use crate::protocol::worker::interface::WorkerEvent;
+use crate::protocol::worker::continuation::{
+    Decoded, Incoming, OpId, Purpose, RecordId, Task, Waiter,
+};
 use crate::protocol::worker::services::{Context, Env, OfferOutcome, Route};
-use crate::protocol::zones::MinZones;
 use crate::types::{Dot, Key, Mono, NodeId, RoundNumber};
 
 /// A put request in progress.
@@ -56,41 +48,43 @@ pub struct PutRequest {
     route: Arc<Route>,
     timer: RequestTimer,
     stage: Stage,
-    check: MajorityCheck,
-    read_policy: ReadPolicy,
-    /// A write reads only once: a second read would receive the first one's late answers.
-    has_read: bool,
-    /// What the write is applied to, besides the local copy.
-    base: Option<Arc<Record>>,
-    /// What the peers that answered with a digest store.
-    digest: Option<Box<Digest>>,
     /// The lowest GC round of anything that the write is applied to.
     round: RoundNumber,
-    offer: Option<Box<SentOffer>>,
 }
 
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "the request is boxed, and every write replicates")]
 enum Stage {
     /// Waiting for this many local hints.
-    ReadingHints(usize),
-    Reading(QuorumRead),
+    ReadingHints(usize, ReadPolicy, Known),
+    Reading(QuorumRead, ReadPolicy, Known),
     /// Waiting for the local copy.
-    Applying,
+    Loading(Next),
     /// Waiting for one match or two refusals.
-    Offering,
+    Offering(Box<OpenOffer>),
     Replicating(Written),
 }
 
-/// How a write reads before it is applied.
-#[derive(Clone, Copy, Debug)]
-struct ReadPolicy {
-    /// Whether the write fails unless a majority answers.
-    required: bool,
-    /// Until when a majority of the replicas themselves is awaited, if it is.
-    majority_due: Option<Mono>,
-    /// Whether peers are asked for digests.
-    as_digest: bool,
+/// What a write does once it has the local copy.
+#[derive(Debug)]
+enum Next {
+    Offer,
+    ApplyOrRead,
+    /// It cannot read again, because it would receive the late answers to its first read.
+    Apply(Findings),
+}
+
+impl Stage {
+    /// The offer of a write that has not been applied.
+    fn offer(&self) -> Option<&SentOffer> {
+        match self {
+            Self::Offering(offer) => Some(&offer.sent),
+            Self::Reading(.., known) | Self::Loading(Next::Apply(Findings { known, .. })) => {
+                known.offer.as_deref()
+            }
+            Self::ReadingHints(..) | Self::Loading(_) | Self::Replicating(_) => None,
+        }
+    }
 }
 
 /// A write that has been applied.
@@ -100,6 +94,9 @@ struct Written {
     dot: Dot,
     /// Whether this is a retry of a request that a later write has replaced.
     replaced: bool,
+    check: MajorityCheck,
+    /// The dot of its offer, if it made one.
+    offered: Option<Dot>,
     /// Until when hints do not make W while a majority of the replicas may still store the write.
     majority_due: Mono,
 }
@@ -113,23 +110,27 @@ impl PutRequest {
         write: ClientWrite,
         cx: &mut Context,
     ) -> (Self, Status) {
-        let as_digest = write.put.context.is_none() && cx.env.has_level(FeatureLevel::LARGE_DATA);
-        let mut put = Self::new(op, Some(origin), route, write, as_digest, cx);
-        let may_offer = offer_due(&put.write, &put.route, cx).is_some();
-        let status = if may_offer { put.start_applying(cx) } else { put.begin(cx) };
+        let timer = RequestTimer::start(op, u64::MAX, write.deadline, &mut cx.env);
+        let (stage, round) = (Stage::Loading(Next::ApplyOrRead), cx.gc.own_round(route.partition));
+        let mut put = Self { op, origin: Some(origin), write, route, timer, stage, round };
+        let status = put.begin(Attempt::First, Known::default(), cx);
         (put, status)
     }
 
     /// Starts over after [`Status::NeedsValues`]. Under a new `op`, it receives no late answers to
     /// its first read.
-    pub fn restart(self, op: OpId, cx: &mut Context) -> (Self, Status) {
+    pub fn restart(&mut self, op: OpId, cx: &mut Context) -> Status {
         self.timer.cancel(&mut cx.env);
-        let mut put = Self::new(op, self.origin, self.route, self.write, false, cx);
-        if self.offer.is_some() {
-            (put.offer, put.base, put.round) = (self.offer, self.base, self.round);
+        (self.op, self.timer) =
+            (op, RequestTimer::start(op, u64::MAX, self.deadline(), &mut cx.env));
+        let mut known = Known::default();
+        match &mut self.stage {
+            Stage::Loading(Next::Apply(it)) if it.known.offer.is_some() => {
+                known = mem::take(&mut it.known)
+            }
+            _ => self.round = cx.gc.own_round(self.route.partition),
         }
-        let status = put.begin(cx);
-        (put, status)
+        self.begin(Attempt::WithValues, known, cx)
     }
 
     /// Ends the request after [`Status::Declined`], and returns its write.
@@ -138,52 +139,12 @@ impl PutRequest {
         Some((self.origin?, self.write))
     }
 
-    fn new(
-        op: OpId,
-        origin: Option<Origin>,
-        route: Arc<Route>,
-        write: ClientWrite,
-        as_digest: bool,
-        cx: &mut Context,
-    ) -> Self {
-        let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
-        let required =
-            write.strict || write.again || write.put.context.as_ref().is_some_and(is_far);
-        let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, &write.key);
-        let (check, majority_due) = if write.needs_majority_check() {
-            (MajorityCheck::NotPassed, majority_read_due(&route, &write.key, write.deadline, cx))
-        } else if write.min_zones == MinZones::Two && !in_sync {
-            // Such a write is not forwarded during an upgrade, but still needs the key's history.
-            (MajorityCheck::NotRequired, majority_read_due(&route, &write.key, write.deadline, cx))
-        } else {
-            (MajorityCheck::NotRequired, None)
-        };
-        Self {
-            op,
-            origin,
-            timer: RequestTimer::start(op, u64::MAX, write.deadline, &mut cx.env),
-            round: cx.gc.own_round(route.partition),
-            write,
-            route,
-            stage: Stage::Applying,
-            check,
-            read_policy: ReadPolicy { required, majority_due, as_digest },
-            has_read: false,
-            base: None,
-            digest: None,
-            offer: None,
-        }
-    }
-
-    fn begin(&mut self, cx: &mut Context) -> Status {
-        let reads_first = self.read_policy.required
-            || self.check != MajorityCheck::NotRequired
-            || self.route.own.is_none()
-            || cx.is_rebuilding(self.route.partition, self.key());
-        match self.route.own_target {
-            None => self.read_local_hints(cx),
-            Some(_) if reads_first => self.start_read(cx),
-            Some(_) => self.start_applying(cx),
+    fn begin(&mut self, attempt: Attempt, known: Known, cx: &mut Context) -> Status {
+        match Plan::choose(&self.write, attempt, &self.route, cx) {
+            Plan::Offer => self.load(Next::Offer, None, cx),
+            Plan::Apply => self.load(Next::ApplyOrRead, None, cx),
+            Plan::Read(policy) if self.route.own_target.is_none() => self.read_hints(policy, cx),
+            Plan::Read(policy) => self.start_read(policy, known, cx),
         }
     }
 
@@ -205,7 +166,7 @@ impl PutRequest {
     }
 
     pub fn read_mut(&mut self) -> Option<&mut QuorumRead> {
-        if let Stage::Reading(read) = &mut self.stage { Some(read) } else { None }
+        if let Stage::Reading(read, ..) = &mut self.stage { Some(read) } else { None }
     }
 
     pub fn replication_mut(&mut self) -> Option<&mut Replication> {
@@ -214,7 +175,7 @@ impl PutRequest {
 
     /// The lowest GC round of any record that the request holds.
     pub fn round(&self) -> RoundNumber {
-        if let Stage::Reading(read) = &self.stage {
+        if let Stage::Reading(read, ..) = &self.stage {
             self.round.min(read.round())
         } else {
             self.round
@@ -224,22 +185,21 @@ impl PutRequest {
     pub fn lower_round(&mut self, round: RoundNumber) {
         self.round = self.round.min(round);
         match &mut self.stage {
-            Stage::Reading(read) => read.lower_round(round),
+            Stage::Reading(read, ..) => read.lower_round(round),
             Stage::Replicating(written) => written.replication.lower_round(round),
-            Stage::ReadingHints(_) | Stage::Applying | Stage::Offering => {}
+            Stage::ReadingHints(..) | Stage::Loading(_) | Stage::Offering(_) => {}
         }
     }
 
     /// One of this node's hints for the key has been read. It is empty if there is none.
     pub fn on_local_hint(&mut self, hint: &Record, cx: &mut Context) -> Status {
-        let Stage::ReadingHints(left) = &mut self.stage else { return Status::Running };
+        let Stage::ReadingHints(left, _, known) = &mut self.stage else { return Status::Running };
         if !hint.is_empty() {
             self.round = self.round.min(cx.gc.hint_round(self.route.partition));
         }
         *left -= 1;
-        let is_last = *left == 0;
-        self.add_to_base(Arc::new(hint.clone()));
-        if is_last { self.start_read(cx) } else { Status::Running }
+        known.add(Arc::new(hint.clone()));
+        if *left == 0 { self.finish_hints(cx) } else { Status::Running }
     }
 
     /// Ends the request if a record of this size exceeds its allowance, and it can still be refused.
@@ -255,21 +215,21 @@ impl PutRequest {
     }
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
-        if let Stage::Reading(read) = &mut self.stage {
+        if let Stage::Reading(read, ..) = &mut self.stage {
             read.ask_enough(cx);
         }
         self.check_quorum(cx)
     }
 
     fn check_quorum(&mut self, cx: &mut Context) -> Status {
-        let Stage::Reading(read) = &self.stage else { return Status::Running };
+        let Stage::Reading(read, policy, _) = &self.stage else { return Status::Running };
         match read.progress() {
             ReadProgress::Waiting => Status::Running,
-            ReadProgress::Exhausted if self.read_policy.required => {
+            ReadProgress::Exhausted if policy.required => {
                 let failure = read.failure();
                 self.abort(failure, &mut cx.env)
             }
-            ReadProgress::Quorum | ReadProgress::Exhausted => self.start_applying(cx),
+            ReadProgress::Quorum | ReadProgress::Exhausted => self.finish_read(cx),
         }
     }
 
@@ -306,7 +266,7 @@ impl PutRequest {
 
     /// Another replica has read the key, although it was asked later than the local disk.
     pub fn on_faster_disk(&self, cx: &Context) -> Status {
-        let is_waiting = matches!(self.stage, Stage::Applying);
+        let is_waiting = matches!(self.stage, Stage::Loading(_));
         if is_waiting && self.may_decline(cx) { Status::Declined } else { Status::Running }
     }
 
@@ -340,7 +300,7 @@ impl PutRequest {
     }
 
     pub fn on_replica_loss(&mut self, node: NodeId, cx: &mut Context) {
-        if let (Stage::Offering, Some(offer)) = (&self.stage, &mut self.offer)
+        if let Stage::Offering(offer) = &mut self.stage
             && let Some(target) = self.route.targets.iter().position(|it| it.node == Some(node))
         {
             offer.cancel(target, cx);
@@ -352,27 +312,27 @@ impl PutRequest {
 
     /// It is time to hedge or to stop waiting for a majority or the disk, or the deadline has passed.
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
-        if matches!(self.stage, Stage::Offering) {
+        if matches!(self.stage, Stage::Offering(_)) {
             return self.give_up_offer(cx);
         }
         if self.timer.has_expired(&cx.env) {
             return self.on_deadline(&mut cx.env);
         }
-        let (now, deadline, until) = (cx.env.now.mono, self.deadline(), self.reads_until());
-        let Stage::Reading(read) = &mut self.stage else {
+        let (now, deadline) = (cx.env.now.mono, self.deadline());
+        let Stage::Reading(read, policy, _) = &mut self.stage else {
             self.timer.reset(deadline, &mut cx.env);
             return match self.stage {
                 // A late hint counts as absent, unless only the hints can show an earlier attempt.
-                Stage::ReadingHints(_)
+                Stage::ReadingHints(..)
                     if self.write.put.request.is_none() || self.has_live_replica(cx) =>
                 {
-                    self.start_read(cx)
+                    self.finish_hints(cx)
                 }
-                Stage::Applying if self.may_decline(cx) => self.probe_disks(cx),
+                Stage::Loading(_) if self.may_decline(cx) => self.probe_disks(cx),
                 _ => self.on_write_progress(&mut cx.env),
             };
         };
-        if let Some(until) = until.filter(|until| now < *until) {
+        if let Some(until) = policy.until(deadline).filter(|until| now < *until) {
             read.ask_next(cx);
             self.timer.reset(now.after_micros(read.hedge_delay(cx)).min(until), &mut cx.env);
             return match read.progress() {
@@ -381,7 +341,7 @@ impl PutRequest {
             };
         }
         self.timer.reset(deadline, &mut cx.env);
-        self.start_applying(cx)
+        self.finish_read(cx)
     }
 
     /// Fails a write that has not been applied.
@@ -400,10 +360,10 @@ impl PutRequest {
 
     fn on_deadline(&mut self, env: &mut Env) -> Status {
         match &self.stage {
-            Stage::ReadingHints(_) | Stage::Applying | Stage::Offering => {
+            Stage::ReadingHints(..) | Stage::Loading(_) | Stage::Offering(_) => {
                 self.reject(Reason::QuorumNotReached, env)
             }
-            Stage::Reading(read) => self.abort(read.failure(), env),
+            Stage::Reading(read, ..) => self.abort(read.failure(), env),
             Stage::Replicating(written) => {
                 if let Some(origin) = self.origin.take() {
                     written.replication.fail(origin, env);
@@ -434,9 +394,9 @@ impl PutRequest {
         Status::Running
     }
 
-    fn read_local_hints(&mut self, cx: &mut Context) -> Status {
+    fn read_hints(&mut self, policy: ReadPolicy, cx: &mut Context) -> Status {
         self.start_disk_timer(&mut cx.env);
-        self.stage = Stage::ReadingHints(self.route.targets.len());
+        self.stage = Stage::ReadingHints(self.route.targets.len(), policy, Known::default());
         for target in &self.route.targets {
             let id = RecordId::hint(&target.name, self.route.partition, self.key());
             cx.store.submit(id, Task::Consult(self.op));
@@ -444,62 +404,56 @@ impl PutRequest {
         Status::Running
     }
 
-    /// Until when reading goes on; none if the write takes whatever answers at once.
-    fn reads_until(&self) -> Option<Mono> {
-        let ReadPolicy { required, majority_due, .. } = self.read_policy;
-        if required { Some(self.deadline()) } else { majority_due }
+    fn finish_hints(&mut self, cx: &mut Context) -> Status {
+        let Stage::ReadingHints(_, policy, known) = &mut self.stage else { return Status::Running };
+        let (policy, known) = (*policy, mem::take(known));
+        self.start_read(policy, known, cx)
     }
 
-    fn start_read(&mut self, cx: &mut Context) -> Status {
-        let n = self.route.slots.len();
-        let needed = if self.reads_until().is_some() { Consistency::Quorum.of(n) } else { n };
+    fn start_read(&mut self, policy: ReadPolicy, known: Known, cx: &mut Context) -> Status {
+        let (n, until) = (self.route.slots.len(), policy.until(self.deadline()));
+        let needed = if until.is_some() { Consistency::Quorum.of(n) } else { n };
         let ClientWrite { ref key, strict, trace, .. } = self.write;
         let route = self.route.clone();
         let mut read = QuorumRead::new(self.op, route, key.clone(), needed, strict, trace, cx);
-        read.precede_write(self.read_policy.as_digest);
-        if self.read_policy.majority_due.is_some() {
+        read.precede_write(policy.as_digest);
+        if policy.majority_due.is_some() {
             read.skip_hints();
         }
-        if !self.read_policy.required {
+        if !policy.required {
             read.skip_away(cx);
             read.seek_confirmed();
         }
-        self.has_read = true;
         read.ask_enough(cx);
         // Under load all peers are slow, and hedging every write would add to that load. The hedge
         // must still have time to be answered.
         let now = cx.env.now.mono;
-        let half = self.reads_until().map_or(0, |until| until.micros_since(now) / 2);
+        let half = until.map_or(0, |until| until.micros_since(now) / 2);
         let delay = read.hedge_delay(cx).min(half).max(cx.env.config.tuning.hedge_min);
         self.timer.reset(now.after_micros(delay), &mut cx.env);
-        self.stage = Stage::Reading(read);
+        self.stage = Stage::Reading(read, policy, known);
         self.check_quorum(cx)
     }
 
-    /// Ends the read, if any. A replica then waits for its local copy; any other node has none.
-    fn start_applying(&mut self, cx: &mut Context) -> Status {
-        let mut local = None;
-        if let Stage::Reading(mut read) = mem::replace(&mut self.stage, Stage::Applying) {
-            local = read.take_local();
-            self.round = self.round.min(read.round());
-            self.check = self.check.after_reading(read.has_majority());
-            let (merged, digest) = read.finish();
-            merged.into_iter().for_each(|merged| self.add_to_base(merged));
-            self.digest = digest;
-        }
+    fn finish_read(&mut self, cx: &mut Context) -> Status {
+        let Stage::Reading(read, _, known) = &mut self.stage else { return Status::Running };
+        self.round = self.round.min(read.round());
+        let check = self.write.check_after_reading(read.has_majority());
+        let (local, (merged, digest)) = (read.take_local(), read.finish());
+        merged.into_iter().for_each(|merged| known.add(merged));
+        let findings = Findings { known: mem::take(known), digest, check };
+        self.load(Next::Apply(findings), local, cx)
+    }
+
+    /// A replica waits for its local copy, which it may have decoded before. Any other node has none.
+    fn load(&mut self, next: Next, decoded: Option<Decoded>, cx: &mut Context) -> Status {
+        self.stage = Stage::Loading(next);
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
         }
-        cx.store
-            .submit(RecordId::own(self.route.partition, self.key()), Task::Write(self.op, local));
+        let id = RecordId::own(self.route.partition, self.key());
+        cx.store.submit(id, Task::Write(self.op, decoded));
         Status::Running
-    }
-
-    fn add_to_base(&mut self, record: Arc<Record>) {
-        if !record.is_empty() {
-            let merged = self.base.as_ref().map(|base| Arc::new(base.merge(&record)));
-            self.base = merged.or(Some(record));
-        }
     }
 
     fn apply(&mut self, local: &Record, cx: &mut Context) -> Status {
@@ -507,57 +461,27 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
-        if self.check == MajorityCheck::NotPassed && !self.has_read && self.offer.is_none() {
-            return self.start_offer(local, cx).unwrap_or_else(|| self.read_instead(cx));
-        }
-        let unseen = self.base.as_deref().filter(|base| !local.contains(base));
-        let base = unseen.map_or(Cow::Borrowed(local), |base| Cow::Owned(local.merge(base)));
-        if self.should_read_context(&base)
-            && let Some(due) = majority_read_due(&self.route, self.key(), self.deadline(), cx)
-        {
-            self.read_policy.majority_due = Some(due);
-            return self.start_read(cx);
-        }
-        let digest = self.digest.as_ref().filter(|digest| !digest.is_within(&base));
-        let digest = digest.map(|digest| digest.merge(&Digest::of(&base)));
-        let (offer, checked) = (self.offer.as_deref(), self.check == MajorityCheck::Passed);
-        if let Some(applied) = offer.and_then(|it| it.confirm(&base, digest.as_ref(), checked)) {
-            self.check = MajorityCheck::Passed;
-            return self.replicate(applied, cx);
-        }
-        if digest.as_ref().is_some_and(|digest| self.write.is_retry(digest)) {
-            return Status::NeedsValues;
-        }
-        // An unchecked record must not displace the offer, which has the better history.
-        let supersedes = checked && !cx.env.has(SeededDefect::OfferNotSuperseded);
-        let kind = offer.filter(|_| supersedes).map_or(DotKind::Plain, |it| DotKind::After(it.dot));
-        let digest = digest.as_ref();
-        match self.write.apply(local, &base, digest, kind, &self.route, &mut self.check, cx) {
-            Ok(applied) => {
-                if self.may_be_stored()
-                    && !applied.replaced
-                    && !base.seen().covers(applied.dot)
-                    && let Some(request) = self.write.put.request
-                {
-                    cx.env.event(WorkerEvent::OfferRetried(request));
-                }
-                self.replicate(applied, cx)
-            }
+        let Stage::Loading(next) = &self.stage else { return Status::Running };
+        let findings = match next {
+            Next::Offer => return self.start_offer(local, cx),
+            Next::Apply(findings) => findings,
+            Next::ApplyOrRead => match ReadPolicy::for_context(&self.write, local, &self.route, cx)
+            {
+                Some(policy) => return self.start_read(policy, Known::default(), cx),
+                None => &Findings::default(),
+            },
+        };
+        let has_merged = findings.known.record.is_some() || findings.digest.is_some();
+        match findings.apply(&self.write, local, &self.route, cx) {
+            Ok(Some(applied)) => self.replicate(applied, has_merged, cx),
+            Ok(None) => Status::NeedsValues,
             Err(reason) => self.reject(reason, &mut cx.env),
         }
     }
 
-    /// Whether the context covers a write that `base` has not seen, and nothing was read yet.
-    /// Superseding that write unseen would drop its history, and with it the safety of its retries.
-    fn should_read_context(&self, base: &Record) -> bool {
-        let is_ahead = |context: &VersionVector| !base.seen().covers_all(context);
-        self.write.consistency != Consistency::One
-            && !self.has_read
-            && self.write.put.context.as_ref().is_some_and(is_ahead)
-    }
-
-    fn replicate(&mut self, applied: Applied, cx: &mut Context) -> Status {
-        let Applied { record, dot, replaced } = applied;
+    /// `has_merged` says whether the record may include data that the local copy lacks.
+    fn replicate(&mut self, applied: Applied, has_merged: bool, cx: &mut Context) -> Status {
+        let Applied { record, dot, replaced, check } = applied;
         let ClientWrite { ref key, consistency, strict, deadline, trace, .. } = self.write;
         let majority_due = match consistency {
             Consistency::One => cx.env.now.mono,
@@ -566,7 +490,7 @@ impl PutRequest {
         // A replica that has never opened a GC round takes the lowest round that was merged into it,
         // and that may have dropped since the write began.
         self.round = self.round.min(cx.gc.own_round(self.route.partition));
-        if self.base.is_some() || self.digest.is_some() {
+        if has_merged {
             cx.note_merged_round(self.route.partition, self.round);
         }
         let plan = ReplicationPlan {
@@ -581,11 +505,13 @@ impl PutRequest {
             deadline,
             trace,
         };
-        let replication = match (&self.stage, &self.offer) {
-            (Stage::Offering, Some(offer)) => Replication::after_offer(plan, &offer.calls, cx),
+        let replication = match &self.stage {
+            Stage::Offering(offer) => Replication::after_offer(plan, &offer.calls, cx),
             _ => Replication::start(plan, &[], cx),
         };
-        self.stage = Stage::Replicating(Written { replication, dot, replaced, majority_due });
+        let offered = self.offered();
+        let written = Written { replication, dot, replaced, check, offered, majority_due };
+        self.stage = Stage::Replicating(written);
         self.on_write_progress(&mut cx.env)
     }
 
@@ -600,7 +526,7 @@ impl PutRequest {
             hints: acks.holders(|ask| ask.hint),
             placement: self.route.view.newest().tag().number,
         };
-        if self.check.is_unchecked(acks.has_majority()) {
+        if written.check.is_unchecked(acks.has_majority()) {
             origin.reply_unchecked(receipt, env);
         } else {
             origin.reply(Outcome::Written(receipt), env);
@@ -611,76 +537,75 @@ impl PutRequest {
 /// Offers.
 impl PutRequest {
     pub fn on_offer_reply(&mut self, ask: usize, answer: &OfferAnswer, cx: &mut Context) -> Status {
-        let (Stage::Offering, Some(offer)) = (&self.stage, &mut self.offer) else {
-            return Status::Running;
-        };
+        let Stage::Offering(offer) = &mut self.stage else { return Status::Running };
         let partition = self.route.partition;
         if answer.is_match() {
-            let applied = Applied { record: offer.record.clone(), dot: offer.dot, replaced: false };
+            let applied = offer.sent.applied.clone();
+            let has_merged = !offer.local.is_empty() || offer.digest.is_some();
             cx.epochs.offers.on_outcome(partition, OfferOutcome::Matched, &cx.env);
-            self.check = MajorityCheck::Passed;
             self.timer.reset(self.write.deadline, &mut cx.env);
-            return self.replicate(applied, cx);
+            return self.replicate(applied, has_merged, cx);
         }
         offer.cancel(ask, cx);
         if let OfferAnswer::Refused(sealed, round) = answer
             && !cx.is_below_drained(partition, *round)
-            && let Ok(new) = Digest::open(sealed, partition, &self.write.key)
+            && let Ok(theirs) = Digest::open(sealed, partition, &self.write.key)
         {
-            let counts_twice = cx.env.has(SeededDefect::FirstRefusalDecides);
-            offer.refusals += 1 + usize::from(counts_twice);
+            offer.on_refusal(theirs, cx);
             self.round = self.round.min(*round);
-            let merged = self.digest.as_ref().map(|old| old.merge(&new));
-            self.digest = Some(Box::new(merged.unwrap_or(new)));
         }
-        let may_match = offer.may_be_stored() && offer.calls.iter().any(Option::is_some);
+        let may_match = offer.sent.may_be_stored() && offer.calls.iter().any(Option::is_some);
         if may_match { Status::Running } else { self.give_up_offer(cx) }
     }
 
     /// The request has ended.
     pub fn close_offer(&self, cx: &mut Context) {
-        if let Some(offer) = &self.offer {
-            cx.epochs.offers.on_request_ended(self.route.partition, offer.dot, &cx.env);
+        if let Some(dot) = self.offered() {
+            cx.epochs.offers.on_request_ended(self.route.partition, dot, &cx.env);
         }
     }
 
-    /// Whether a peer may store an offer of this write.
-    fn may_be_stored(&self) -> bool {
-        self.offer.as_deref().is_some_and(SentOffer::may_be_stored)
+    fn offered(&self) -> Option<Dot> {
+        match &self.stage {
+            Stage::Replicating(written) => written.offered,
+            stage => stage.offer().map(|offer| offer.applied.dot),
+        }
     }
 
-    /// Returns `None` if the write cannot be offered after all.
-    fn start_offer(&mut self, local: &Record, cx: &mut Context) -> Option<Status> {
-        let (write, route, base) = (&self.write, &self.route, Digest::of(local));
-        let due = offer_due(write, route, cx).filter(|_| !write.is_retry(&base))?;
-        let check = &mut MajorityCheck::Passed;
-        let applied = write.apply(local, local, None, DotKind::Offer, route, check, cx).ok()?;
-        self.round = self.round.min(cx.gc.own_round(route.partition));
-        let offer = SentOffer::send(self.op, write, applied, base, self.round, route, cx);
-        (self.stage, self.offer) = (Stage::Offering, Some(Box::new(offer)));
-        self.add_to_base(Arc::new(local.clone()));
-        self.timer.reset(due, &mut cx.env);
-        Some(Status::Running)
+    /// Whether a peer may store an offer of this write, which has not been applied.
+    fn may_be_stored(&self) -> bool {
+        self.stage.offer().is_some_and(SentOffer::may_be_stored)
+    }
+
+    fn start_offer(&mut self, local: &Record, cx: &mut Context) -> Status {
+        let round = self.round.min(cx.gc.own_round(self.route.partition));
+        if let Some(due) = offer_due(&self.write, &self.route, cx)
+            && let Some(offer) =
+                OpenOffer::send(self.op, &self.write, local, round, &self.route, cx)
+        {
+            (self.stage, self.round) = (Stage::Offering(Box::new(offer)), round);
+            self.timer.reset(due, &mut cx.env);
+            return Status::Running;
+        }
+        self.begin(Attempt::WithoutOffer, Known::default(), cx)
     }
 
     fn give_up_offer(&mut self, cx: &mut Context) -> Status {
-        if let Some(offer) = &mut self.offer {
-            (0..offer.calls.len()).for_each(|target| offer.cancel(target, cx));
-        }
-        let outcome =
-            if self.may_be_stored() { OfferOutcome::Abandoned } else { OfferOutcome::Refused };
+        let Stage::Offering(offer) = &mut self.stage else { return Status::Running };
+        (0..offer.calls.len()).for_each(|target| offer.cancel(target, cx));
+        let outcome = if offer.sent.may_be_stored() {
+            OfferOutcome::Abandoned
+        } else {
+            OfferOutcome::Refused
+        };
         cx.epochs.offers.on_outcome(self.route.partition, outcome, &cx.env);
-        if self.digest.is_none() {
-            return self.read_instead(cx);
+        let mut known = Known { record: None, offer: Some(Box::new(offer.sent.clone())) };
+        known.add(Arc::new(mem::take(&mut offer.local)));
+        let digest = offer.digest.take();
+        if digest.is_none() {
+            return self.begin(Attempt::WithoutOffer, known, cx);
         }
-        self.check = MajorityCheck::Passed;
         self.timer.reset(self.write.deadline, &mut cx.env);
-        self.start_applying(cx)
-    }
-
-    fn read_instead(&mut self, cx: &mut Context) -> Status {
-        let due = majority_read_due(&self.route, self.key(), self.deadline(), cx);
-        self.read_policy.majority_due = due;
-        self.start_read(cx)
+        self.load(Next::Apply(Findings { known, digest, check: MajorityCheck::Passed }), None, cx)
     }
 }

@@ -177,8 +177,8 @@ impl QuorumRead {
     }
 
     /// Ends the read. Returns the merge of the records that it received, and that of the digests.
-    pub fn finish(self) -> (Option<Arc<Record>>, Option<Box<Digest>>) {
-        (self.merged, self.digest)
+    pub fn finish(&mut self) -> (Option<Arc<Record>>, Option<Box<Digest>>) {
+        (self.merged.take(), self.digest.take())
     }
 
     pub fn progress(&self) -> ReadProgress {

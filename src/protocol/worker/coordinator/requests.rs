@@ -568,10 +568,10 @@ impl Coordinator {
                     self.read_repair.repair(get.read(), cx);
                 }
             }
-            Some(Request::Put(put)) if status == Status::NeedsValues => {
+            Some(Request::Put(mut put)) if status == Status::NeedsValues => {
                 let op = self.next_op();
-                let (put, status) = put.restart(op, cx);
-                self.insert(op, Request::Put(Box::new(put)), status, cx);
+                let status = put.restart(op, cx);
+                self.insert(op, Request::Put(put), status, cx);
             }
             Some(Request::Put(put)) => {
                 put.close_offer(cx);

@@ -33,12 +33,13 @@ pub struct ClientWrite {
 }
 
 /// The result of applying a write.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Applied {
     pub record: Record,
     pub dot: Dot,
     /// Whether this is a retry of a request that a later write has replaced.
     pub replaced: bool,
+    pub check: MajorityCheck,
 }
 
 /// How a new dot relates to offers.
@@ -54,6 +55,14 @@ impl ClientWrite {
     /// Whether the write is meant to replace every earlier write of its key.
     pub fn needs_majority_check(&self) -> bool {
         self.put.context.is_none() && (self.strict || self.consistency != Consistency::One)
+    }
+
+    pub fn check_after_reading(&self, majority_answered: bool) -> MajorityCheck {
+        match (self.needs_majority_check(), majority_answered) {
+            (false, _) => MajorityCheck::NotRequired,
+            (true, true) => MajorityCheck::Passed,
+            (true, false) => MajorityCheck::NotPassed,
+        }
     }
 
     /// Why the write cannot reach enough zones, if that is known before it starts.
@@ -89,13 +98,13 @@ impl ClientWrite {
         digest: Option<&Digest>,
         kind: DotKind,
         route: &Route,
-        check: &mut MajorityCheck,
+        mut check: MajorityCheck,
         cx: &mut Context,
     ) -> Result<Applied, Reason> {
         if digest.is_none()
-            && let Some((dot, replaced)) = self.earlier_attempt(base, check)?
+            && let Some((dot, replaced)) = self.earlier_attempt(base, &mut check)?
         {
-            return Ok(Applied { record: base.clone(), dot, replaced });
+            return Ok(Applied { record: base.clone(), dot, replaced, check });
         }
         let seen = digest.map_or(base.seen(), Digest::seen);
         let expiry = self.put.ttl_ms.map(|ttl| cx.env.expiry_clock().expiry(cx.env.now, ttl));
@@ -116,7 +125,7 @@ impl ClientWrite {
         let content = self.put.value.clone().map_or(Content::Tombstone, Content::Value);
         let sibling = Sibling { dot, content, expiry, request: self.put.request };
         // History in a record proves that the level has risen, even before this node hears of it.
-        let (level, checked) = (route.view.feature_level(), *check == MajorityCheck::Passed);
+        let (level, checked) = (route.view.feature_level(), check == MajorityCheck::Passed);
         let mut record = if cx.env.has(SeededDefect::LoseContext) {
             base.write(&VersionVector::default(), sibling)
         } else if let Some(digest) = digest {
@@ -132,7 +141,7 @@ impl ClientWrite {
             record = record.merge(&Record::only_seen(covered));
         }
         check_limits(base, &record, &cx.env.config.tuning)?;
-        Ok(Applied { record, dot, replaced: false })
+        Ok(Applied { record, dot, replaced: false, check })
     }
 
     /// If `base` shows that the request was written before: the dot for its receipt, and whether a
@@ -154,7 +163,7 @@ impl ClientWrite {
         // A sibling beside the first attempt may be older or newer than the request. It stays, so
         // this write does not replace everything that came before it.
         if replaced.is_none() && base.unreplaced().iter().any(|it| it.request != Some(request)) {
-            *check = check.after_reading(false);
+            *check = self.check_after_reading(false);
         }
         Ok(Some((before.dot, replaced.is_some())))
     }

@@ -1,0 +1,78 @@
+//! What a write has learned about its key besides the local copy, and how it is applied to that.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::majority_check::MajorityCheck;
+use super::offer::SentOffer;
+use super::write::{Applied, ClientWrite, DotKind};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::op::Reason;
+use crate::protocol::record::Record;
+use crate::protocol::record::digest::Digest;
+use crate::protocol::worker::interface::WorkerEvent;
+use crate::protocol::worker::services::{Context, Route};
+
+/// What a write carries from one stage to the next until it is applied.
+#[derive(Debug, Default)]
+pub struct Known {
+    /// The merge of the records that it has read, unless all were empty.
+    pub record: Option<Arc<Record>>,
+    /// Its offer, if that ended without a match.
+    pub offer: Option<Box<SentOffer>>,
+}
+
+impl Known {
+    pub fn add(&mut self, record: Arc<Record>) {
+        if !record.is_empty() {
+            let merged = self.record.as_ref().map(|known| Arc::new(known.merge(&record)));
+            self.record = merged.or(Some(record));
+        }
+    }
+}
+
+/// The result of a finished read, or of a refused offer.
+#[derive(Debug, Default)]
+pub struct Findings {
+    pub known: Known,
+    /// What the peers that answered with a digest store.
+    pub digest: Option<Box<Digest>>,
+    pub check: MajorityCheck,
+}
+
+impl Findings {
+    /// Returns `None` if the write is a retry whose values only the peers have.
+    pub fn apply(
+        &self,
+        write: &ClientWrite,
+        local: &Record,
+        route: &Route,
+        cx: &mut Context,
+    ) -> Result<Option<Applied>, Reason> {
+        let unseen = self.known.record.as_deref().filter(|known| !local.contains(known));
+        let base = unseen.map_or(Cow::Borrowed(local), |known| Cow::Owned(local.merge(known)));
+        let digest = self.digest.as_ref().filter(|digest| !digest.is_within(&base));
+        let digest = digest.map(|digest| digest.merge(&Digest::of(&base)));
+        let (offer, checked) = (self.known.offer.as_deref(), self.check == MajorityCheck::Passed);
+        if let Some(applied) = offer.and_then(|it| it.confirm(&base, digest.as_ref(), checked)) {
+            return Ok(Some(applied));
+        }
+        if digest.as_ref().is_some_and(|digest| write.is_retry(digest)) {
+            return Ok(None);
+        }
+        // An unchecked record must not displace the offer, which has the better history.
+        let supersedes = checked && !cx.env.has(SeededDefect::OfferNotSuperseded);
+        let kind = offer
+            .filter(|_| supersedes)
+            .map_or(DotKind::Plain, |it| DotKind::After(it.applied.dot));
+        let applied = write.apply(local, &base, digest.as_ref(), kind, route, self.check, cx)?;
+        if offer.is_some_and(SentOffer::may_be_stored)
+            && !applied.replaced
+            && !base.seen().covers(applied.dot)
+            && let Some(request) = write.put.request
+        {
+            cx.env.event(WorkerEvent::OfferRetried(request));
+        }
+        Ok(Some(applied))
+    }
+}

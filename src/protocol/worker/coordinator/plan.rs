@@ -1,0 +1,95 @@
+//! How a write learns about earlier writes of its key. The first row that applies decides.
+//!
+//! | The write | Plan | Reads |
+//! |---|---|---|
+//! | can be [offered](super::offer) | `Offer` | a majority, through the offer |
+//! | is strict, was forwarded again, or has a context from the future | `Read` | a majority, or fails |
+//! | needs the majority check, or needs two zones and has no complete local copy | `Read` | a majority, for a bounded time |
+//! | has no complete local copy | `Read` | whatever answers at once |
+//! | is any other | `Apply` | a majority, if its context is ahead of the local copy |
+
+use super::majority_check::majority_read_due;
+use super::offer::offer_due;
+use super::write::ClientWrite;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::quorum::Consistency;
+use crate::protocol::record::{Record, VersionVector};
+use crate::protocol::worker::services::{Context, Route};
+use crate::protocol::zones::MinZones;
+use crate::types::Mono;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Plan {
+    Offer,
+    Read(ReadPolicy),
+    Apply,
+}
+
+/// Why a plan is chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    First,
+    /// The offer could not be made, or no peer answered it.
+    WithoutOffer,
+    /// Digests have shown that the write is a retry, which needs the values.
+    WithValues,
+}
+
+/// How a write reads before it is applied.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadPolicy {
+    /// Whether the write fails unless a majority answers.
+    pub required: bool,
+    /// Until when a majority of the replicas themselves is awaited, if it is.
+    pub majority_due: Option<Mono>,
+    /// Whether peers are asked for digests in place of their records.
+    pub as_digest: bool,
+}
+
+impl Plan {
+    pub fn choose(write: &ClientWrite, attempt: Attempt, route: &Route, cx: &Context) -> Self {
+        if attempt == Attempt::First && offer_due(write, route, cx).is_some() {
+            return Self::Offer;
+        }
+        let (context, key) = (write.put.context.as_ref(), &write.key);
+        let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
+        let required = write.strict || write.again || context.is_some_and(is_far);
+        let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, key);
+        // A write to two zones is not forwarded during an upgrade, but still needs the key's history.
+        let majority_due =
+            if write.needs_majority_check() || write.min_zones == MinZones::Two && !in_sync {
+                majority_read_due(route, key, write.deadline, cx)
+            } else if required || !in_sync {
+                None
+            } else {
+                return Self::Apply;
+            };
+        let as_digest = attempt != Attempt::WithValues
+            && context.is_none()
+            && cx.env.has_level(FeatureLevel::LARGE_DATA);
+        Self::Read(ReadPolicy { required, majority_due, as_digest })
+    }
+}
+
+impl ReadPolicy {
+    /// The read that is needed if the context covers a write that the local copy has not seen.
+    /// Superseding that write unseen would drop its history, and with it the safety of its retries.
+    pub fn for_context(
+        write: &ClientWrite,
+        local: &Record,
+        route: &Route,
+        cx: &Context,
+    ) -> Option<Self> {
+        let context = write.put.context.as_ref()?;
+        if write.consistency == Consistency::One || local.seen().covers_all(context) {
+            return None;
+        }
+        let due = majority_read_due(route, &write.key, write.deadline, cx)?;
+        Some(Self { required: false, majority_due: Some(due), as_digest: false })
+    }
+
+    /// Until when reading goes on; none if the write takes whatever answers at once.
+    pub fn until(self, deadline: Mono) -> Option<Mono> {
+        if self.required { Some(deadline) } else { self.majority_due }
+    }
+}
