@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::schedule::{Schedule, may_answer};
+use super::schedule::Schedule;
 use super::trees::MerkleTrees;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::worker::continuation::{Goal, Timer};
@@ -103,7 +103,7 @@ impl CatchUp {
     ) {
         self.is_armed = false;
         for (&node, peer) in &mut self.peers {
-            if cx.rpc.peers.is_away(node) {
+            if !cx.rpc.peers.should_send(node) {
                 (peer.renewed, peer.backoff_ms) = (None, 0);
             } else if peer.is_pass_due(cx.env.now.mono) {
                 peer.marks.retain(|&it, mark| mark.lag(node, it).applies(trees, &cx.env));
@@ -114,7 +114,7 @@ impl CatchUp {
         for (&node, peer) in &mut self.peers {
             peer.request_sessions(node, schedule, cx);
         }
-        if self.peers.keys().any(|&node| !cx.rpc.peers.is_away(node)) {
+        if self.peers.keys().any(|&node| cx.rpc.peers.should_send(node)) {
             self.arm(&mut cx.env);
         }
     }
@@ -181,7 +181,7 @@ impl Peer {
     }
 
     fn request_sessions(&mut self, node: NodeId, schedule: &mut Schedule, cx: &mut Context) {
-        let is_slow = cx.rpc.peers.is_either_slow(node, &cx.env);
+        let is_slow = cx.rpc.peers.should_throttle(node);
         let pause_ms = SLOW_PAUSE_MS * cx.env.config.workers as u64;
         if is_slow && cx.env.now.mono < self.last_session.after_millis(pause_ms) {
             return;
@@ -189,7 +189,7 @@ impl Peer {
         let share = schedule.width.sessions() / SESSIONS_DIVISOR;
         let limit = if self.is_failing || is_slow { 1 } else { share };
         while cx.env.conditions.confirmed
-            && may_answer(node, cx)
+            && cx.rpc.peers.should_repair(node, &cx.env)
             && schedule.queue.catch_ups_with(node) < limit
             && let Some(lane) = self.pass.pop()
         {

@@ -172,7 +172,7 @@ impl AntiEntropy {
             let running: BTreeSet<Goal> = self.sessions.values().map(Session::goal).collect();
             let next = self.schedule.queue.begin(|goal| running.contains(&goal));
             let Some((goal, node)) = next else { break };
-            if !schedule::may_answer(node, cx) {
+            if !cx.rpc.peers.should_repair(node, &cx.env) {
                 // Thousands of exchanges may wait for this peer, and each would hold a session
                 // until it timed out. Their owners request them again.
                 self.schedule.queue.ended(goal, node);

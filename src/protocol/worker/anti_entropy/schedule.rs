@@ -31,7 +31,7 @@ pub struct Schedule {
 
 impl Schedule {
     pub fn request(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
-        if may_answer(node, cx) && self.queue.push(goal, node) {
+        if cx.rpc.peers.should_repair(node, &cx.env) && self.queue.push(goal, node) {
             cx.env.signal(Signal::SessionWanted);
         }
     }
@@ -60,7 +60,7 @@ impl Schedule {
     /// Compares with a peer that has come back, once its hints have been replayed.
     pub fn on_peer_timer(&mut self, node: NodeId, has_hints: bool, cx: &mut Context) {
         self.delayed.remove(&node);
-        if !cx.rpc.peers.is_reachable(node) {
+        if !cx.rpc.peers.should_ask(node) {
             return;
         }
         if has_hints {
@@ -102,7 +102,7 @@ impl Schedule {
     fn compare(&mut self, node: NodeId, is_owed: bool, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
         let leads = is_owed || view.name_of(node).is_some_and(|name| view.name < *name);
-        if !leads || !cx.rpc.peers.is_reachable(node) {
+        if !leads || !cx.rpc.peers.should_ask(node) {
             return;
         }
         let overlap = Overlap::new(&view, node);
@@ -112,11 +112,6 @@ impl Schedule {
             }
         }
     }
-}
-
-/// Whether a peer can be expected to answer. The reachability of a fenced node is never updated.
-pub fn may_answer(node: NodeId, cx: &Context) -> bool {
-    cx.rpc.peers.is_reachable(node) && !cx.env.is_unknown_peer(node)
 }
 
 fn arm_delay(timer: Timer, cx: &mut Context) {

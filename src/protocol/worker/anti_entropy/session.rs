@@ -18,7 +18,7 @@ use super::batch::Batch;
 use super::overlap::Overlap;
 use super::page::{LocalPage, open_records};
 use super::rate_limit::{Overhead, RateLimit, Reservation, weight};
-use super::schedule::{Schedule, may_answer};
+use super::schedule::Schedule;
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
 use crate::protocol::defect::SeededDefect;
@@ -379,7 +379,10 @@ impl Session {
     fn retry(&mut self, end: End, cx: &Context) -> Step {
         self.failures += 1;
         self.stage = Stage::Paused;
-        if self.walk.is_none() || self.failures >= ATTEMPTS_MAX || !may_answer(self.peer, cx) {
+        if self.walk.is_none()
+            || self.failures >= ATTEMPTS_MAX
+            || !cx.rpc.peers.should_repair(self.peer, &cx.env)
+        {
             return Step::End(end);
         }
         Step::Pause(cx.env.now.mono.after_millis(ATTEMPT_DELAY_MS))

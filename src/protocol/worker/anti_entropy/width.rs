@@ -28,9 +28,9 @@ impl Width {
     /// A read, a call or a commit has ended.
     pub fn on_step(&mut self, began: Mono, peer: NodeId, ends_partition: bool, cx: &mut Context) {
         let (now, micros) = (cx.env.now.mono, cx.env.now.mono.micros_since(began));
-        if self.window.shrink_if_late(micros, cx.distance()) {
+        if self.window.shrink_if_late(micros, cx.rpc.peers.farthest(&cx.env)) {
             self.grows_from = self.grows_from.max(now.after_micros(micros));
-        } else if ends_partition && now >= self.grows_from && cx.rpc.peers.is_distant(peer) {
+        } else if ends_partition && now >= self.grows_from && cx.rpc.peers.distance(peer) > 0 {
             let fitting = cx.env.config.tuning.commit_bytes_max / SESSION_BYTES;
             self.window.grow(fitting.clamp(SESSIONS_MIN, SESSIONS_MAX) - SESSIONS_MIN);
             cx.env.signal(Signal::SessionWanted);

@@ -31,7 +31,7 @@ use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{
-    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit,
+    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Prefer,
 };
 use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Key, Mono, NodeId, Partition, TraceContext};
@@ -315,10 +315,8 @@ impl Forwarder {
     ) {
         if let Some(forwarded) = self.writes.get(&op) {
             let (now, deadline, peers) = (cx.env.now.mono, forwarded.write.deadline, &cx.rpc.peers);
-            let is_better =
-                |next| !peers.is_reachable(to) || peers.is_slow(to) && !peers.is_slow(next);
             let can_take_over = now >= forwarded.moves_on_at
-                && forwarded.candidates.iter().any(|&it| peers.is_reachable(it) && is_better(it))
+                && peers.should_replace(to, &forwarded.candidates)
                 && forwarded.survives_late_attempt(&cx.env);
             if !can_take_over && now < deadline {
                 cx.rpc.peers.check_alive(to, &mut cx.env);
@@ -338,7 +336,7 @@ impl Forwarder {
             forwarded.candidates.retain(|&candidate| candidate != node);
             forwarded.silent.push(node);
         }
-        let all_gone = forwarded.silent.iter().all(|&node| cx.rpc.peers.is_away(node));
+        let all_gone = forwarded.silent.iter().all(|&node| !cx.rpc.peers.should_send(node));
         let may_retry = !forwarded.silent.is_empty()
             && (all_gone || forwarded.survives_late_attempt(&cx.env))
             && cx.env.now.mono < forwarded.write.deadline;
@@ -369,7 +367,7 @@ impl Forwarder {
     fn forward(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let is_busy = self.writes.len() > 1;
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
-        let Some(to) = forwarded.next_candidate(cx) else {
+        let Some(to) = cx.rpc.peers.best(&forwarded.candidates) else {
             return self.coordinate_here(op, coordinator, cx);
         };
         if !can_forward(&forwarded.write, &cx.env) {
@@ -427,7 +425,7 @@ impl Forwarder {
                 cx.env.arm(due, Timer::ForwardSession(to, partition.lane()));
             }
         }
-        if cx.rpc.peers.is_distant(to) {
+        if cx.rpc.peers.distance(to) > 0 {
             self.outbound.keep_warm(cx);
         }
     }
@@ -477,11 +475,6 @@ impl Forwarder {
 }
 
 impl ForwardedWrite {
-    fn next_candidate(&self, cx: &Context) -> Option<NodeId> {
-        let reachable = self.candidates.iter().copied().filter(|&it| cx.rpc.peers.is_reachable(it));
-        reachable.min_by_key(|&node| cx.rpc.peers.is_slow(node))
-    }
-
     /// Whether write history recognises an attempt of this write that runs after its acknowledgement.
     fn survives_late_attempt(&self, env: &Env) -> bool {
         self.write.put.request.is_some()
@@ -529,7 +522,7 @@ fn sickness(cx: &Context) -> Option<Reason> {
     if cx.env.conditions.clock_suspect {
         return Some(Reason::NotConfirmed);
     }
-    let is_slow = cx.store.is_stalled(&cx.env) || cx.rpc.peers.is_slow(cx.env.view()?.me);
+    let is_slow = cx.store.is_stalled(&cx.env) || cx.rpc.peers.should_avoid(cx.env.view()?.me);
     is_slow.then_some(Reason::Overloaded)
 }
 
@@ -557,9 +550,7 @@ fn better_coordinators(
 /// The other replicas that are reachable, nearest first.
 fn other_replicas(partition: Partition, cx: &mut Context) -> Vec<NodeId> {
     let Some(route) = cx.env.route(partition) else { return vec![] };
-    let mut live: Vec<NodeId> = cx.rpc.peers.live_replicas(&route).collect();
-    live.sort_by_key(|&node| cx.rpc.peers.replica_rank(node, &route));
-    live
+    cx.rpc.peers.order(route.replicas(), None, Prefer::OwnZone(&route)).into_vec()
 }
 
 /// Whether this node can take a forwarded write. If not, the sender tries another node.

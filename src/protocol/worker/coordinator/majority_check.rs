@@ -40,10 +40,10 @@ pub fn majority_read_due(route: &Route, key: &Key, deadline: Mono, cx: &Context)
         if node == route.view.me {
             !cx.is_rebuilding(route.partition, key)
         } else {
-            !cx.rpc.peers.is_away(node)
+            cx.rpc.peers.should_send(node)
         }
     };
-    let replicas = route.slots.iter().filter_map(|slot| slot.1);
-    let enough = replicas.filter(|&node| can_answer(node)).count() >= majority(route.slots.len());
+    let enough =
+        route.replicas().filter(|&node| can_answer(node)).count() >= majority(route.slots.len());
     enough.then(|| silence_ends(SILENCE_MAX, deadline, &cx.env))
 }

@@ -54,14 +54,7 @@ pub struct OpenOffer {
 pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mono> {
     let (peers, env, put) = (&cx.rpc.peers, &cx.env, &write.put);
     let third = write.deadline.micros_since(env.now.mono) / 3;
-    let (longest, mut wait) = (env.config.tuning.replica_timeout.min(third), 0);
-    for node in route.others() {
-        let node = node.filter(|&it| (1..longest * 7 / 8).contains(&peers.distance(it)))?;
-        if !peers.is_reachable(node) || peers.is_either_slow(node, env) {
-            return None;
-        }
-        wait = longest.min(2 * peers.patience(node)).max(wait);
-    }
+    let wait = peers.offer_wait(route, env.config.tuning.replica_timeout.min(third))?;
     let is_plain = write.consistency == Consistency::Quorum
         && !(write.strict || write.again || write.is_last_resort)
         && put.request.is_some()

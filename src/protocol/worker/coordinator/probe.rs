@@ -20,7 +20,7 @@ use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{Context, Env, probe_answer};
+use crate::protocol::worker::services::{Context, Env, Prefer, probe_answer};
 use crate::types::{Mono, NodeId, Partition};
 
 /// The probes in progress: at most one for each scan that the node serves. An event for a probe
@@ -225,12 +225,8 @@ impl Tally {
         let counts = reads.is_home(partition) && !cx.is_any_rebuilding(partition);
         let replicas = reads.homes(partition);
         let nodes = replicas.iter().filter_map(|&member| reads.id(member));
-        let others = nodes.filter(|&node| node != view.me && cx.rpc.peers.is_reachable(node));
-        let mut candidates: Vec<NodeId> = others.collect();
-        if counts {
-            candidates.insert(cx.store.local_scan_rank(candidates.len(), &cx.env), view.me);
-        }
-        candidates.sort_by_key(|&node| cx.rpc.peers.is_slow(node));
+        let local = counts.then(|| (view.me, cx.store.is_stalled_for_scans(&cx.env)));
+        let candidates = cx.rpc.peers.order(nodes, local, Prefer::Any).into_vec();
         let size = if cx.env.has(SeededDefect::ScanFirstHome) { 1 } else { replicas.len() };
         Self { needed: consistency.of(size), candidates, pending: 0, late: 0 }
     }

@@ -378,14 +378,14 @@ impl PutRequest {
     }
 
     fn has_live_replica(&self, cx: &Context) -> bool {
-        cx.rpc.peers.live_replicas(&self.route).next().is_some()
+        cx.rpc.peers.to_ask(self.route.replicas()).next().is_some()
     }
 
     /// Asks the other replicas to read the key from their disks.
     fn probe_disks(&self, cx: &mut Context) -> Status {
         let (micros, partition) =
             (self.deadline().micros_since(cx.env.now.mono), self.route.partition);
-        let replicas: Vec<NodeId> = cx.rpc.peers.live_replicas(&self.route).collect();
+        let replicas: Vec<NodeId> = cx.rpc.peers.to_ask(self.route.replicas()).collect();
         for node in replicas {
             let purpose = Purpose::DiskProbe { op: self.op };
             let message = |call| PeerMessage::Sync(call, SyncAsk::Key(self.key().clone()));

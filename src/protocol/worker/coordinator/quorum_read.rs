@@ -22,7 +22,7 @@ use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{Decoded, OpId, Purpose, Reading, RecordId, Sender};
-use crate::protocol::worker::services::{Context, Route, stored_hash};
+use crate::protocol::worker::services::{Context, Prefer, Route, stored_hash};
 use crate::types::{Key, NodeId, RoundNumber, TraceContext};
 
 /// A read of one key in progress.
@@ -74,6 +74,12 @@ struct Candidate {
     slot: usize,
     node: NodeId,
     hint: bool,
+}
+
+impl From<Candidate> for NodeId {
+    fn from(candidate: Candidate) -> Self {
+        candidate.node
+    }
 }
 
 type Candidates = SmallVec<[Candidate; 3]>;
@@ -133,8 +139,7 @@ impl QuorumRead {
 
     /// Leaves out the peers that are away. Call it before anyone is asked.
     pub fn skip_away(&mut self, cx: &Context) {
-        let me = self.route.view.me;
-        self.candidates.retain(|who| who.node == me || !cx.rpc.peers.is_away(who.node));
+        self.candidates.retain(|who| cx.rpc.peers.should_send(who.node));
     }
 
     /// Leaves out the fallbacks. Call it before anyone is asked.
@@ -252,9 +257,7 @@ impl QuorumRead {
         // While the local copy is being read, the peers that complete the quorum are yet to be asked.
         let next = self.candidates.iter().take(self.needed).skip(self.answers.len());
         let awaited = self.outstanding().chain(next.map(|who| who.node));
-        let slowest = awaited.map(|node| cx.rpc.peers.patience(node)).max();
-        let tuning = &cx.env.config.tuning;
-        slowest.unwrap_or(0).clamp(tuning.hedge_min, tuning.replica_timeout)
+        cx.rpc.peers.hedge_delay(awaited, &cx.env)
     }
 
     /// Asks enough candidates for a quorum if all of them answer. It first waits for the local copy,
@@ -281,7 +284,7 @@ impl QuorumRead {
             self.read_local(ask, RecordId { hint_for, partition, key }, cx);
             return true;
         }
-        if cx.rpc.peers.is_down(who.node, &cx.env) {
+        if !cx.rpc.peers.should_wait(who.node, &cx.env) {
             self.on_failed(ask);
             return true;
         }
@@ -474,14 +477,12 @@ fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Candidate
     let own = route.own.filter(|_| !cx.is_rebuilding(route.partition, key));
     let others = route.slots.iter().enumerate().filter(|&(slot, _)| Some(slot) != route.own);
     let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));
-    let (mut up, down): (Candidates, Candidates) =
-        others.partition(|who| peers.is_reachable(who.node));
-    up.sort_by_key(|who| (peers.replica_rank(who.node, route), who.slot));
-    let mut all = up;
-    if let Some(slot) = own {
-        all.insert(cx.store.local_rank(all.len(), &cx.env), replica(slot, route.view.me));
+    let local = own.map(|slot| (replica(slot, route.view.me), cx.store.is_stalled(&cx.env)));
+    let mut all = peers.order(others.clone(), local, Prefer::OwnZone(route));
+    if all.len() == route.slots.len() {
+        return all;
     }
-    all.sort_by_key(|who| peers.is_slow(who.node));
+    let down: Candidates = others.filter(|who| !peers.should_ask(who.node)).collect();
     if !strict && !down.is_empty() {
         let fallbacks = peers.live_fallbacks(route, route.view.reads_place());
         for &Candidate { slot, .. } in &down {

@@ -39,7 +39,7 @@ impl ReadRepair {
                 cx.env.stats.repairs_sent += 1;
                 let incoming = Incoming { record: merged.clone(), sealed: None, round };
                 cx.store.submit(RecordId::own(partition, key), Task::Merge(incoming, Waiter::None));
-            } else if cx.rpc.peers.is_reachable(node) && self.begin(node, key) {
+            } else if cx.rpc.peers.should_ask(node) && self.begin(node, key) {
                 cx.env.stats.repairs_sent += 1;
                 let record = merged.seal(partition, key);
                 let message = write_message(key.clone(), record, None, round, false);

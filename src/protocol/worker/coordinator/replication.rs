@@ -93,10 +93,10 @@ impl Replication {
                 Some(node) if node == me => {
                     this.acks.add(at, node, false, target.versions);
                 }
-                Some(node) if !cx.rpc.peers.is_away(node) => {
+                Some(node) if cx.rpc.peers.should_send(node) => {
                     let ask = this.acks.add(at, node, false, target.versions);
                     this.send(ask, cx);
-                    if !cx.rpc.peers.is_reachable(node) {
+                    if !cx.rpc.peers.should_ask(node) {
                         this.acks[ask].overdue = true;
                         this.schedule_resend(ask, &mut cx.env);
                         this.fall_back(ask, AskState::Late, cx);
@@ -264,7 +264,7 @@ impl Replication {
     /// Sends the record again to a node that refused it temporarily, if it is still needed.
     pub fn retry(&mut self, ask: usize, cx: &mut Context) {
         let Ask { target, node, state, .. } = self.acks[ask];
-        if self.acks.wanted(target).is_empty() || cx.rpc.peers.is_away(node) {
+        if self.acks.wanted(target).is_empty() || !cx.rpc.peers.should_send(node) {
             self.on_failed(ask, cx);
         } else if state.is_open() {
             self.send(ask, cx);
@@ -458,7 +458,8 @@ impl Replication {
         let rank = |&node: &NodeId| {
             let zone = zones::of_node(route, place, node);
             let mut replicas = zones::replicas(route, place);
-            let has_copy = replicas.any(|it| it.1 == zone && zones::is_up(it.0, route, cx));
+            let has_copy =
+                replicas.any(|it| it.1 == zone && cx.rpc.peers.counts_for_zone(it.0, &cx.env));
             (cx.rpc.peers.fallback_rank(node, target, route), has_copy)
         };
         // The node may have been replaced since the request began.

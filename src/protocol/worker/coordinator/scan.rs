@@ -19,7 +19,7 @@ use crate::protocol::scan::{ScanFilter, ScanQuery, bound_of, exceeds};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
 use crate::protocol::worker::interface::WorkerEffect;
-use crate::protocol::worker::services::{Context, Env, Route, page_as_stored};
+use crate::protocol::worker::services::{Context, Env, Prefer, Route, page_as_stored};
 use crate::types::{Key, Mono, NodeId, Partition, RoundNumber};
 
 /// Names a malformed page in the warning about its sender.
@@ -77,18 +77,12 @@ impl PageScan {
         if route.view.feature_level() < FeatureLevel::LARGE_DATA {
             query.filter = ScanFilter::default();
         }
-        let me = route.view.me;
-        let others = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
-        let (mut up, down): (Vec<_>, Vec<_>) =
-            others.partition(|&it| cx.rpc.peers.is_reachable(it));
-        up.sort_by_key(|&node| cx.rpc.peers.is_distant(node));
-        if route.own.is_some() && !cx.is_any_rebuilding(route.partition) {
-            up.insert(cx.store.local_scan_rank(up.len(), &cx.env), me);
-        }
-        up.sort_by_key(|&node| cx.rpc.peers.is_slow(node));
-        up.extend(
-            down.into_iter().filter(|&it| !query.partial && !cx.rpc.peers.is_down(it, &cx.env)),
-        );
+        let peers = &cx.rpc.peers;
+        let counts = route.own.is_some() && !cx.is_any_rebuilding(route.partition);
+        let local = counts.then(|| (route.view.me, cx.store.is_stalled_for_scans(&cx.env)));
+        let mut candidates = peers.order(route.replicas(), local, Prefer::Near).into_vec();
+        candidates
+            .extend(route.replicas().filter(|&it| !query.partial && peers.may_return(it, &cx.env)));
         let replicas = if cx.env.has(SeededDefect::ScanFirstHome) { 1 } else { route.slots.len() };
         Self {
             op,
@@ -98,7 +92,7 @@ impl PageScan {
             round: cx.gc.own_round(route.partition),
             query,
             route,
-            candidates: up,
+            candidates,
             outstanding: vec![],
             late: vec![],
             pages: vec![],

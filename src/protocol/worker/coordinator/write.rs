@@ -77,7 +77,7 @@ impl ClientWrite {
         let needed = route.needed(self.consistency, self.strict).most();
         failure.needed = u32::try_from(needed).unwrap_or(u32::MAX);
         for target in &route.targets {
-            let is_up = zones::is_up(target, route, cx);
+            let is_up = cx.rpc.peers.counts_for_zone(target, &cx.env);
             let names = if is_up { &mut failure.reached } else { &mut failure.missing };
             names.push(target.name.clone());
         }

@@ -224,7 +224,7 @@ impl Worker {
         let Self { cx, anti_entropy, trees, .. } = self;
         let before = cx.rpc.peers.set_reach(node, reach, cx.env.now.mono);
         // A slow peer often falls silent for a moment. It keeps its marks, and is reported anyway.
-        if !cx.rpc.peers.is_either_slow(node, &cx.env) || [before, reach].contains(&Reach::Away) {
+        if !cx.rpc.peers.should_throttle(node) || [before, reach].contains(&Reach::Away) {
             anti_entropy.catch_up.verify(Some(node), trees, &mut cx.env);
         }
         match reach {

@@ -75,7 +75,7 @@ impl Worker {
 
     /// The round trip to the farthest reachable member, or zero if all are near.
     pub(crate) fn distance_micros(&self) -> u64 {
-        self.cx.distance()
+        self.cx.rpc.peers.farthest(&self.cx.env)
     }
 
     /// The register partitions that are not known to be in sync with a peer.

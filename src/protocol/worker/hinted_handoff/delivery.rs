@@ -40,7 +40,7 @@ impl Deliveries {
         let (partition, hash) = (hint.partition, sealed.hash());
         let recipients = recipients(partition, target, &mut cx.env);
         let me = cx.env.view().map(|view| view.me);
-        let is_reachable = |node: &NodeId| Some(*node) == me || cx.rpc.peers.is_reachable(*node);
+        let is_reachable = |node: &NodeId| cx.rpc.peers.should_ask(*node);
         let reachable: Vec<_> = recipients.iter().copied().flatten().filter(is_reachable).collect();
         if reachable.is_empty() {
             return false;

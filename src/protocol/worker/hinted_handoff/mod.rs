@@ -241,7 +241,9 @@ impl HintedHandoff {
     /// Whether the target is reachable, or its hints go to other nodes.
     fn can_replay(&self, target: &NodeName, cx: &Context) -> bool {
         cx.env.view().is_some_and(|view| {
-            view.ids.get(target).is_some_and(|&node| cx.rpc.peers.is_reachable(node))
+            view.ids
+                .get(target)
+                .is_some_and(|&node| node != view.me && cx.rpc.peers.should_ask(node))
                 || self.transfer.waits_for(target)
                 || view.versions_of(target).is_empty()
                 || view.is_removed(target)

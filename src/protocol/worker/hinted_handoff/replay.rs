@@ -153,7 +153,9 @@ impl Replay {
             self.window.shrink(PENALTY);
         } else {
             self.delivered += 1;
-            let distance = self.node.map_or_else(|| cx.distance(), |it| cx.rpc.peers.distance(it));
+            let distance = self
+                .node
+                .map_or_else(|| cx.rpc.peers.farthest(&cx.env), |it| cx.rpc.peers.distance(it));
             let is_default = cx.env.config.tuning.replay_window == NEAR_WINDOW;
             let most = if is_default { DISTANT_WINDOW - NEAR_WINDOW } else { 0 };
             self.window.on_response(cx.env.now.mono.micros_since(delivery.sent), distance, most);

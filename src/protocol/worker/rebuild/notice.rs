@@ -79,7 +79,7 @@ impl LossNotice {
             .filter(|node| self.calls.get(node).is_none_or(|&calls| calls < CALLS_MAX))
             .chain(route.others().flatten())
             .filter(|node| *node != view.me && !self.answered.contains(node))
-            .filter(|&node| cx.rpc.peers.is_reachable(node))
+            .filter(|&node| cx.rpc.peers.should_ask(node))
             .collect()
     }
 }

@@ -148,8 +148,7 @@ impl RecordRebuild {
     /// While a replica is unreachable, the fetch cannot succeed, so no notice is sent.
     fn start_notice(&mut self, partition: Partition, keys: BTreeSet<Key>, cx: &mut Context) {
         let route = cx.env.route(partition);
-        let is_up = |node: Option<NodeId>| node.is_some_and(|it| cx.rpc.peers.is_reachable(it));
-        let may_send = route.is_some_and(|route| route.others().all(is_up));
+        let may_send = route.is_some_and(|route| cx.rpc.peers.should_ask_all(route.others()));
         let shared = SharedNotice { keys, ..SharedNotice::default() };
         self.send_or_fetch(partition, shared, may_send, cx);
     }

@@ -228,7 +228,7 @@ impl Promise {
             Some((node, at))
                 if node != asked.sender.from
                     && !reaches.contains(&node)
-                    && cx.rpc.peers.is_reachable(node)
+                    && cx.rpc.peers.to_ask([node]).next().is_some()
                     && cx.env.now.mono.micros_since(at) < active_for =>
             {
                 Vote::Deferred(node)

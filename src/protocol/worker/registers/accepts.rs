@@ -89,7 +89,7 @@ impl Accept {
         let grace = GRACE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
         self.due = Some(now.after_micros(grace + now.micros_since(self.sent)));
         self.awaited.retain(|node| {
-            let is_reachable = cx.rpc.peers.is_reachable(*node);
+            let is_reachable = cx.rpc.peers.should_ask(*node);
             if !is_reachable {
                 cx.env.signal(Signal::AcceptMissed(self.partition, *node));
             }

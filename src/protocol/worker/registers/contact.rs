@@ -17,7 +17,7 @@ impl Contact {
     /// A quorum has granted a question of this term.
     pub fn on_win(&mut self, route: &Route, cx: &Context) {
         self.last_win = cx.env.now.mono;
-        self.was_cut_off = route.others().flatten().any(|node| !cx.rpc.peers.is_reachable(node));
+        self.was_cut_off = route.others().flatten().any(|node| !cx.rpc.peers.should_ask(node));
     }
 
     pub fn on_unreachable(&mut self) {

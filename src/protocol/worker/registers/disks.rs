@@ -47,7 +47,7 @@ impl Disks {
     /// Whether a quorum is expected to store a new value.
     pub fn have_room(&self, route: &Route, cx: &Context) -> bool {
         let has_room = |node| {
-            node == route.view.me || self.of(node) != Disk::Full && !cx.rpc.peers.is_away(node)
+            node == route.view.me || self.of(node) != Disk::Full && cx.rpc.peers.should_send(node)
         };
         let is_any_full = route.others().flatten().any(|node| self.of(node) == Disk::Full);
         self.own(cx) != Disk::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))

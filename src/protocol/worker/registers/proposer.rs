@@ -93,7 +93,7 @@ impl Proposer {
         let Some(route) = cx.env.route(partition) else { return false };
         let is_due = route.own == Some(0)
             && self.disks.own(cx) == Disk::Good
-            && !cx.rpc.peers.is_slow(route.view.me)
+            && !cx.rpc.peers.should_avoid(route.view.me)
             && !cx.store.is_backlogged(&cx.env)
             && self.pause(partition, &cx.env).is_none()
             && can_settle(&route, cx)
@@ -322,7 +322,7 @@ impl Proposer {
     /// Whether a node that has refused a vote is unconfirmed, and no quorum is up without it.
     /// One that has only just started abstains instead.
     fn needs_stranded(&self, partition: Partition, voter: Sender, cx: &Context) -> bool {
-        let counts = |node| node != voter.from && !cx.rpc.peers.is_down(node, &cx.env);
+        let counts = |node| node != voter.from && cx.rpc.peers.should_wait(node, &cx.env);
         !voter.confirmed
             && self.terms.get(&partition).is_some_and(|it| !is_quorum(it.route(), counts, &cx.env))
     }
@@ -457,7 +457,7 @@ pub fn is_eligible(partition: Partition, cx: &mut Context) -> bool {
 }
 
 fn reaches_quorum(route: &Route, cx: &Context) -> bool {
-    is_quorum(route, |node| node == route.view.me || cx.rpc.peers.is_reachable(node), &cx.env)
+    is_quorum(route, |node| cx.rpc.peers.should_ask(node), &cx.env)
 }
 
 /// Whether this node leaves the ring, and some replica stays. Nobody waits for such a node before a

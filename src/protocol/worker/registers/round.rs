@@ -10,7 +10,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::register::Ballot;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
-use crate::protocol::worker::services::{Context, Env, Route, zones};
+use crate::protocol::worker::services::{Context, Env, Prefer, Route, zones};
 use crate::types::{Mono, NodeId, TraceContext};
 
 /// The replica timeouts after which a question is sent again to those that have not voted.
@@ -42,7 +42,7 @@ pub struct Round {
 /// The peers that were asked first.
 #[derive(Debug)]
 struct Narrow {
-    peers: SmallVec<[NodeId; 2]>,
+    peers: SmallVec<[NodeId; 3]>,
     asked: Mono,
 }
 
@@ -73,17 +73,14 @@ impl Round {
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) -> Self {
-        let (known, tuning, me) = (&cx.rpc.peers, &cx.env.config.tuning, route.view.me);
-        let reachable = route.others().flatten().filter(|&node| known.is_reachable(node));
-        let mut peers: SmallVec<[NodeId; 2]> = reachable.collect();
-        peers.sort_by_key(|&node| known.speed_rank(node));
+        let me = route.view.me;
+        let mut peers = cx.rpc.peers.order(route.others().flatten(), None, Prefer::Fastest);
         let is_enough = |count: &usize| {
             is_quorum(&route, |node| node == me || peers[..*count].contains(&node), &cx.env)
         };
         let needed = (0..peers.len()).find(is_enough).unwrap_or(peers.len());
         peers.truncate(needed);
-        let patience = peers.iter().map(|&node| known.patience(node)).max().unwrap_or(0);
-        let patience = patience.max(tuning.hedge_min).min(tuning.replica_timeout);
+        let patience = cx.rpc.peers.hedge_delay(peers.iter().copied(), &cx.env);
         let mut round = Self::new(ballot, question, route, trace, patience, cx);
         peers.iter().for_each(|&node| round.ask(node, cx));
         round.narrow = Some(Narrow { peers, asked: cx.env.now.mono });
@@ -176,7 +173,7 @@ impl Round {
     /// Counts a vote of a round [to a quorum](Self::to_quorum), and notes how long it took.
     pub fn on_timed_vote(&mut self, from: NodeId, vote: Vote, cx: &mut Context) {
         if let Some(narrow) = self.narrow.as_ref().filter(|it| it.peers.contains(&from)) {
-            cx.rpc.peers.observe(from, cx.env.now.mono.micros_since(narrow.asked));
+            cx.rpc.peers.latency_mut(from).on_wait(cx.env.now.mono.micros_since(narrow.asked));
         }
         self.on_vote(from, vote);
     }
@@ -185,7 +182,7 @@ impl Round {
     pub fn widen_if_hopeless(&mut self, cx: &mut Context) {
         let may_grant = |&node: &NodeId| match self.vote(node) {
             Some(vote) => matches!(vote, Vote::Granted(_)),
-            None => cx.rpc.peers.is_reachable(node),
+            None => cx.rpc.peers.should_ask(node),
         };
         if self.narrow.as_ref().is_some_and(|it| !it.peers.iter().all(may_grant)) {
             self.widen(cx);
@@ -204,7 +201,7 @@ impl Round {
         if let Some(narrow) = &self.narrow {
             // A frozen peer never answers, so only this makes later rounds prefer another.
             for &node in narrow.peers.iter().filter(|&&node| self.vote(node).is_none()) {
-                cx.rpc.peers.observe(node, cx.env.now.mono.micros_since(narrow.asked));
+                cx.rpc.peers.latency_mut(node).on_wait(cx.env.now.mono.micros_since(narrow.asked));
             }
             return self.widen(cx);
         }
@@ -235,7 +232,7 @@ impl Round {
         let is_awaited = |node| {
             !is_rejected
                 || node == self.route.view.me
-                || self.timeouts == 0 && cx.rpc.peers.is_reachable(node)
+                || self.timeouts == 0 && cx.rpc.peers.should_ask(node)
         };
         let may_grant = |node| match self.vote(node) {
             Some(Vote::Granted(_)) => true,
@@ -274,11 +271,8 @@ impl Round {
     pub fn expects_more(&self, timeouts: u64, cx: &Context) -> bool {
         let peers = &cx.rpc.peers;
         let drain = DRAIN_TIMEOUTS * cx.env.config.tuning.replica_timeout;
-        let is_expected = |node| {
-            self.vote(node).is_none()
-                && peers.is_reachable(node)
-                && peers.slow_since(node).is_none_or(|at| cx.env.now.mono.micros_since(at) < drain)
-        };
+        let is_expected =
+            |node| self.vote(node).is_none() && peers.should_await_handover(node, drain, &cx.env);
         self.timeouts < timeouts && self.route.others().flatten().any(is_expected)
     }
 
@@ -308,7 +302,7 @@ impl Round {
     }
 
     fn ask(&self, node: NodeId, cx: &mut Context) {
-        if node == self.route.view.me || !cx.rpc.peers.is_away(node) {
+        if cx.rpc.peers.should_send(node) {
             let message = RegisterMessage::Ask(self.call, self.ballot, self.question.clone());
             cx.env.send_register(node, self.route.partition, self.trace, message);
         }

@@ -438,11 +438,12 @@ impl Router {
     fn start_pass(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
         let Some(it) = self.requests.get_mut(&op) else { return };
         if let Some(route) = cx.env.route(it.partition) {
-            it.candidates.extend(route.slots.iter().filter_map(|slot| slot.1));
+            it.candidates.extend(route.replicas());
             let peers = &cx.rpc.peers;
-            if it.passes < PASSES_WITHOUT_SLOW && !it.candidates.iter().all(|&it| peers.is_slow(it))
+            if it.passes < PASSES_WITHOUT_SLOW
+                && !it.candidates.iter().all(|&it| peers.should_avoid(it))
             {
-                it.candidates.retain(|node| !peers.is_slow(*node));
+                it.candidates.retain(|node| !peers.should_avoid(*node));
             }
             let disk = |node| proposer.disks.of_replica(node, &route, cx);
             it.candidates
@@ -469,7 +470,7 @@ impl Router {
         while let Some(node) = it.candidates.pop().filter(|_| now < it.last_start) {
             if Some(node) == me {
                 return self.run_locally(op, proposer, cx);
-            } else if cx.rpc.peers.is_reachable(node) {
+            } else if cx.rpc.peers.should_ask(node) {
                 return self.forward(op, node, proposer, cx);
             }
         }
@@ -494,7 +495,7 @@ impl Router {
         if it.request.min_zones == MinZones::Two
             && let Some(route) = cx.env.route(it.partition)
             && zones::one_has_majority(&route)
-            && !zones::span_two(&route, |target| zones::is_up(target, &route, cx))
+            && !zones::span_two(&route, |target| cx.rpc.peers.counts_for_zone(target, &cx.env))
         {
             let refusal = Refusal::Zones(ZoneShortage::Unreachable);
             return self.on_result(op, Err(RegisterError::NotStarted(refusal)), proposer, cx);
@@ -634,8 +635,8 @@ impl Routed {
     fn has_no_quorum(&self, cx: &mut Context) -> bool {
         let route = cx.env.route(self.partition).filter(|_| self.all_lack_quorum);
         route.is_some_and(|route| {
-            let is_up = |node| !cx.rpc.peers.is_down(node, &cx.env);
-            let is_known = |node| !is_up(node) || cx.rpc.peers.is_reachable(node);
+            let is_up = |node| cx.rpc.peers.should_wait(node, &cx.env);
+            let is_known = |node| !cx.rpc.peers.may_return(node, &cx.env);
             !is_majority(&route, is_up, &cx.env)
                 || self.passes >= PASSES_MIN && route.others().flatten().all(is_known)
         })
@@ -651,7 +652,7 @@ impl Routed {
             && now.micros_since(sent.start_by)
                 > operation.hold() + patience * u64::from(self.passes);
         let silence = now.micros_since(sent.at.max(peers.last_heard(sent.to)));
-        let is_gone = sent.is_cut_off || !peers.is_reachable(sent.to) && silence >= patience;
+        let is_gone = sent.is_cut_off || !peers.should_ask(sent.to) && silence >= patience;
         now >= sent.start_by && (is_gone || is_overdue || now >= self.deadline)
     }
 

@@ -84,9 +84,7 @@ impl Settlement {
 
 /// Whether the ring is at rest, and every replica is reachable.
 pub fn can_settle(route: &Route, cx: &Context) -> bool {
-    let peers = &cx.rpc.peers;
-    let is_up = |node: NodeId| node == route.view.me || peers.is_reachable(node);
     cx.env.has_level(FeatureLevel::RESILIENCE)
         && !route.view.is_changing()
-        && route.targets.iter().all(|target| target.node.is_some_and(is_up))
+        && cx.rpc.peers.should_ask_all(route.targets.iter().map(|target| target.node))
 }

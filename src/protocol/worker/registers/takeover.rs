@@ -42,7 +42,7 @@ impl Takeover {
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) -> Self {
-        let reaches = route.others().flatten().filter(|&node| cx.rpc.peers.is_reachable(node));
+        let reaches = cx.rpc.peers.to_ask(route.others().flatten());
         let (ballot, question) =
             (Ballot::default(), Question::Handover { disk, reaches: reaches.collect() });
         let round = Round::start(ballot, question, route, trace, cx);
@@ -57,7 +57,7 @@ impl Takeover {
         cx: &mut Context,
     ) -> Progress {
         if self.ballot == Ballot::default() && from != self.round.route().view.me {
-            cx.rpc.peers.observe_distance(from, self.started, cx.env.now.mono);
+            cx.rpc.peers.latency_mut(from).on_round_trip(self.started, cx.env.now.mono);
         }
         if let Vote::Deferred(node) = vote {
             return Progress::Failed(Some(node));
@@ -85,7 +85,7 @@ impl Takeover {
 
     fn prepare(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
         let (route, own) = (self.round.route().clone(), disks.own(cx));
-        let is_slow = |node| cx.rpc.peers.is_slow(node);
+        let is_slow = |node| cx.rpc.peers.should_avoid(node);
         let is_better =
             |&node: &NodeId| (disks.of(node), is_slow(node)) < (own, is_slow(route.view.me));
         let peers = self.round.grants().filter(|(_, grant)| grant.may_propose);
@@ -113,5 +113,5 @@ pub fn rank(node: NodeId, disk: Disk, route: &Route, cx: &Context) -> impl Ord +
     let newest = route.view.live().len() - 1;
     let position = route.targets.iter().position(|target| target.node == Some(node));
     let stays = position.is_some_and(|at| route.targets[at].versions.contains(newest));
-    (disk, cx.rpc.peers.is_slow(node), !stays, position.unwrap_or(usize::MAX))
+    (disk, cx.rpc.peers.should_avoid(node), !stays, position.unwrap_or(usize::MAX))
 }

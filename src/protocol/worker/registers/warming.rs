@@ -52,7 +52,7 @@ impl Warming {
     pub fn on_timer(&mut self, proposer: &mut Proposer, cx: &mut Context) {
         let now = cx.env.now.mono;
         // One slow answer can make a peer seem distant. Session renewals correct that before the next step.
-        let was_distant = std::mem::replace(&mut self.is_distant, cx.rpc.peers.has_distant());
+        let was_distant = std::mem::replace(&mut self.is_distant, cx.rpc.peers.should_warm());
         let is_due = (self.quiet_until..self.requested_until).contains(&now);
         if is_due && was_distant && self.is_distant {
             announce(cx);
@@ -95,13 +95,11 @@ impl Warming {
 fn announce(cx: &mut Context) {
     let Some(view) = cx.env.view().cloned() else { return };
     let mut wants_echo = true;
-    for &node in view.ids.values() {
-        if node != view.me && cx.rpc.peers.is_reachable(node) {
-            for lane in 0..LANES.min(view.partitions()) {
-                let message = RegisterMessage::InUse { wants_echo };
-                cx.env.send_register(node, Partition(lane).registers(), None, message);
-            }
-            wants_echo = false;
+    for node in cx.rpc.peers.to_ask(view.ids.values().copied()) {
+        for lane in 0..LANES.min(view.partitions()) {
+            let message = RegisterMessage::InUse { wants_echo };
+            cx.env.send_register(node, Partition(lane).registers(), None, message);
         }
+        wants_echo = false;
     }
 }

@@ -34,11 +34,4 @@ impl Context {
             env,
         }
     }
-
-    /// The round trip to the farthest reachable member in microseconds, or zero if all are near.
-    pub fn distance(&self) -> u64 {
-        let members = self.env.view().into_iter().flat_map(|view| view.ids.values().copied());
-        let reachable = members.filter(|&node| self.rpc.peers.is_reachable(node));
-        reachable.map(|node| self.rpc.peers.distance(node)).max().unwrap_or(0)
-    }
 }

@@ -172,7 +172,7 @@ impl Context {
     /// Asks a peer, if it is reachable, for the GC state of partitions of one lane.
     pub fn ask_for_gc_state(&mut self, to: NodeId, partitions: Vec<Partition>) {
         let Some(&partition) = partitions.first() else { return };
-        if self.rpc.peers.is_reachable(to) && self.env.view().is_some_and(|view| view.me != to) {
+        if self.rpc.peers.should_ask(to) && self.env.view().is_some_and(|view| view.me != to) {
             self.env.send(to, partition, None, PeerMessage::Round(RoundMessage::Where(partitions)));
         }
     }

@@ -30,6 +30,7 @@ pub use self::gc_state::*;
 pub use self::hashing::*;
 pub use self::losses::*;
 pub use self::offer_epochs::*;
+pub use self::peers::{Peers, Prefer};
 pub use self::route::*;
 pub use self::sessions::*;
 pub use self::storage::*;

@@ -124,6 +124,11 @@ impl Route {
         placements.find_map(|it| Some(it.members[usize::from(it.member(name)?)].zone.as_str()))
     }
 
+    /// The known node IDs of `slots`.
+    pub fn replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.slots.iter().filter_map(|slot| slot.1)
+    }
+
     /// The node IDs of the other targets, without force-removed members. `None` is an unknown ID.
     pub fn others(&self) -> impl Iterator<Item = Option<NodeId>> {
         let others = self.targets.iter().enumerate();

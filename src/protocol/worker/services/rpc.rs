@@ -105,8 +105,9 @@ impl Rpc {
         let call = self.cancel(call, env)?;
         // A forwarded write includes the receiver's own round trips.
         if !matches!(call.purpose, Purpose::Forward { .. }) {
-            self.peers.observe(from, env.now.mono.micros_since(call.sent));
-            self.peers.observe_distance(from, call.sent, env.now.mono);
+            let latency = self.peers.latency_mut(from);
+            latency.on_wait(env.now.mono.micros_since(call.sent));
+            latency.on_round_trip(call.sent, env.now.mono);
         }
         Some(call.purpose)
     }
@@ -114,7 +115,7 @@ impl Rpc {
     /// Like [`Self::on_answer`], but the call stays open for another answer.
     pub fn on_first_answer(&mut self, from: NodeId, call: CallId, env: &Env) -> Option<&Purpose> {
         let call = self.calls.get(&call).filter(|call| call.to == from)?;
-        self.peers.observe_distance(from, call.sent, env.now.mono);
+        self.peers.latency_mut(from).on_round_trip(call.sent, env.now.mono);
         Some(&call.purpose)
     }
 

@@ -139,14 +139,14 @@ impl OutboundSessions {
             return;
         }
         self.next_renewal = now.after_micros(cx.env.config.tuning.replica_timeout / 2 + 1);
-        let Some(view) = cx.env.view().filter(|_| peers.has_distant()).cloned() else { return };
+        let Some(view) = cx.env.view().filter(|_| peers.should_warm()).cloned() else { return };
         cx.env.arm(self.next_renewal, Timer::RenewSessions);
         let lanes: Vec<Partition> = (0..LANES)
             .map(Partition)
             .map(|it| if self.is_for_registers { it.registers() } else { it })
             .filter(|&it| cx.env.owns(it) && view.has_partition(it))
             .collect();
-        for &node in view.ids.values().filter(|&&it| it != view.me && peers.is_reachable(it)) {
+        for node in peers.to_ask(view.ids.values().copied()) {
             for &partition in &lanes {
                 if self.start_renewal((node, partition.lane()), now) {
                     let open = OpenSession { boot: cx.env.config.boot };
@@ -197,7 +197,7 @@ impl OutboundSessions {
         if let Some(sent) = renewed.or(self.requested_at(link))
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {
-            cx.rpc.peers.observe_distance(link.0, sent, now);
+            cx.rpc.peers.latency_mut(link.0).on_round_trip(sent, now);
         }
         // A late reading of the peer's clock would shorten every deadline by its delay.
         let is_timely = |sent| now.micros_since(sent) < config.tuning.replica_timeout;

@@ -309,16 +309,10 @@ impl Storage {
         self.longest_read_wait(env) >= STALLED_TIMEOUTS * env.config.tuning.replica_timeout
     }
 
-    /// The position of the local copy among `peers` reachable replicas: first, or last if stalled.
-    pub fn local_rank(&self, peers: usize, env: &Env) -> usize {
-        if self.is_stalled(env) { peers } else { 0 }
-    }
-
-    /// The same for a scan, which also avoids a store whose scans are late.
-    pub fn local_scan_rank(&self, peers: usize, env: &Env) -> usize {
+    /// Whether point reads are stalled, or scans are late.
+    pub fn is_stalled_for_scans(&self, env: &Env) -> bool {
         let limit = STALLED_TIMEOUTS * env.config.tuning.replica_timeout;
-        let is_late = self.scans.longest_wait(env.now.mono) >= limit;
-        if is_late { peers } else { self.local_rank(peers, env) }
+        self.scans.longest_wait(env.now.mono) >= limit || self.is_stalled(env)
     }
 
     /// For how many microseconds the oldest unanswered point read has waited.

@@ -38,17 +38,12 @@ pub fn can_reach_two(route: &Route, cx: &Context) -> bool {
         let holders = cx.rpc.peers.live_fallbacks(route, place);
         let copies = replicas(route, place).flat_map(|(target, zone)| {
             let hints = holders.iter().map(move |&node| [of_node(route, place, node), zone]);
-            hints.chain(is_up(target, route, cx).then_some([zone; 2]))
+            hints.chain(cx.rpc.peers.counts_for_zone(target, &cx.env).then_some([zone; 2]))
         });
         fatal_zone(copies).is_none()
     };
-    span_two(route, |it| is_up(it, route, cx)) || (0..route.view.live().len()).all(with_hints)
-}
-
-/// Whether a replica is worth waiting for.
-pub fn is_up(target: &Target, route: &Route, cx: &Context) -> bool {
-    let is_gone = |node| cx.rpc.peers.is_away(node) || cx.rpc.peers.is_down(node, &cx.env);
-    target.node.is_some_and(|node| node == route.view.me || !is_gone(node))
+    span_two(route, |it| cx.rpc.peers.counts_for_zone(it, &cx.env))
+        || (0..route.view.live().len()).all(with_hints)
 }
 
 /// The replicas of a live version, with their zones.

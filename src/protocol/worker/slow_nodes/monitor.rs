@@ -10,7 +10,7 @@ use crate::protocol::message::{Heartbeat, PeerMessage, Pong};
 use crate::protocol::placement::View;
 use crate::protocol::worker::continuation::{Timer, Waiter};
 use crate::protocol::worker::interface::{Activity, WorkerEffect};
-use crate::protocol::worker::services::{Context, Env};
+use crate::protocol::worker::services::{Context, Env, Peers};
 use crate::types::{Boot, Mono, NodeId, Partition};
 
 /// The time between two samples.
@@ -53,9 +53,8 @@ struct Member {
     history: History,
     /// When its oldest unanswered ping was sent. A pause of any length therefore makes one sample.
     pinged: Option<Mono>,
-    /// By how much its last round trip exceeded its distance.
+    /// By how much its last round trip exceeded its baseline.
     delay: Option<u64>,
-    round_trip_min: Option<u64>,
     suspects: Vec<NodeId>,
 }
 
@@ -86,10 +85,10 @@ impl Monitor {
             Heartbeat::Pong(pong) => {
                 // A scan's own calls all wait for the disk, which would pass for distance.
                 if pong.echo <= env.now.mono {
-                    cx.rpc.peers.observe_distance(from, pong.echo, env.now.mono);
+                    cx.rpc.peers.latency_mut(from).on_round_trip(pong.echo, env.now.mono);
                 }
                 if let Some(member) = self.members.get_mut(&from) {
-                    member.on_pong(pong, env);
+                    member.on_pong(from, pong, &mut cx.rpc.peers, env);
                 }
             }
         }
@@ -109,11 +108,12 @@ impl Monitor {
         for &node in view.ids.values().filter(|&&node| node != view.me) {
             self.members.entry(node).or_default().ping(node, is_busy, cx);
         }
-        let mut slow = slow_nodes(self.suspicions(&view, &cx.env), self.members.len());
+        let mut slow =
+            slow_nodes(self.suspicions(&view, &cx.rpc.peers, &cx.env), self.members.len());
         if include_all_replicas(&slow, &view) {
             slow.clear();
         }
-        slow.retain(|&node| node == view.me || !cx.rpc.peers.is_away(node));
+        slow.retain(|&node| cx.rpc.peers.should_send(node));
         if slow != self.slow {
             self.slow.clone_from(&slow);
             cx.env.emit(WorkerEffect::SlowNodes(slow));
@@ -141,25 +141,25 @@ impl Monitor {
                 cx.store.commit(Vec::new(), Waiter::None, &mut cx.env);
             }
         }
-        let reachable = self.members.iter().filter(|(id, _)| cx.rpc.peers.is_reachable(**id));
+        let reachable = self.members.iter().filter(|(id, _)| cx.rpc.peers.should_ask(**id));
         let nearest = reachable.filter_map(|(_, member)| member.delay).min().unwrap_or(0);
         self.members.entry(me).or_default().history.add(now, nearest + self.disk_micros);
     }
 
     /// Judges every member against the median of the others. Returns the suspicions of all that answer.
-    fn suspicions(&mut self, view: &View, env: &Env) -> Vec<Suspicion> {
+    fn suspicions(&mut self, view: &View, peers: &Peers, env: &Env) -> Vec<Suspicion> {
         let now = env.now.mono;
         self.members.values_mut().for_each(|member| member.history.forget_old(now));
         let tails = self.rank(History::tail);
         let calm = self.rank(|history| history.at_best(CALM_SAMPLES).or_else(|| history.tail()));
         let mut distances: Vec<u64> =
-            self.members.values().filter_map(|it| it.distance(env)).collect();
+            self.members.keys().filter_map(|&it| peers.baseline(it, env)).collect();
         distances.sort_unstable();
         let detour = distances.get(distances.len() / 2).copied().unwrap_or(0);
         self.suspects.clear();
         for (&node, member) in &mut self.members {
             // Long links vary more, and avoiding a node must be worth the way to another.
-            let margin = member.distance(env).unwrap_or(0).max(detour);
+            let margin = peers.baseline(node, env).unwrap_or(0).max(detour);
             let limit = |times| {
                 median_without(node, times).saturating_mul(LATE_FACTOR).max(late_min(env) + margin)
             };
@@ -189,7 +189,7 @@ impl Monitor {
 impl Member {
     fn ping(&mut self, node: NodeId, is_busy: bool, cx: &mut Context) {
         let now = cx.env.now.mono;
-        if cx.rpc.peers.is_away(node) {
+        if !cx.rpc.peers.should_send(node) {
             self.pinged = None;
             return;
         }
@@ -201,12 +201,7 @@ impl Member {
         send(node, Heartbeat::Ping { sent: now, is_busy }, &mut cx.env);
     }
 
-    /// The part of each round trip that is no fault, because the node has always been that far away.
-    fn distance(&self, env: &Env) -> Option<u64> {
-        self.round_trip_min.map(|min| min.min(env.config.tuning.replica_timeout))
-    }
-
-    fn on_pong(&mut self, pong: Pong, env: &Env) {
+    fn on_pong(&mut self, node: NodeId, pong: Pong, peers: &mut Peers, env: &Env) {
         let now = env.now.mono;
         let since = match self.pinged {
             Some(since) if (since..=now).contains(&pong.echo) => since,
@@ -215,12 +210,12 @@ impl Member {
             Some(_) | None => return,
         };
         self.pinged = None;
-        if self.boot != Some(pong.boot) {
+        let (micros, has_restarted) = (now.micros_since(since), self.boot != Some(pong.boot));
+        peers.latency_mut(node).on_ping(micros, has_restarted);
+        if has_restarted {
             *self = Self { boot: Some(pong.boot), ..Self::default() };
         }
-        let micros = now.micros_since(since);
-        self.round_trip_min = Some(self.round_trip_min.map_or(micros, |min| min.min(micros)));
-        let delay = micros - self.distance(env).unwrap_or(0);
+        let delay = micros - peers.baseline(node, env).unwrap_or(0);
         self.delay = Some(delay);
         self.history.add(now, delay.saturating_add(pong.disk_micros));
         self.suspects = pong.suspects;

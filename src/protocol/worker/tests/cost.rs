@@ -153,7 +153,8 @@ fn writes_that_wait_for_a_slow_read_count_toward_the_backlog() {
 fn a_set_hedges_only_once_its_replica_is_slower_than_usual() {
     let mut cluster = Cluster::new(3, 3);
     for peer in [1, 2] {
-        (0..100).for_each(|_| cluster.workers[0].cx.rpc.peers.observe(id(peer), 50_000));
+        (0..100)
+            .for_each(|_| cluster.workers[0].cx.rpc.peers.latency_mut(id(peer)).on_wait(50_000));
         cluster.nodes[peer].down = true;
     }
     let asked = |cluster: &Cluster| {

@@ -266,7 +266,7 @@ fn hints_do_not_count_when_many_late_answers_at_once_make_a_home_silent() {
     }
     cluster.pass(600_000);
     assert!(
-        !cluster.workers[homes[0]].cx.rpc.peers.is_reachable(id(homes[1])),
+        !cluster.workers[homes[0]].cx.rpc.peers.should_ask(id(homes[1])),
         "four answers are late"
     );
     assert!(cluster.replies.is_empty(), "{:?}", cluster.replies);

@@ -74,7 +74,7 @@ impl Passed {
         }
         passed.cluster.pass(250_000);
         let gateway = &passed.cluster.workers[passed.gateway];
-        assert!(!gateway.cx.rpc.peers.is_reachable(id(passed.home)), "three answers are late");
+        assert!(!gateway.cx.rpc.peers.should_ask(id(passed.home)), "three answers are late");
         passed
     }
 
@@ -253,7 +253,7 @@ fn a_session_is_asked_for_again_before_what_it_tells_of_the_other_clock_is_old()
 fn a_peer_that_only_the_control_core_takes_for_silent_is_found_to_answer() {
     let mut cluster = Cluster::new(3, 3);
     cluster.input(0, WorkerInput::Reachability(id(1), Reach::Silent));
-    assert!(!cluster.workers[0].cx.rpc.peers.is_reachable(id(1)));
+    assert!(!cluster.workers[0].cx.rpc.peers.should_ask(id(1)));
     cluster.found.clear();
     cluster.pass(600_000);
     assert_eq!(cluster.found, [(0, id(1), true)]);

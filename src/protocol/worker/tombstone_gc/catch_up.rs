@@ -244,8 +244,7 @@ impl CatchUp {
             }
         }
         let others = self.may_know(&route);
-        let is_down = |id: &Option<NodeId>| !id.is_some_and(|id| cx.rpc.peers.is_reachable(id));
-        let must_wait = has_learned && others.iter().any(is_down);
+        let must_wait = has_learned && !cx.rpc.peers.should_ask_all(others.iter().copied());
         self.attempts = if must_wait { 0 } else { self.attempts + 1 };
         if !others.is_empty() && (self.attempts <= ATTEMPTS_MAX || self.unaware.is_empty()) {
             let request = RoundMessage::Missed { after: self.after, closed: self.closed };

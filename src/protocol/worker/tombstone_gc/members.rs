@@ -27,9 +27,7 @@ pub fn other_members(view: &View) -> impl Iterator<Item = Option<NodeId>> {
 /// Whether every member is reachable. Otherwise a new round would only wait.
 pub fn all_reachable(cx: &Context) -> bool {
     cx.env.view().is_some_and(|view| {
-        round_members(view).all(|member| {
-            view.ids.get(member).is_some_and(|&id| id == view.me || cx.rpc.peers.is_reachable(id))
-        })
+        cx.rpc.peers.should_ask_all(round_members(view).map(|name| view.ids.get(name).copied()))
     })
 }
 

@@ -40,8 +40,7 @@ impl StateQueries {
         // A joining node asks about thousands of partitions, so each lane shares one message.
         let mut queries: BTreeMap<(NodeId, u16), Vec<Partition>> = BTreeMap::new();
         for &partition in &unknown {
-            let replicas = view.other_homes(partition).into_iter();
-            let mut asked: Vec<_> = replicas.filter(|&id| cx.rpc.peers.is_reachable(id)).collect();
+            let mut asked: Vec<_> = cx.rpc.peers.to_ask(view.other_homes(partition)).collect();
             if asked.is_empty() {
                 let members = view.members().into_iter();
                 asked = members.filter_map(|name| view.ids.get(name).copied()).collect();
@@ -81,7 +80,7 @@ impl StateQueries {
         if other_members(&route.view).all(|id| id.is_some_and(|id| unaware.contains(&id))) {
             return true;
         }
-        let cannot_answer = |id| unaware.contains(&id) || !cx.rpc.peers.is_reachable(id);
+        let cannot_answer = |id| unaware.contains(&id) || !cx.rpc.peers.should_ask(id);
         if route.others().all(|id| id.is_some_and(cannot_answer)) {
             cx.ask_members_for_gc_state(partition);
         }

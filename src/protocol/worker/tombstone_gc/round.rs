@@ -208,7 +208,8 @@ impl Round {
     }
 
     fn send_and_arm(&mut self, cx: &mut Context) {
-        self.due = cx.env.now.mono.after_millis(self.wait_ms).after_micros(cx.distance());
+        self.due =
+            cx.env.now.mono.after_millis(self.wait_ms).after_micros(cx.rpc.peers.farthest(&cx.env));
         cx.env.arm(self.due, Timer::GcRound(self.partition));
         self.send(cx);
     }

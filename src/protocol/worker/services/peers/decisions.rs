@@ -1,0 +1,197 @@
+//! Every decision that depends on a node's health or distance. Times are in microseconds.
+
+use smallvec::SmallVec;
+
+use super::latency::Latency;
+use super::{Health, Peers};
+use crate::protocol::worker::services::env::Env;
+use crate::protocol::worker::services::route::{Route, Target};
+use crate::types::NodeId;
+
+/// The replica timeouts for which requests wait for a peer whose stream has broken, and for one that is
+/// silent or has never connected. They outlast a reconnect or a short pause.
+const WAIT_AFTER_BREAK: u64 = 3;
+const WAIT_AFTER_SILENCE: u64 = 12;
+
+/// How to order peers of equal health. Ties keep their order.
+#[derive(Clone, Copy, Debug)]
+pub enum Prefer<'a> {
+    /// Those in this node's zone, and then the fastest.
+    OwnZone(&'a Route),
+    Fastest,
+    /// Those that are not distant.
+    Near,
+    Any,
+}
+
+/// Whom to use.
+impl Peers {
+    /// Whether to give a node new work, and to expect its answer.
+    pub fn should_ask(&self, node: NodeId) -> bool {
+        self.health(node) <= Health::Slow
+    }
+
+    /// Whether work that needs all of these nodes should start. `None` is an unknown ID.
+    pub fn should_ask_all(&self, mut nodes: impl Iterator<Item = Option<NodeId>>) -> bool {
+        nodes.all(|node| node.is_some_and(|node| self.should_ask(node)))
+    }
+
+    /// Those of `nodes` that should be asked, without this node.
+    pub fn to_ask<T: Copy + Into<NodeId>>(
+        &self,
+        nodes: impl IntoIterator<Item = T>,
+    ) -> impl Iterator<Item = T> {
+        nodes.into_iter().filter(|&it| self.me != Some(it.into()) && self.should_ask(it.into()))
+    }
+
+    /// Whether to send a node what every replica gets. A silent one may still store it and answer.
+    pub fn should_send(&self, node: NodeId) -> bool {
+        self.health(node) <= Health::Silent
+    }
+
+    /// Whether a request that needs a node should wait for it, rather than fail at once.
+    pub fn should_wait(&self, node: NodeId, env: &Env) -> bool {
+        self.should_ask(node) || self.may_return(node, env)
+    }
+
+    /// Whether a node does not answer, but has stopped only recently.
+    pub fn may_return(&self, node: NodeId, env: &Env) -> bool {
+        let lost_at = self.by_id.get(&node).and_then(|peer| peer.lost_at);
+        let (since, timeouts) = match (self.health(node), lost_at) {
+            (Health::Healthy | Health::Slow, _) => return false,
+            (Health::Disconnected, Some(at)) => (at, WAIT_AFTER_BREAK),
+            _ => (lost_at.or(self.started).unwrap_or(env.now.mono), WAIT_AFTER_SILENCE),
+        };
+        let silence = env.now.mono.micros_since(since.max(self.last_heard(node)));
+        silence < timeouts * env.config.tuning.replica_timeout
+    }
+
+    /// Whether a takeover should wait for a peer, if a slow one has `grace` to finish its writes.
+    pub fn should_await_handover(&self, node: NodeId, grace: u64, env: &Env) -> bool {
+        self.should_ask(node)
+            && self.slow_since(node).is_none_or(|at| env.now.mono.micros_since(at) < grace)
+    }
+
+    /// Whether a write can count on a replica for a copy in its zone.
+    pub fn counts_for_zone(&self, target: &Target, env: &Env) -> bool {
+        target.node.is_some_and(|node| self.should_send(node) && self.should_wait(node, env))
+    }
+
+    /// Whether a node is the last choice for work that another could do.
+    pub fn should_avoid(&self, node: NodeId) -> bool {
+        self.slow_since(node).is_some()
+    }
+
+    /// Whether to start or continue a repair with a peer. The health of a fenced node is never updated.
+    pub fn should_repair(&self, node: NodeId, env: &Env) -> bool {
+        self.me != Some(node) && self.should_ask(node) && !env.is_unknown_peer(node)
+    }
+
+    /// Whether to limit optional traffic to a peer. To a slow node, every peer seems to flap.
+    pub fn should_throttle(&self, node: NodeId) -> bool {
+        self.slow.iter().any(|&(slow, _)| slow == node || self.me == Some(slow))
+    }
+}
+
+/// In what order.
+impl Peers {
+    /// Those of `nodes` that should be asked, best first and slow ones last. This node is among them only
+    /// as `local`. It precedes the peers of equal health, unless the flag says that its disk is stalled.
+    pub fn order<T: Copy + Into<NodeId>>(
+        &self,
+        nodes: impl IntoIterator<Item = T>,
+        local: Option<(T, bool)>,
+        prefer: Prefer<'_>,
+    ) -> SmallVec<[T; 3]> {
+        let mut all: SmallVec<[T; 3]> = self.to_ask(nodes).collect();
+        let millis = |it: T| self.measure(it.into(), Latency::typical) / 1024;
+        match prefer {
+            Prefer::OwnZone(route) => {
+                all.sort_by_key(|&it| (!route.in_own_zone.contains(&it.into()), millis(it)));
+            }
+            Prefer::Fastest => all.sort_by_key(|&it| millis(it)),
+            Prefer::Near => all.sort_by_key(|&it| self.distance(it.into()) > 0),
+            Prefer::Any => {}
+        }
+        if let Some((local, is_stalled)) = local {
+            all.insert(if is_stalled { all.len() } else { 0 }, local);
+        }
+        if !self.slow.is_empty() {
+            all.sort_by_key(|&it| self.should_avoid(it.into()));
+        }
+        all
+    }
+
+    /// The first of the healthiest candidates, if it should be asked.
+    pub fn best(&self, candidates: &[NodeId]) -> Option<NodeId> {
+        self.to_ask(candidates.iter().copied()).min_by_key(|&node| self.should_avoid(node))
+    }
+
+    /// Whether work that `node` has not finished should move to one of the candidates.
+    pub fn should_replace(&self, node: NodeId, candidates: &[NodeId]) -> bool {
+        self.best(candidates).is_some_and(|best| self.health(best) < self.health(node))
+    }
+
+    /// The reachable fallbacks in one live placement version, in preference order and with slow ones
+    /// last. This node counts as reachable.
+    pub fn live_fallbacks(&self, route: &Route, place: usize) -> Vec<NodeId> {
+        let version = &route.view.live()[place];
+        let members = version.fallbacks(route.partition);
+        let nodes = members.into_iter().filter_map(|member| version.id(member));
+        let mut live: Vec<NodeId> = nodes.filter(|&node| self.should_ask(node)).collect();
+        live.sort_by_key(|&node| self.should_avoid(node));
+        live
+    }
+
+    /// Orders the fallbacks for a target: slow ones last, those in the target's zone first, and then
+    /// those in zones without a replica.
+    pub fn fallback_rank(&self, node: NodeId, target: usize, route: &Route) -> (bool, bool, bool) {
+        let zone = route.view.name_of(node).and_then(|name| route.zone_of(name));
+        let shares_zone = |it: &Target| route.zone_of(&it.name) == zone;
+        let has_replica = route.targets.iter().any(shares_zone);
+        (self.should_avoid(node), !shares_zone(&route.targets[target]), has_replica)
+    }
+}
+
+/// For how long.
+impl Peers {
+    /// When to ask one more node, if these have not answered.
+    pub fn hedge_delay(&self, awaited: impl Iterator<Item = NodeId>, env: &Env) -> u64 {
+        let slowest = awaited.map(|node| self.measure(node, Latency::patience)).max();
+        slowest.unwrap_or(0).max(env.config.tuning.hedge_min).min(env.config.tuning.replica_timeout)
+    }
+
+    /// How long to await an offer; none unless all replicas are healthy, distant and within `longest`.
+    pub fn offer_wait(&self, route: &Route, longest: u64) -> Option<u64> {
+        route.others().try_fold(0, |wait, node| {
+            let node = node.filter(|&it| (1..longest * 7 / 8).contains(&self.distance(it)))?;
+            let is_healthy = self.should_ask(node) && !self.should_throttle(node);
+            is_healthy.then(|| longest.min(2 * self.measure(node, Latency::patience)).max(wait))
+        })
+    }
+
+    /// See [`Latency::distance`].
+    pub fn distance(&self, node: NodeId) -> u64 {
+        self.measure(node, Latency::distance)
+    }
+
+    /// The distance of the farthest member that should be asked.
+    pub fn farthest(&self, env: &Env) -> u64 {
+        let members = env.view().into_iter().flat_map(|view| view.ids.values().copied());
+        self.to_ask(members).map(|node| self.distance(node)).max().unwrap_or(0)
+    }
+
+    /// Whether round trips cost enough to open sessions and win ballots before they are needed.
+    pub fn should_warm(&self) -> bool {
+        self.to_ask(self.by_id.keys().copied()).any(|node| self.distance(node) > 0)
+    }
+
+    /// The part of a round trip that is no sign of a fault, because the peer has always been that far away.
+    pub fn baseline(&self, node: NodeId, env: &Env) -> Option<u64> {
+        Some(self.by_id.get(&node)?.latency.baseline()?.min(env.config.tuning.replica_timeout))
+    }
+
+    fn measure(&self, node: NodeId, statistic: impl Fn(&Latency) -> u64) -> u64 {
+        self.by_id.get(&node).map_or(0, |peer| statistic(&peer.latency))
+    }
+}
