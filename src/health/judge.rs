@@ -143,13 +143,14 @@ fn member(
     NodeHealth { name, grade, warnings, note, clock_skew_ms: None }
 }
 
-/// What keeps a node out of quorums although it is ready.
+/// What makes a node refuse requests although it is ready.
 fn replica_troubles(replica: &Node) -> impl Iterator<Item = String> {
     let troubles = [
         (replica.disk_fault == Some(DiskFault::Full), "has a full disk (storage.min_free)"),
         (!replica.is_confirmed, "serves no strict requests until a majority has confirmed it"),
     ];
-    troubles.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+    let troubles = troubles.into_iter().filter_map(|(applies, text)| applies.then_some(text));
+    troubles.chain(replica.clock_fault.map(skew::refusal)).map(str::to_owned)
 }
 
 fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes) -> Vec<String> {

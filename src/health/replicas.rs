@@ -8,6 +8,7 @@ use super::slow;
 use super::vitals::{DiskFault, PeerLag, ReplicaState, Vitals};
 use crate::proto::{ClusterView, MemberStatus, NodeView, RingResponse, StatusResponse};
 use crate::protocol::control::Cause;
+use crate::protocol::expiry::ClockFault;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::text::count;
@@ -77,6 +78,7 @@ pub(super) struct Node {
     /// The names of the nodes that find it slow. Empty if it does not count as slow.
     pub(super) slow_according_to: Vec<String>,
     pub(super) disk_fault: Option<DiskFault>,
+    pub(super) clock_fault: Option<ClockFault>,
     /// Whether it reaches each of the nodes, itself included.
     pub(super) reaches: Vec<bool>,
     /// Whether other members have reported, and none of them reaches it.
@@ -283,6 +285,7 @@ impl Reports<'_> {
         let is_up = status.ready || has_refused;
         let is_replica = is_up || self.causes.waits_for_ring_change(status);
         node.disk_fault = state.and_then(|it| it.disk).or(has_refused.then_some(DiskFault::Full));
+        node.clock_fault = vitals.and_then(|it| it.clock_fault);
         node.is_confirmed = state.is_none_or(|state| state.is_confirmed);
         let is_listed = vitals.is_some_and(|it| !it.is_brief);
         node.rebuilding = Rebuilding::new(status, state.filter(|_| is_listed));

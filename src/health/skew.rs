@@ -1,6 +1,7 @@
 //! Clock skew: each node's clock against the median clock of the cluster.
 
 use crate::proto::ClusterView;
+use crate::protocol::expiry::ClockFault;
 use crate::text::coarse;
 
 /// A synchronized clock is never this far off.
@@ -29,6 +30,17 @@ pub(super) fn warning(skew_ms: i64, max_ms: u64) -> Option<String> {
         let (skew, max) = (length(skew_ms.unsigned_abs()), length(max_ms));
         format!("its clock is {skew} {direction} the cluster's (clock.max_skew is {max})")
     })
+}
+
+/// The warning for a node that is unsure of the time.
+pub(super) fn refusal(fault: ClockFault) -> &'static str {
+    match fault {
+        ClockFault::Unconfirmed => "refuses TTLs until a majority has confirmed the time",
+        ClockFault::Stepped => "refuses new TTLs for up to 10s because its clock jumped forward",
+        ClockFault::Disputed => {
+            "refuses TTLs because no majority of clocks agrees: synchronize them"
+        }
+    }
 }
 
 /// Formats a skew for a table: `0ms`, `+350ms`, `-90s`.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::control::NotReady;
+use crate::protocol::expiry::ClockFault;
 use crate::protocol::worker::RegisterLag;
 
 /// One node's counters since it started, and its recent membership events.
@@ -55,6 +56,9 @@ pub struct Vitals {
     /// Whether its `replication.min_zones` is 2.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) needs_two_zones: bool,
+    /// Why it refuses requests that depend on a TTL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) clock_fault: Option<ClockFault>,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,

@@ -1,17 +1,18 @@
-//! The cluster time. Reads, scans, new TTLs, timestamps and tombstone GC all ask [`ExpiryClock`].
+//! The cluster time, as workers see it. docs/clocks.md has the rules.
 //!
-//! The control core compares the members' clocks (`control/clocks.rs`) and publishes the result in
-//! the view. The result is a range of times, which is a single time unless nothing shows which clock
-//! is right. A value has expired once the earliest time has passed it, and a new TTL counts from the
-//! latest. A value that expires within the range may be gone on another node, so a read of it fails.
-//!
-//! The range advances with the monotonic clock, so a step of the local wall clock does not move it.
+//! The control core (`control/clocks.rs`) publishes a range of times in the view. A majority of the
+//! members has confirmed its earliest end, so only that end expires, frees or collects a value. A new
+//! TTL counts from its latest end. The two are equal while the clocks agree.
+
+use serde::{Deserialize, Serialize};
 
 use super::record::Record;
-use crate::types::{Now, Wall};
+use crate::types::{Mono, Now, Wall};
 
 /// Clocks this close to each other count as equal. Time synchronization does much better.
 pub(crate) const TOLERANCE_MS: u64 = 100;
+/// How long a replica's time is used. By then the control core has asked the members itself.
+const PEER_TIME_LIFE_MS: u64 = 3_000;
 
 /// A wall clock, as its reading in milliseconds when the local monotonic clock was zero. It stays
 /// constant until that wall clock is stepped.
@@ -26,31 +27,46 @@ pub(crate) enum ExpiryClock {
     Local,
     /// No other member has been heard since startup, so the local clock could be off by any amount.
     Unverified,
-    /// The local clock has been compared with those of other members.
-    Compared {
-        local: LocalClock,
-        /// The slowest clock that may be right.
-        earliest: ClockBase,
-        /// The fastest clock that may be right.
-        latest: ClockBase,
-        /// How far the slowest member that keeps no cluster time is behind, up to `clock.max_skew`.
-        lag_ms: u64,
-    },
+    Compared(Comparison),
 }
 
-/// What a comparison says about the local wall clock.
+/// The result of comparing the members' clocks. Invariant: `earliest ≤ latest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LocalClock {
-    /// It shows the cluster time, and is read until it is stepped.
-    Trusted,
-    /// It has just been stepped or contradicted, and the other members are being asked.
-    Checking,
-    /// The members' clocks differ, and nothing shows which is right.
-    Disputed,
-    Ignored,
+pub(crate) struct Comparison {
+    /// [`ClockBase::NEVER`] until a majority has confirmed a time.
+    pub(crate) earliest: ClockBase,
+    pub(crate) latest: ClockBase,
+    /// The local wall clock, if it is one end of the range. That end reads it until it is stepped.
+    pub(crate) local: Option<ClockBase>,
+    pub(crate) fault: Option<ClockFault>,
+    /// Whether answers are under way that requests should wait for.
+    pub(crate) is_checking: bool,
+    /// How far the slowest member that keeps no cluster time is behind, up to `clock.max_skew`.
+    pub(crate) lag_ms: u64,
 }
+
+/// Why a node refuses new TTLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClockFault {
+    /// No majority has answered since startup.
+    Unconfirmed,
+    /// The clock of the only member has just stepped forward.
+    Stepped,
+    /// The clocks are far apart, and no majority decides between them.
+    #[serde(other)]
+    Disputed,
+}
+
+/// The latest time in a replica's recent answer, if it was ahead of this node's. Only a peer can show
+/// that both local clocks have stood still, as in a paused virtual machine.
+#[derive(Debug, Default)]
+pub(crate) struct PeerTime(Option<(ClockBase, Mono)>);
 
 impl ClockBase {
+    /// A clock that never reaches any expiry time.
+    pub(crate) const NEVER: Self = Self(i64::MIN);
+
     /// The local wall clock.
     pub(crate) fn of(now: Now) -> Self {
         Self(signed(now.wall.0).saturating_sub(signed(now.mono.0 / 1000)))
@@ -60,6 +76,7 @@ impl ClockBase {
         Self(self.0.saturating_add_unsigned(ms))
     }
 
+    #[cfg(test)]
     pub(crate) fn minus(self, ms: u64) -> Self {
         Self(self.0.saturating_sub_unsigned(ms))
     }
@@ -74,101 +91,102 @@ impl ClockBase {
 }
 
 impl ExpiryClock {
-    /// The earliest that it can be now. Only values that expire by then have expired.
-    pub(crate) fn earliest(self, now: Now) -> Wall {
-        self.range(now).map_or(Wall(0), |(earliest, _)| earliest)
+    /// The time that a majority has confirmed, or zero. Only values that expire by then have expired.
+    pub(crate) fn earliest(&self, now: Now) -> Wall {
+        match self {
+            Self::Local => now.wall,
+            Self::Unverified => Wall(0),
+            Self::Compared(it) => it.read(it.earliest, now),
+        }
     }
 
-    /// When a value that is written now expires. Without a comparison, the local clock is used.
-    pub(crate) fn expiry(self, now: Now, ttl_ms: u64) -> Wall {
-        let latest = self.range(now).map_or(now.wall, |(_, latest)| latest);
-        Wall(latest.0.saturating_add(ttl_ms))
+    /// The latest that it can be. Without a comparison, the local clock is all there is.
+    pub(crate) fn latest(&self, now: Now) -> Wall {
+        self.comparison().map_or(now.wall, |it| it.read(it.latest, now))
     }
 
     /// Replaces the wall clock's reading with the nearest time that may be right.
-    pub(crate) fn correct(self, now: Now) -> Now {
-        let wall = self.range(now).map_or(now.wall, |(low, high)| now.wall.clamp(low, high));
-        Now { wall, ..now }
+    pub(crate) fn correct(&self, now: Now) -> Now {
+        match self {
+            Self::Compared(it) if it.local.is_none() || it.is_stepped(now) => {
+                Now { wall: now.wall.clamp(it.earliest.read(now), it.latest.read(now)), ..now }
+            }
+            Self::Compared(_) | Self::Local | Self::Unverified => now,
+        }
     }
 
     /// How much later than its expiry time a value must expire here, so that it lives for its whole
     /// TTL whichever member set that time.
-    pub(crate) fn margin_ms(self) -> u64 {
+    pub(crate) fn margin_ms(&self) -> u64 {
+        self.comparison().map_or(0, |it| it.lag_ms).max(TOLERANCE_MS)
+    }
+
+    pub(crate) fn fault(&self) -> Option<ClockFault> {
         match self {
-            Self::Local | Self::Unverified => TOLERANCE_MS,
-            Self::Compared { lag_ms, .. } => TOLERANCE_MS.max(lag_ms),
+            Self::Local => None,
+            Self::Unverified => Some(ClockFault::Unconfirmed),
+            Self::Compared(it) => it.fault,
         }
     }
 
-    /// How far apart the compared clocks that may be right are.
-    pub(crate) fn doubt_ms(self) -> u64 {
-        match self {
-            Self::Local | Self::Unverified => 0,
-            Self::Compared { earliest, latest, .. } => earliest.distance_ms(latest),
-        }
-    }
-
-    /// Whether other members may go by a time that this node does not know.
-    pub(crate) fn is_unknown(self) -> bool {
-        match self {
-            Self::Local => false,
-            Self::Unverified => true,
-            Self::Compared { local, earliest, latest, .. } => {
-                matches!(local, LocalClock::Checking | LocalClock::Disputed) && earliest < latest
-            }
-        }
+    /// Whether other members may go by a very different time.
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(self.fault(), Some(ClockFault::Unconfirmed | ClockFault::Disputed))
     }
 
     /// Whether a value of the record may or may not have expired, depending on which clock is right.
-    pub(crate) fn cannot_judge(self, now: Now, record: &Record) -> bool {
+    pub(crate) fn cannot_judge(&self, now: Now, record: &Record) -> bool {
         if !self.is_unknown() {
             return false;
         }
-        let (earliest, latest) = self.range(now).unwrap_or((Wall(0), Wall(u64::MAX)));
-        record.visible(earliest).iter().any(|it| !it.is_live(latest))
+        let latest = if *self == Self::Unverified { Wall(u64::MAX) } else { self.latest(now) };
+        record.visible(self.earliest(now)).iter().any(|it| !it.is_live(latest))
     }
 
     /// Whether the control core has yet to find out if the local clock is right. A step may be: the
     /// host may have been suspended, or all clocks may have been corrected.
-    pub(crate) fn awaits_check(self, now: Now) -> bool {
-        match self {
-            Self::Compared { local: LocalClock::Trusted, earliest, .. } => {
-                earliest.distance_ms(ClockBase::of(now)) > TOLERANCE_MS
-            }
-            Self::Compared { local, .. } => local == LocalClock::Checking,
-            Self::Local | Self::Unverified => false,
-        }
+    pub(crate) fn awaits_check(&self, now: Now) -> bool {
+        self.comparison().is_some_and(|it| it.is_checking || it.is_stepped(now))
+    }
+
+    pub(crate) fn comparison(&self) -> Option<&Comparison> {
+        if let Self::Compared(it) = self { Some(it) } else { None }
+    }
+}
+
+impl Comparison {
+    /// Whether the local clock was in use, and has been stepped since.
+    pub(crate) fn is_stepped(&self, now: Now) -> bool {
+        self.local.is_some_and(|local| local.distance_ms(ClockBase::of(now)) > TOLERANCE_MS)
     }
 
     /// Whether both give the same times, to within `ms`.
-    pub(crate) fn is_within(self, ms: u64, other: Self) -> bool {
-        match (self, other) {
-            (
-                Self::Compared { local, earliest, latest, lag_ms },
-                Self::Compared { local: a, earliest: b, latest: c, lag_ms: d },
-            ) => {
-                let moved = earliest.distance_ms(b).max(latest.distance_ms(c));
-                local == a && moved <= ms && lag_ms.abs_diff(d) <= TOLERANCE_MS
-            }
-            _ => self == other,
+    pub(crate) fn is_within(&self, ms: u64, other: &Self) -> bool {
+        let state = |it: &Self| (it.local.is_some(), it.fault, it.is_checking);
+        state(self) == state(other)
+            && self.earliest.distance_ms(other.earliest) <= ms
+            && self.latest.distance_ms(other.latest) <= ms
+            && self.local.zip(other.local).is_none_or(|(a, b)| a.distance_ms(b) <= ms)
+            && self.lag_ms.abs_diff(other.lag_ms) <= TOLERANCE_MS
+    }
+
+    fn read(&self, end: ClockBase, now: Now) -> Wall {
+        if self.local == Some(end) && !self.is_stepped(now) { now.wall } else { end.read(now) }
+    }
+}
+
+impl PeerTime {
+    /// An answer's delay only makes its time older, so it cannot make this node look behind.
+    pub(crate) fn on_answer(&mut self, theirs: Wall, now: Now) {
+        if theirs.0 > now.wall.0.saturating_add(TOLERANCE_MS) && theirs >= self.read(now) {
+            let clock = ClockBase::of(Now { wall: theirs, ..now });
+            self.0 = Some((clock, now.mono.after_millis(PEER_TIME_LIFE_MS)));
         }
     }
 
-    fn range(self, now: Now) -> Option<(Wall, Wall)> {
-        match self {
-            Self::Local => Some((now.wall, now.wall)),
-            Self::Unverified => None,
-            Self::Compared { local: LocalClock::Trusted, .. } if !self.awaits_check(now) => {
-                Some((now.wall, now.wall))
-            }
-            Self::Compared { earliest, latest, .. } => {
-                // The local clock may be one end of a range, and may have drifted since.
-                let local = ClockBase::of(now);
-                let is_local = |end| earliest < latest && local.distance_ms(end) <= TOLERANCE_MS;
-                let read = |end: ClockBase| if is_local(end) { now.wall } else { end.read(now) };
-                Some((read(earliest), read(latest)))
-            }
-        }
+    /// Zero if no recent answer was ahead.
+    pub(crate) fn read(&self, now: Now) -> Wall {
+        self.0.filter(|(_, until)| now.mono < *until).map_or(Wall(0), |(clock, _)| clock.read(now))
     }
 }
 
@@ -179,40 +197,58 @@ fn signed(ms: u64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Mono;
 
     const HOUR: u64 = 3_600_000;
     const START: Now = Now { mono: Mono(0), wall: Wall(10 * HOUR) };
     const RIGHT: u64 = 10 * HOUR + 1_000;
 
     /// The range a second after the comparison, and whether to wait, if the local clock reads `wall`.
-    fn read(local: LocalClock, wall: u64) -> (u64, u64, bool) {
+    fn read(was_right: bool, wall: u64) -> (u64, u64, bool) {
         let time = ClockBase::of(START);
-        let clock = ExpiryClock::Compared { local, earliest: time, latest: time, lag_ms: 0 };
+        let clock = ExpiryClock::Compared(Comparison {
+            earliest: time,
+            latest: time,
+            local: was_right.then_some(time),
+            fault: None,
+            is_checking: false,
+            lag_ms: 0,
+        });
         let now = Now { mono: START.mono.after_millis(1_000), wall: Wall(wall) };
-        (clock.earliest(now).0, clock.expiry(now, 0).0, clock.awaits_check(now))
+        (clock.earliest(now).0, clock.latest(now).0, clock.awaits_check(now))
     }
 
     #[test]
     fn the_local_clock_is_used_within_the_tolerance() {
-        assert_eq!(read(LocalClock::Trusted, RIGHT + 7), (RIGHT + 7, RIGHT + 7, false));
+        assert_eq!(read(true, RIGHT + 7), (RIGHT + 7, RIGHT + 7, false));
     }
 
     #[test]
     fn a_correction_advances_with_the_monotonic_clock() {
-        assert_eq!(read(LocalClock::Ignored, 12 * HOUR), (RIGHT, RIGHT, false));
+        assert_eq!(read(false, 12 * HOUR), (RIGHT, RIGHT, false));
     }
 
     #[test]
     fn a_step_does_not_move_the_time_before_the_control_core_notices() {
         for wall in [0, RIGHT - 2_000, RIGHT + 2_000, u64::MAX] {
-            assert_eq!(read(LocalClock::Trusted, wall), (RIGHT, RIGHT, true));
+            assert_eq!(read(true, wall), (RIGHT, RIGHT, true));
         }
     }
 
     #[test]
     fn an_unverified_clock_expires_nothing() {
         let clock = ExpiryClock::Unverified;
-        assert_eq!((clock.earliest(START), clock.expiry(START, 1)), (Wall(0), Wall(10 * HOUR + 1)));
+        assert_eq!((clock.earliest(START), clock.latest(START)), (Wall(0), START.wall));
+    }
+
+    #[test]
+    fn a_replicas_time_is_kept_only_if_it_is_ahead_and_only_briefly() {
+        let at = |ms: u64| Now { mono: Mono(ms * 1000), wall: Wall(HOUR + ms) };
+        let mut peer = PeerTime::default();
+        peer.on_answer(Wall(HOUR + TOLERANCE_MS), at(0));
+        assert_eq!(peer.read(at(0)), Wall(0));
+        peer.on_answer(Wall(3 * HOUR), at(0));
+        peer.on_answer(Wall(2 * HOUR), at(5));
+        assert_eq!(peer.read(at(7)), Wall(3 * HOUR + 7));
+        assert_eq!(peer.read(at(PEER_TIME_LIFE_MS)), Wall(0));
     }
 }

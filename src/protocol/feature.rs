@@ -18,8 +18,10 @@ impl FeatureLevel {
     pub(crate) const REGISTERS: Self = Self(3);
     /// Messages and formats for slow nodes and long outages. docs/upgrades.md lists them.
     pub(crate) const RESILIENCE: Self = Self(4);
+    /// Messages and formats for large clusters and safe clocks. docs/upgrades.md lists them.
+    pub(crate) const SCALE: Self = Self(5);
     /// The highest level that this build supports.
-    pub(crate) const NEWEST: Self = Self::RESILIENCE;
+    pub(crate) const NEWEST: Self = Self::SCALE;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -159,10 +159,10 @@ pub enum Reason {
     #[error("the node is shutting down; the request was not started")]
     ShuttingDown,
     /// Strict requests wait until a majority has confirmed that this node forgot nothing. Reads
-    /// of values that look expired wait until it has compared its clock with another member's.
+    /// of values that may have expired wait until a majority has confirmed the time.
     #[error(
         "this node cannot serve strict requests until a majority of members has confirmed it \
-         after startup, and cannot expire values until it has compared its clock with another member"
+         after startup, and cannot set or judge a TTL until a majority agrees on the time"
     )]
     NotConfirmed,
     /// Strict requests are served by members of the newest placement version: nobody waits for the reads

@@ -245,6 +245,11 @@ async fn sorted_sets_of_format_8_open_without_loss() {
     assert_eq!(export(&cluster, 0).await.matches(r#""type":"zset""#).count(), PREFIXES.len());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_9_open_without_loss() {
+    open_with_registers(9).await.assert_running();
+}
+
 /// Opens the fixture of a format that has registers, and checks those too.
 async fn open_with_registers(format: u32) -> Cluster {
     let fixture = Fixture::named(&format!("format-{format}"));

@@ -44,6 +44,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports>(
         gc_round_age_ms: stats.round_age_micros_max / 1000,
         gc_records: stats.records_collected,
         hears,
+        clock_fault: node.host.view().and_then(|view| view.expiry_clock().fault()),
         slow: node.host.slow_nodes().ids().iter().map(ToString::to_string).collect(),
         redis: settings.redis_address(),
         commit: own_commit().map(str::to_owned),

@@ -118,11 +118,12 @@ impl DataMessage {
     pub(crate) fn of(message: PeerMessage) -> Option<Self> {
         Some(convert!(message, PeerMessage => Self,
             [
-                Read(a), ReadDigest(a), ReadReply(a, b, c), Write(a), WriteReply(a, b),
+                Read(a), ReadDigest(a), Write(a), WriteReply(a, b),
                 OpenSession(a), Session(a), PassReply(a, b), Scan(a), FilteredScan(a, b),
                 ScanReply(a, b), Probe(a, b), ProbeReply(a, b), Sync(a, b), SyncReply(a, b),
                 Round(a)
             ],
+            PeerMessage::ReadReply(a, b, c, _) => Self::ReadReply(a, b, c),
             PeerMessage::Pass(pass) => Self::Pass(*pass),
             PeerMessage::Limited(_, message) => return Self::of(*message),
             PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
@@ -136,11 +137,12 @@ impl From<DataMessage> for PeerMessage {
     fn from(message: DataMessage) -> Self {
         convert!(message, DataMessage => Self,
             [
-                Read(a), ReadDigest(a), ReadReply(a, b, c), Write(a), WriteReply(a, b),
+                Read(a), ReadDigest(a), Write(a), WriteReply(a, b),
                 OpenSession(a), Session(a), PassReply(a, b), Scan(a), FilteredScan(a, b),
                 ScanReply(a, b), Probe(a, b), ProbeReply(a, b), Sync(a, b), SyncReply(a, b),
                 Round(a)
             ],
+            DataMessage::ReadReply(a, b, c) => Self::ReadReply(a, b, c, None),
             DataMessage::Pass(pass) => Self::Pass(Box::new(pass)),
         )
     }

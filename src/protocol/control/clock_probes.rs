@@ -10,7 +10,7 @@ use crate::protocol::expiry::ClockBase;
 use crate::types::{Boot, Mono, NodeId, Now, Wall};
 
 /// A monotonic clock gains or loses at most one part in this many.
-pub(crate) const DRIFT_PARTS: u64 = 50;
+const DRIFT_PARTS: u64 = 50;
 /// The least time between two probes of a peer.
 const PROBE_EVERY_MS: u64 = 500;
 /// An older reading is dropped, because the clock may have been stepped since.
@@ -19,7 +19,7 @@ const READING_LIFE_MS: u64 = 2_000;
 const UPTIME_MS_MAX: u64 = 1 << 40;
 
 /// Bounds on a clock. Invariant: `low ≤ high`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Interval {
     pub(crate) low: ClockBase,
     pub(crate) high: ClockBase,
@@ -43,20 +43,34 @@ pub(crate) struct Probes {
 }
 
 impl Interval {
-    pub(crate) fn around(clock: ClockBase, ms: u64) -> Self {
-        Self { low: clock.minus(ms), high: clock.plus(ms) }
+    pub(crate) fn at(clock: ClockBase) -> Self {
+        Self { low: clock, high: clock }
+    }
+
+    pub(crate) fn width_ms(self) -> u64 {
+        self.low.distance_ms(self.high)
     }
 
     pub(crate) fn middle(self) -> ClockBase {
-        self.low.plus(self.low.distance_ms(self.high) / 2)
+        self.low.plus(self.width_ms() / 2)
     }
 
-    pub(crate) fn nearest(self, clock: ClockBase) -> ClockBase {
-        clock.clamp(self.low, self.high)
+    /// Moves each end just far enough to lie within `bounds`.
+    pub(crate) fn within(self, bounds: Self) -> Self {
+        Self { low: bounds.nearest(self.low), high: bounds.nearest(self.high) }
     }
 
     pub(crate) fn distance_ms(self, clock: ClockBase) -> u64 {
         self.nearest(clock).distance_ms(clock)
+    }
+
+    /// Zero if the two overlap.
+    pub(crate) fn gap_ms(self, other: Self) -> u64 {
+        self.distance_ms(other.nearest(self.low))
+    }
+
+    fn nearest(self, clock: ClockBase) -> ClockBase {
+        clock.clamp(self.low, self.high)
     }
 }
 
@@ -68,6 +82,11 @@ impl Probes {
     /// Forgets all readings, also those that are under way, and allows a probe at once.
     pub(crate) fn restart(&mut self, now: Mono) {
         *self = Self { readings: BTreeMap::new(), valid_from: now, next: now };
+    }
+
+    /// Allows a probe at once.
+    pub(crate) fn hurry(&mut self) {
+        self.next = Mono::default();
     }
 
     /// The nonce of a probe by the process `me`, unless the last one was too recent.

@@ -1,11 +1,9 @@
-//! Keeps the *cluster time*, and publishes it in the view as an [`ExpiryClock`].
+//! Keeps the *cluster time*, and publishes it in the view as an [`ExpiryClock`]. docs/clocks.md gives
+//! the reason for each rule.
 //!
-//! The cluster time runs on the monotonic clock. It jumps only if a majority of the members' wall
-//! clocks is ahead of it, or a majority is behind it, and then only as far as that holds. It thus
-//! follows the median, and a minority cannot move it, even while other members are down.
-//!
-//! A starting node takes the cluster time from a peer or from a majority's clocks. If neither settles
-//! it, the node publishes the range from the slowest clock to the fastest.
+//! The time is a range that runs on the monotonic clock. It is unknown until a majority of the members
+//! has answered this process, and changes only while a majority answers. It then moves just far enough
+//! to lie within the bounds of their median clock.
 //!
 //! Every hello and control message carries its sender's wall clock. Their delay is unknown, so they
 //! can confirm the local clock but not overrule it. Only [`Probes`] can, and none are sent while all
@@ -13,23 +11,23 @@
 
 use std::collections::BTreeMap;
 
-use super::clock_probes::{DRIFT_PARTS, Interval, Probes, Reading};
+use super::clock_probes::{Interval, Probes, Reading};
 use super::cluster::Cluster;
 use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
-use crate::protocol::expiry::{ClockBase, ExpiryClock, LocalClock, TOLERANCE_MS};
+use crate::protocol::expiry::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::quorum::majority;
 use crate::types::{Mono, NodeId, Now, Wall};
 
 /// A smaller change than this does not justify a new view.
 const JITTER_MS: u64 = 25;
-/// How long a check of the local clock waits for answers.
+/// How long requests wait for the answers to a probe.
 const CHECK_MS: u64 = 1_000;
-/// Two cluster times this close have only drifted apart.
-const DRIFTED_MS_MAX: u64 = 1_000;
+/// Drift and delays explain a difference of this size, so it refuses no request.
+const ORDINARY_MS_MAX: u64 = 1_000;
 /// A single node has nobody to ask, so it follows a step that has lasted this long.
 const BLIP_MS_MAX: u64 = 10_000;
 /// The leases that an older build has granted outlast its upgrade or removal, but rarely by this much.
@@ -57,10 +55,24 @@ struct Members {
 struct Heard {
     id: NodeId,
     is_connected: bool,
-    /// Older builds set expiry times by their own wall clock.
-    is_older_build: bool,
+    /// The highest level of its build, if it has announced it.
+    supports: Option<FeatureLevel>,
     /// The clock in its last message, which is slow by that message's delay.
     clock: ClockBase,
+}
+
+/// What the connected members say now.
+struct Poll {
+    /// How many of them disagree with the local clock.
+    dissenters: usize,
+    /// Whether a majority agrees with it.
+    backs_local: bool,
+    /// Bounds on the median clock, whatever the missing clocks show. It takes a majority's answers.
+    median: Option<Interval>,
+    /// The latest cluster time among the answers.
+    told: Option<Interval>,
+    /// Whether every connected member has answered.
+    is_complete: bool,
 }
 
 pub(crate) struct Clocks {
@@ -68,13 +80,15 @@ pub(crate) struct Clocks {
     skew_ms_max: u64,
     published: ExpiryClock,
     verdict: Verdict,
-    /// The cluster time, once it is known.
-    time: Option<ClockBase>,
-    /// While the local clock shows the cluster time: when that last followed its drift.
-    trusted: Option<Mono>,
-    /// When a trusted clock was last stepped, or an unverified one was first contradicted.
+    /// The time that a majority has confirmed.
+    time: Option<Interval>,
+    /// A later time that no majority has confirmed or ruled out. It only lengthens new TTLs.
+    ahead: Option<ClockBase>,
+    /// Whether an even number of members have all answered. No further answer can break their tie.
+    may_be_tied: bool,
+    /// When the time was called into question, until the members have answered.
     doubted: Option<Mono>,
-    /// How many connected members differed from the local clock in the last comparison.
+    /// [`Poll::dissenters`] in the last comparison.
     dissenters: usize,
     wants_probe: bool,
     /// How far the clocks of older builds were behind when last known, and until when that counts.
@@ -89,7 +103,8 @@ impl Clocks {
             published: ExpiryClock::Unverified,
             verdict: Verdict::Agrees,
             time: None,
-            trusted: None,
+            ahead: None,
+            may_be_tied: false,
             doubted: None,
             dissenters: 0,
             wants_probe: false,
@@ -107,28 +122,25 @@ impl Clocks {
 
     /// The cluster time, if this node is sure of it.
     pub(crate) fn cluster_time(&self, now: Now) -> Option<Wall> {
-        self.time.filter(|_| !self.published.awaits_check(now)).map(|time| time.read(now))
+        let Comparison { earliest, latest, .. } = *self.published.comparison()?;
+        (earliest.distance_ms(latest) <= TOLERANCE_MS && !self.published.awaits_check(now))
+            .then(|| self.published.earliest(now))
     }
 
-    /// Follows a trusted clock's drift, and notices its steps. It must run before each input.
+    /// Notices a step of the local clock. It must run before each input.
     pub(crate) fn watch_local_clock(&mut self, now: Now) {
-        let (Some(time), Some(since)) = (self.time, self.trusted) else { return };
-        let (local, drift_ms) =
-            (ClockBase::of(now), now.mono.micros_since(since) / 1000 / DRIFT_PARTS);
-        let drifted = Interval::around(time, drift_ms);
-        if drifted.distance_ms(local) > TOLERANCE_MS {
-            (self.trusted, self.doubted) = (None, Some(now.mono));
+        if self.published.comparison().is_some_and(|it| it.is_stepped(now)) {
+            self.doubted = Some(now.mono);
             self.probes.restart(now.mono);
-        } else if drift_ms > 0 {
-            (self.time, self.trusted) = (Some(drifted.nearest(local)), Some(now.mono));
         }
     }
 
     /// Whether clocks must be compared again although no message has arrived.
     pub(crate) fn is_due(&self, now: Now) -> bool {
-        let ExpiryClock::Compared { earliest, .. } = self.published else { return false };
-        let has_moved = earliest.distance_ms(ClockBase::of(now)) > JITTER_MS;
-        has_moved || self.trusted.is_none() || self.wants_probe
+        self.published.comparison().is_some_and(|it| {
+            let is_local = |end: ClockBase| end.distance_ms(ClockBase::of(now)) <= JITTER_MS;
+            self.wants_probe || it.is_checking || !is_local(it.earliest) || !is_local(it.latest)
+        })
     }
 
     /// Compares the clocks, sends due probes and logs a changed verdict. Returns the expiry clock if
@@ -139,40 +151,110 @@ impl Clocks {
         peers: &Peers,
         cluster: &Cluster,
     ) -> Option<ExpiryClock> {
-        let (members, now) = (Members::collect(env, peers, cluster), env.now);
-        let clock = self.compare(now, &members);
+        let (members, before) = (Members::collect(env, peers, cluster), self.published);
+        let clock = self.compare(env.now, &members);
         if self.wants_probe
             && members.connected().next().is_some()
-            && let Some(nonce) = self.probes.start(env.identity.boot, now.mono)
+            && let Some(nonce) = self.probes.start(env.identity.boot, env.now.mono)
         {
             self.wants_probe = false;
             for peer in members.connected() {
                 peers.send(env, peer.id, ControlMessage::Challenge(nonce));
             }
         }
-        self.log_verdict(env, clock);
-        if clock.is_within(JITTER_MS, self.published) {
-            return None;
-        }
-        self.published = clock;
-        Some(clock)
+        self.log_verdict(env);
+        (clock != before).then_some(clock)
     }
 
-    fn log_verdict(&mut self, env: &mut Env, clock: ExpiryClock) {
-        let ExpiryClock::Compared { local, earliest, latest, .. } = clock else { return };
-        let lead_ms = i128::from(env.now.wall.0) - i128::from(earliest.read(env.now).0);
-        let verdict =
-            if local == LocalClock::Disputed || earliest.distance_ms(latest) > DRIFTED_MS_MAX {
-                Verdict::Disputed
-            } else if lead_ms.unsigned_abs() > self.skew_ms_max.into() {
-                Verdict::Suspect
-            } else {
-                Verdict::Agrees
-            };
-        if local == LocalClock::Checking || verdict == self.verdict {
+    fn compare(&mut self, now: Now, members: &Members) -> ExpiryClock {
+        let local = ClockBase::of(now);
+        let poll = Poll::new(now, members, &self.probes);
+        let is_blip = members.is_alone() && self.was_doubted_within(BLIP_MS_MAX, now);
+        // Half the tolerance, so that a clock at its edge is not taken and dropped in turn.
+        if poll.backs_local && self.time.is_none_or(|it| it.distance_ms(local) <= TOLERANCE_MS / 2)
+        {
+            self.time = Some(Interval::at(local));
+        } else if !is_blip {
+            self.time = poll.confirm(self.time, local).or(self.time);
+        }
+        // A step forward may be the end of a suspension, which must not shorten new TTLs.
+        let ahead = if is_blip { Some(local) } else { poll.told.map(|it| it.low).or(self.ahead) };
+        self.ahead = ahead
+            .map(|ahead| poll.median.map_or(ahead, |median| ahead.min(median.high)))
+            .filter(|&ahead| self.time.is_none_or(|it| ahead > it.high.plus(TOLERANCE_MS)));
+        let are_all_connected =
+            members.connected().count() + usize::from(members.includes_me) == members.count;
+        self.may_be_tied = members.count.is_multiple_of(2)
+            && (self.may_be_tied || are_all_connected && poll.is_complete);
+
+        let Some(range) = self.range(local, members) else { return self.published };
+        let has_new_dissent = poll.dissenters > self.dissenters;
+        if has_new_dissent && self.time.is_none() {
+            self.probes.hurry();
+        }
+        self.dissenters = poll.dissenters;
+        self.wants_probe = range != Interval::at(local)
+            || poll.dissenters > 0 && (has_new_dissent || self.wants_probe || !poll.backs_local);
+        self.publish(now, range, members, &poll)
+    }
+
+    /// The times that may be right. `None` until a member has been heard.
+    fn range(&self, local: ClockBase, members: &Members) -> Option<Interval> {
+        let Interval { low, high } = self.time.or_else(|| {
+            let fastest = members.heard.iter().map(|peer| peer.clock).max()?;
+            Some(Interval { low: ClockBase::NEVER, high: fastest.max(local) })
+        })?;
+        let round = |end: ClockBase| if end.distance_ms(local) <= JITTER_MS { local } else { end };
+        Some(Interval { low: round(low), high: round(self.ahead.map_or(high, |it| it.max(high))) })
+    }
+
+    fn publish(
+        &mut self,
+        now: Now,
+        range: Interval,
+        members: &Members,
+        poll: &Poll,
+    ) -> ExpiryClock {
+        let width_ms_max = if self.may_be_tied { self.skew_ms_max } else { ORDINARY_MS_MAX };
+        let fault = match self.time {
+            None => Some(ClockFault::Unconfirmed),
+            Some(_) if range.width_ms() <= width_ms_max => None,
+            Some(_) if members.is_alone() => Some(ClockFault::Stepped),
+            Some(_) => Some(ClockFault::Disputed),
+        };
+        let before = self.published.comparison().copied();
+        let is_answered = poll.is_complete || poll.median.is_some();
+        if fault.is_some() && before.is_none_or(|it| it.fault != fault) {
+            self.doubted = Some(now.mono);
+        } else if fault.is_none() && (is_answered || poll.backs_local) && !members.is_alone() {
+            self.doubted = None;
+        }
+        let clock = Comparison {
+            earliest: range.low,
+            latest: range.high,
+            local: Some(ClockBase::of(now)).filter(|it| [range.low, range.high].contains(it)),
+            fault,
+            is_checking: !members.is_alone() && self.was_doubted_within(CHECK_MS, now),
+            lag_ms: self.lag_ms(now.mono, range.low, members),
+        };
+        if !before.is_some_and(|it| it.is_within(JITTER_MS, &clock)) {
+            self.published = ExpiryClock::Compared(clock);
+        }
+        self.published
+    }
+
+    fn log_verdict(&mut self, env: &mut Env) {
+        let Some(clock) = self.published.comparison().filter(|it| !it.is_checking) else { return };
+        let lead_ms = i128::from(env.now.wall.0) - i128::from(clock.earliest.read(env.now).0);
+        let verdict = match clock.fault {
+            Some(ClockFault::Unconfirmed) => return,
+            Some(ClockFault::Disputed | ClockFault::Stepped) => Verdict::Disputed,
+            None if lead_ms.unsigned_abs() > self.skew_ms_max.into() => Verdict::Suspect,
+            None => Verdict::Agrees,
+        };
+        if verdict == std::mem::replace(&mut self.verdict, verdict) {
             return;
         }
-        self.verdict = verdict;
         let line = match verdict {
             Verdict::Agrees => "this node's clock agrees with the other members again".to_owned(),
             Verdict::Suspect => format!(
@@ -188,82 +270,11 @@ impl Clocks {
         env.log(Level::Warn, line);
     }
 
-    fn compare(&mut self, now: Now, members: &Members) -> ExpiryClock {
-        let local = ClockBase::of(now);
-        let answer = |peer: &Heard| self.probes.reading(peer.id, now.mono);
-        let poll = Poll::new(local, members, members.connected().filter_map(answer).collect());
-        // A corrected clock still differs while the poll has its old reading.
-        let differs = |peer: &&Heard| {
-            let probed_ms = answer(peer).map_or(0, |it| it.wall.distance_ms(local));
-            peer.clock.distance_ms(local).max(probed_ms) > TOLERANCE_MS
-        };
-        let dissenters = members.connected().filter(differs).count();
-        let near = members.connected().count() - dissenters;
-        let is_backed = near + usize::from(members.includes_me) >= majority(members.count)
-            || near > 0 && dissenters == 0;
-        let known = self.time.or(is_backed.then_some(local)).or_else(|| poll.first_time(local));
-        match known {
-            Some(time) => self.adjust(now, time, members, &poll),
-            None if members.heard.is_empty() => return ExpiryClock::Unverified,
-            None => _ = self.doubted.get_or_insert(now.mono),
-        }
-        let has_new_dissent = dissenters > std::mem::replace(&mut self.dissenters, dissenters);
-        if has_new_dissent && self.time.is_none() {
-            self.probes.restart(now.mono);
-        }
-        let is_unsure = self.trusted.is_none() || dissenters > 0 && !is_backed;
-        self.wants_probe = is_unsure || has_new_dissent || self.wants_probe && dissenters > 0;
-
-        let time = self.time.filter(|_| self.trusted.is_none()).unwrap_or(local);
-        let rivals = match self.time {
-            // A step forward may be the end of a suspension, which must not shorten new TTLs.
-            Some(_) if members.is_alone() && local > time => vec![local],
-            Some(_) => poll.rival_times(time),
-            None => {
-                // Only a probe bounds a peer's clock from above.
-                let highs = poll.readings.iter().map(|it| it.wall.high);
-                members.heard.iter().map(|peer| peer.clock).chain(highs).collect()
-            }
-        };
-        let earliest = rivals.iter().copied().fold(time, Ord::min);
-        let latest = rivals.iter().copied().fold(time, Ord::max);
-        let is_checked = self.time.is_some() && (poll.is_complete || poll.median().is_some());
-        let local = if self.trusted.is_some() && rivals.is_empty() {
-            LocalClock::Trusted
-        } else if !is_checked && self.was_doubted_within(CHECK_MS, now) {
-            LocalClock::Checking
-        } else if !members.is_alone() && earliest.distance_ms(latest) > TOLERANCE_MS {
-            LocalClock::Disputed
-        } else {
-            LocalClock::Ignored
-        };
-        ExpiryClock::Compared {
-            local,
-            earliest,
-            latest,
-            lag_ms: self.lag_ms(now.mono, time, members),
-        }
-    }
-
-    /// Moves the cluster time as far as the poll demands, and decides whether the local clock shows it.
-    fn adjust(&mut self, now: Now, mut time: ClockBase, members: &Members, poll: &Poll) {
-        // A time that is only now adopted has not drifted.
-        if self.time.is_some() && self.trusted.is_none() {
-            time = poll.without_drift(time);
-        }
-        if !(members.is_alone() && self.was_doubted_within(BLIP_MS_MAX, now)) {
-            time = poll.median().map_or(time, |median| median.nearest(time));
-        }
-        // Trust is harder to gain than to keep, so that it does not flap.
-        let limit_ms = if self.trusted.is_some() { TOLERANCE_MS } else { TOLERANCE_MS / 2 };
-        let is_right = time.distance_ms(ClockBase::of(now)) <= limit_ms;
-        self.trusted = is_right.then(|| self.trusted.unwrap_or(now.mono));
-        self.time = Some(time);
-    }
-
-    /// The margin for expiry times that older builds have set.
+    /// The margin for the expiry times of builds that set them by their own wall clock.
     fn lag_ms(&mut self, now: Mono, time: ClockBase, members: &Members) -> u64 {
-        for peer in members.heard.iter().filter(|peer| peer.is_older_build) {
+        let is_older =
+            |peer: &&Heard| peer.supports.is_some_and(|it| it < FeatureLevel::RESILIENCE);
+        for peer in members.heard.iter().filter(is_older) {
             let lag_ms = peer.clock.min(time).distance_ms(time);
             self.lags_ms.insert(peer.id, (lag_ms, now.after_millis(LAG_KEPT_MS)));
         }
@@ -277,71 +288,43 @@ impl Clocks {
     }
 }
 
-/// The recent answers to probes.
-struct Poll {
-    readings: Vec<Reading>,
-    /// The wall clocks of the members that answered, and of this one.
-    clocks: Vec<Interval>,
-    majority: usize,
-    /// Whether every connected member has answered.
-    is_complete: bool,
-}
-
 impl Poll {
-    fn new(local: ClockBase, members: &Members, readings: Vec<Reading>) -> Self {
-        let own = members.includes_me.then(|| Interval::around(local, 0));
+    fn new(now: Now, members: &Members, probes: &Probes) -> Self {
+        let (local, majority) = (ClockBase::of(now), majority(members.count));
+        let answers = || members.connected().map(|peer| (peer, probes.reading(peer.id, now.mono)));
+        let agreeing = answers().filter(|(peer, answer)| peer.agrees(local, *answer)).count();
+        let own = members.includes_me.then(|| Interval::at(local));
+        let clocks = answers().filter_map(|(_, answer)| Some(answer?.wall)).chain(own);
+        // Older builds tell a time that only a minority may have confirmed.
+        let told = answers().filter(|(peer, _)| peer.supports >= Some(FeatureLevel::SCALE));
         Self {
-            clocks: own.into_iter().chain(readings.iter().map(|it| it.wall)).collect(),
-            majority: majority(members.count),
-            is_complete: readings.len() == members.connected().count(),
-            readings,
+            dissenters: members.connected().count() - agreeing,
+            backs_local: agreeing + usize::from(members.includes_me) >= majority,
+            median: median(clocks, majority),
+            told: told.filter_map(|(_, answer)| answer?.cluster_time).max_by_key(|it| it.low),
+            is_complete: answers().all(|(_, answer)| answer.is_some()),
         }
     }
 
-    /// Bounds on the median clock, whatever the missing clocks show. It takes a majority's clocks.
-    fn median(&self) -> Option<Interval> {
-        let spare = self.clocks.len().checked_sub(self.majority)?;
-        let (mut lows, mut highs): (Vec<_>, Vec<_>) =
-            self.clocks.iter().map(|it| (it.low, it.high)).unzip();
-        lows.sort_unstable();
-        highs.sort_unstable();
-        Some(Interval { low: lows[spare], high: highs[self.majority - 1] })
+    /// What becomes of `time`. `None` without a majority.
+    fn confirm(&self, time: Option<Interval>, local: ClockBase) -> Option<Interval> {
+        let median = self.median?;
+        let time = time.filter(|it| it.gap_ms(median) <= TOLERANCE_MS).unwrap_or(median);
+        // Where the wall clocks leave a choice, a node whose own is of no use goes by its peers.
+        let is_local = [time.low, time.high].iter().all(|it| it.distance_ms(local) <= TOLERANCE_MS);
+        let told = self.told.filter(|it| !is_local && it.gap_ms(time) <= ORDINARY_MS_MAX);
+        Some(told.map_or(time, |told| time.within(told)).within(median))
     }
+}
 
-    /// Whether the clocks that may be the median differ by more than delays explain.
-    fn is_split(&self) -> bool {
-        let is_at_median = |clock: &Interval| {
-            let below = self.clocks.iter().filter(|it| it.low <= clock.high.plus(TOLERANCE_MS));
-            let above = self.clocks.iter().filter(|it| it.high >= clock.low.minus(TOLERANCE_MS));
-            below.count().min(above.count()) >= self.majority
-        };
-        !self.clocks.iter().any(is_at_median)
-    }
-
-    /// The cluster time for a node that has none yet.
-    fn first_time(&self, local: ClockBase) -> Option<ClockBase> {
-        let told = self.readings.iter().filter_map(|it| it.cluster_time);
-        let is_narrow = |it: &Interval| it.low.distance_ms(it.high) <= DRIFTED_MS_MAX;
-        let median = self.median().filter(|_| !self.is_split());
-        let bounds = median.into_iter().chain(told).filter(is_narrow);
-        let best = bounds.min_by_key(|it| it.low.distance_ms(it.high))?;
-        Some(if best.distance_ms(local) <= JITTER_MS { local } else { best.middle() })
-    }
-
-    /// Aligns a time that runs on the monotonic clock with the peer's clock that it has drifted from.
-    fn without_drift(&self, time: ClockBase) -> ClockBase {
-        let clocks = self.readings.iter().map(|it| it.cluster_time.unwrap_or(it.wall));
-        let nearest = clocks.map(|it| it.nearest(time)).min_by_key(|it| it.distance_ms(time));
-        nearest.filter(|it| it.distance_ms(time) <= DRIFTED_MS_MAX).unwrap_or(time)
-    }
-
-    /// Peers' cluster times that differ from `time` and that no majority rules out. They arise if
-    /// both clocks of a host stand still, as in a paused virtual machine.
-    fn rival_times(&self, time: ClockBase) -> Vec<ClockBase> {
-        let median = self.median().filter(|_| self.is_complete);
-        let is_possible = |it| median.is_some_and(|median| median.distance_ms(it) <= TOLERANCE_MS);
-        let told = self.readings.iter().filter_map(|it| Some(it.cluster_time?.nearest(time)));
-        told.filter(|&it| it.distance_ms(time) > DRIFTED_MS_MAX && is_possible(it)).collect()
+impl Heard {
+    /// A probe corrects for the delay, but a later message may show that the clock has been stepped.
+    fn agrees(&self, local: ClockBase, answer: Option<Reading>) -> bool {
+        let trip_ms = answer.map_or(0, |it| it.wall.width_ms());
+        let last = Interval { low: self.clock, high: self.clock.plus(trip_ms) };
+        trip_ms <= ORDINARY_MS_MAX
+            && last.distance_ms(local) <= TOLERANCE_MS
+            && answer.is_none_or(|it| it.wall.middle().distance_ms(local) <= TOLERANCE_MS)
     }
 }
 
@@ -350,9 +333,8 @@ impl Members {
         let heard = |&id: &NodeId| {
             let peer = peers.get(id)?;
             let clock = peer.clock.map(|it| ClockBase::of(Now { mono: it.at, wall: it.wall }))?;
-            let is_older_build =
-                peer.features.announced.is_some_and(|it| it.supported < FeatureLevel::RESILIENCE);
-            Some(Heard { id, is_connected: peer.is_connected(), is_older_build, clock })
+            let supports = peer.features.announced.map(|it| it.supported);
+            Some(Heard { id, is_connected: peer.is_connected(), supports, clock })
         };
         let heard = cluster.ids.values().filter_map(heard).collect();
         Self { count: cluster.ids.len(), includes_me: cluster.is_voter(env.identity.id), heard }
@@ -377,173 +359,14 @@ pub(crate) fn clock_skew_ms(env: &Env, peers: &Peers, cluster: &Cluster, now: No
     distances.into_iter().take(majority(members.count)).next_back().unwrap_or(0)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const START_MS: u64 = 100_000_000;
-
-    struct Node {
-        clocks: Clocks,
-        members: usize,
-        /// For how long answers are under way.
-        delay_ms: u64,
-        /// Whether peers give their wall clock as the cluster time.
-        are_peers_sure: bool,
-    }
-
-    impl Node {
-        fn starting(members: usize) -> Self {
-            Self { clocks: Clocks::new(60_000), members, delay_ms: 0, are_peers_sure: false }
-        }
-
-        fn running(members: usize) -> Self {
-            let mut node = Self::starting(members);
-            node.range(0, 0, &vec![0; members - 1]);
-            node
-        }
-
-        /// The range of times at `second`. It and all clocks are in seconds ahead of the true time.
-        fn range(&mut self, second: u64, local: i64, peers: &[i64]) -> (i64, i64) {
-            let at = |ms: u64, ahead: i64| Now {
-                mono: Mono(ms * 1000),
-                wall: Wall((START_MS + ms).saturating_add_signed(ahead * 1000)),
-            };
-            let now = at(second * 1000, local);
-            self.clocks.watch_local_clock(now);
-            let answer = |(id, &ahead)| {
-                let Now { mono: sent, wall } = at(second * 1000 - self.delay_ms, ahead);
-                let (id, clock) = (NodeId(id), ClockBase::of(Now { wall, ..now }));
-                let time = self.are_peers_sure.then_some(wall);
-                self.clocks.probes.on_answer(id, sent, now.mono, wall, time);
-                Heard { id, is_connected: true, is_older_build: false, clock }
-            };
-            let heard = (0..).zip(peers).map(answer).collect();
-            let members = Members { count: self.members, includes_me: true, heard };
-            let clock = self.clocks.compare(now, &members);
-            let offset = |wall: Wall| {
-                ((wall.0 + 500) / 1000).cast_signed() - (START_MS / 1000 + second).cast_signed()
-            };
-            (offset(clock.earliest(now)), offset(clock.expiry(now, 0)))
-        }
-    }
-
-    #[test]
-    fn a_starting_node_takes_the_median_or_else_believes_every_clock() {
-        let range = |peers: &[i64], members| Node::starting(members).range(0, 0, peers);
-        assert_eq!(range(&[], 1), (0, 0));
-        assert_eq!(range(&[-90, 0], 3), (0, 0));
-        assert_eq!(range(&[-90, 200], 3), (0, 0));
-        assert_eq!(range(&[2, 2], 3), (2, 2));
-        assert_eq!(range(&[-90], 2), (-90, 0));
-        assert_eq!(range(&[90], 3), (0, 90));
-        assert_eq!(range(&[0, 90, 90], 4), (0, 90));
-    }
-
-    #[test]
-    fn the_time_is_unknown_only_if_members_disagree_without_a_majority() {
-        let is_unknown = |count, peers_ms: &[u64]| {
-            let mut clocks = Clocks::new(60_000);
-            let compare = |ms: u64| {
-                let now = Now { mono: Mono(ms * 1000), wall: Wall(START_MS + ms) };
-                let mut heard = Vec::new();
-                for (id, &ahead) in (0..).map(NodeId).zip(peers_ms) {
-                    let clock = ClockBase::of(now).plus(ahead);
-                    clocks.probes.on_answer(id, now.mono, now.mono, clock.read(now), None);
-                    heard.push(Heard { id, is_connected: true, is_older_build: false, clock });
-                }
-                clocks.compare(now, &Members { count, includes_me: true, heard })
-            };
-            [0, 2 * CHECK_MS].map(compare)[1].is_unknown()
-        };
-        assert!(is_unknown(3, &[400]) && is_unknown(3, &[90_000]));
-        assert!(!is_unknown(1, &[]) && !is_unknown(3, &[50]) && !is_unknown(3, &[400, 800]));
-    }
-
-    #[test]
-    fn a_starting_node_does_not_adopt_a_clock_that_has_been_corrected_since_its_probe() {
-        let at = |ms: u64| Now { mono: Mono(ms * 1000), wall: Wall(START_MS + ms) };
-        let (id, right) = (NodeId(1), ClockBase::of(at(0)));
-        for wrong in [right.plus(700), right.minus(700)] {
-            let mut clocks = Clocks::new(60_000);
-            let hear = |(ms, clock, is_answer): (u64, ClockBase, bool)| {
-                let now = at(ms);
-                if is_answer {
-                    clocks.probes.on_answer(id, now.mono, now.mono, clock.read(now), None);
-                }
-                let heard = vec![Heard { id, is_connected: true, is_older_build: false, clock }];
-                clocks.compare(now, &Members { count: 3, includes_me: true, heard })
-            };
-            let messages = [
-                (0, wrong, false),
-                (1_500, wrong, true),
-                (1_600, right, false),
-                (2_000, right, true),
-            ];
-            let [_, _, between, last] = messages.map(hear);
-            let now = at(2_000);
-            let range = |clock: ExpiryClock| clock.earliest(now)..=clock.expiry(now, 0);
-            assert!(range(between).contains(&now.wall), "{between:?}");
-            assert_eq!(range(last), now.wall..=now.wall);
-        }
-    }
-
-    #[test]
-    fn a_starting_node_does_not_adopt_a_wrong_clock_that_answers_first() {
-        let now = Now { mono: Mono(0), wall: Wall(START_MS) };
-        let right = ClockBase::of(now);
-        let peer =
-            |id, clock| Heard { id: NodeId(id), is_connected: true, is_older_build: false, clock };
-        for wrong in [right.plus(700), right.minus(700)] {
-            let mut clocks = Clocks::new(60_000);
-            clocks.probes.on_answer(NodeId(1), now.mono, now.mono, wrong.read(now), None);
-            let heard = vec![peer(1, wrong), peer(2, right)];
-            let members = Members { count: 3, includes_me: true, heard };
-            for _ in 0..2 {
-                let clock = clocks.compare(now, &members);
-                assert_eq!((clock.earliest(now), clock.expiry(now, 0)), (now.wall, now.wall));
-            }
-        }
-    }
-
-    #[test]
-    fn only_a_majority_moves_the_time() {
-        for step in [-9_000, -2, 2, 9_000] {
-            let range = |local, peers: &[i64]| Node::running(3).range(1, local, peers);
-            assert_eq!([range(step, &[]), range(step, &[0]), range(0, &[step])], [(0, 0); 3]);
-            // After a suspension, all clocks are ahead of the monotonic one.
-            assert_eq!([range(step, &[step]), range(0, &[step, step])], [(step, step); 2]);
-        }
-    }
-
-    #[test]
-    fn messages_that_were_delayed_by_a_pause_do_not_change_a_ttl() {
-        let mut node = Node { delay_ms: 120_000, ..Node::running(3) };
-        assert_eq!(node.range(121, 0, &[0, 0]), (0, 0));
-    }
-
-    #[test]
-    fn two_cluster_times_may_both_be_right_until_a_majority_decides() {
-        let mut node = Node { are_peers_sure: true, ..Node::running(3) };
-        assert_eq!([node.range(1, 0, &[90]), node.range(2, 0, &[90, 0])], [(0, 90), (0, 0)]);
-    }
-
-    #[test]
-    fn a_single_node_expires_nothing_in_a_blip_and_follows_a_lasting_step() {
-        let mut node = Node::running(1);
-        let clocks = [(1, 90), (4, 90), (5, 0), (20, 90), (30, 90)];
-        assert_eq!(
-            clocks.map(|(at, local)| node.range(at, local, &[])),
-            [(0, 90), (0, 90), (0, 0), (0, 90), (90, 90)]
-        );
-    }
-
-    #[test]
-    fn peers_are_asked_for_their_clocks_until_they_agree() {
-        let mut node = Node::running(3);
-        for (second, peers) in (1..).zip([[0, 0], [-120, -120], [-120, 120], [0, 0]]) {
-            node.range(second, 0, &peers);
-            assert_eq!(node.clocks.wants_probe, peers != [0, 0], "{peers:?}");
-        }
-    }
+/// From the latest time that a majority's clocks have passed, to the earliest that a majority's have not.
+fn median(clocks: impl Iterator<Item = Interval>, majority: usize) -> Option<Interval> {
+    let (mut lows, mut highs): (Vec<_>, Vec<_>) = clocks.map(|it| (it.low, it.high)).unzip();
+    let spare = lows.len().checked_sub(majority)?;
+    lows.sort_unstable();
+    highs.sort_unstable();
+    Some(Interval { low: lows[spare], high: highs[majority - 1] })
 }
+
+#[cfg(test)]
+mod tests;

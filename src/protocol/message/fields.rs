@@ -2,7 +2,7 @@
 
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Sealed;
-use crate::types::Key;
+use crate::types::{Key, Wall};
 
 pub(super) fn encode_sealed(record: &Sealed, out: &mut impl Write) {
     out.bytes(record.stored());
@@ -42,4 +42,20 @@ pub(super) fn encode_records(records: &[(Key, Sealed)], out: &mut impl Write) {
 
 pub(super) fn decode_records(r: &mut Reader) -> Result<Vec<(Key, Sealed)>, DecodeError> {
     list(r, 6, |r| Ok((decode_key(r)?, decode_sealed(r)?)))
+}
+
+/// Writes the first tag, or the second one and the time if there is one.
+pub(super) fn tag_with_time([plain, timed]: [u8; 2], time: Option<Wall>, out: &mut impl Write) {
+    match time {
+        None => out.put_u8(plain),
+        Some(time) => {
+            out.put_u8(timed);
+            out.put_u64_le(time.0);
+        }
+    }
+}
+
+/// Reads the time that follows a tag, if the tag announces one.
+pub(super) fn time_if(is_timed: bool, r: &mut Reader) -> Result<Option<Wall>, DecodeError> {
+    is_timed.then(|| r.u64().map(Wall)).transpose()
 }

@@ -11,7 +11,7 @@ use crate::protocol::op::Failure;
 use crate::protocol::record::Sealed;
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::zones::ZoneShortage;
-use crate::types::RoundNumber;
+use crate::types::{RoundNumber, Wall};
 
 /// What one worker sends to another about a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +20,9 @@ pub enum PeerMessage {
     Read(ReadRequest),
     /// A read for a write that will supersede the record. Sent from feature level 2.
     ReadDigest(ReadRequest),
-    /// Carries the GC round in which the record was read.
-    ReadReply(CallId, RoundNumber, ReadAnswer),
+    /// Carries the GC round in which the record was read. From feature level 5, the answer to a
+    /// `ReadDigest` also carries the sender's cluster time.
+    ReadReply(CallId, RoundNumber, ReadAnswer, Option<Wall>),
     Write(WriteRequest),
     /// Sent after the commit.
     WriteReply(CallId, WriteAnswer),
@@ -75,6 +76,8 @@ pub struct Offer {
     pub write: WriteRequest,
     /// The digest of that record.
     pub base: Sealed,
+    /// The time from which the write's TTL counts, if it has one. Sent from feature level 5.
+    pub ttl_start: Option<Wall>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,9 @@
 //!      │◀───────────── Reply │◀──────────────────────── Vote │
 //! ```
 
-use super::fields::{decode_key, decode_sealed, encode_sealed, list, option};
+use super::fields::{
+    decode_key, decode_sealed, encode_sealed, list, option, tag_with_time, time_if,
+};
 use super::{CallId, PlacementTag};
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
@@ -19,7 +21,7 @@ use crate::protocol::register::{
     RegisterResult, Request, Status,
 };
 use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Mono, NodeId, RoundNumber, Stamp};
+use crate::types::{Mono, NodeId, RoundNumber, Stamp, Wall};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
@@ -118,6 +120,8 @@ pub struct Grant {
     pub(crate) round: RoundNumber,
     /// In a handover, whether the voter could be the proposer itself.
     pub(crate) may_propose: bool,
+    /// For an Accept of a value with a TTL, the voter's cluster time. Sent from feature level 5.
+    pub(crate) time: Option<Wall>,
 }
 
 /// The state of a replica's disk, best first.
@@ -306,8 +310,8 @@ impl Question {
 impl Vote {
     fn encode(&self, out: &mut impl Write) {
         match self {
-            Self::Granted(Grant { stamp, state, round, may_propose }) => {
-                out.put_u8(0);
+            Self::Granted(Grant { stamp, state, round, may_propose, time }) => {
+                tag_with_time([0, 6], *time, out);
                 out.varint(stamp.0);
                 out.bool(state.is_some());
                 state.iter().for_each(|state| encode_sealed(state, out));
@@ -333,7 +337,8 @@ impl Vote {
 
     fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match r.u8()? {
-            0 => Self::Granted(Grant {
+            tag @ (0 | 6) => Self::Granted(Grant {
+                time: time_if(tag == 6, r)?,
                 stamp: Stamp(r.varint()?),
                 state: option(r, decode_sealed)?,
                 round: RoundNumber(r.varint()?),
@@ -516,6 +521,7 @@ mod tests {
         ];
         let votes = [
             Vote::Granted(Grant {
+                time: Some(Wall(7)),
                 stamp: Stamp(8),
                 state: Some(state),
                 round: RoundNumber(2),

@@ -2,6 +2,7 @@
 
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
+    tag_with_time, time_if,
 };
 use super::heartbeat::Heartbeat;
 use super::register::{FIRST_TAG, RegisterMessage};
@@ -31,17 +32,17 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             out.put_u8(32);
             encode_read(read, out);
         }
-        PeerMessage::ReadReply(call, round, answer) => {
-            out.put_u8(2);
+        PeerMessage::ReadReply(call, round, answer, time) => {
+            tag_with_time([2, 49], *time, out);
             out.put_u64_le(call.0);
             out.varint(round.0);
             encode_read_answer(answer, out);
         }
-        PeerMessage::Write(write) => encode_write(3, write, out),
-        PeerMessage::Offer(offer) => {
-            encode_write(47, &offer.write, out);
-            encode_sealed(&offer.base, out);
+        PeerMessage::Write(write) => {
+            out.put_u8(3);
+            encode_write(write, out);
         }
+        PeerMessage::Offer(offer) => encode_offer(offer, out),
         PeerMessage::OfferReply(call, answer) => encode_offer_reply(*call, answer, out),
         PeerMessage::WriteReply(call, answer) => {
             out.put_u8(4);
@@ -103,11 +104,10 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
     Ok(match tag {
         1 => PeerMessage::Read(decode_read(r)?),
         32 => PeerMessage::ReadDigest(decode_read(r)?),
-        2 => PeerMessage::ReadReply(
-            CallId(r.u64()?),
-            RoundNumber(r.varint()?),
-            decode_read_answer(r)?,
-        ),
+        2 | 49 => {
+            let (time, call) = (time_if(tag == 49, r)?, CallId(r.u64()?));
+            PeerMessage::ReadReply(call, RoundNumber(r.varint()?), decode_read_answer(r)?, time)
+        }
         3 => PeerMessage::Write(decode_write(r)?),
         4 => PeerMessage::WriteReply(CallId(r.u64()?), decode_write_answer(r)?),
         5 => PeerMessage::OpenSession(OpenSession { boot: Boot(r.u64()?) }),
@@ -135,7 +135,11 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
             decode_failure(r)?,
         ),
-        47 => PeerMessage::Offer(Offer { write: decode_write(r)?, base: decode_sealed(r)? }.into()),
+        47 | 50 => PeerMessage::Offer(Box::new(Offer {
+            ttl_start: time_if(tag == 50, r)?,
+            write: decode_write(r)?,
+            base: decode_sealed(r)?,
+        })),
         48 => PeerMessage::OfferReply(CallId(r.u64()?), decode_offer_answer(r)?),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
@@ -194,8 +198,7 @@ fn decode_read(r: &mut Reader) -> Result<ReadRequest, DecodeError> {
     })
 }
 
-fn encode_write(tag: u8, write: &WriteRequest, out: &mut impl Write) {
-    out.put_u8(tag);
+fn encode_write(write: &WriteRequest, out: &mut impl Write) {
     out.put_u64_le(write.call.0);
     out.bytes(write.key.bytes());
     encode_name(write.hint_for.as_ref(), out);
@@ -213,6 +216,12 @@ fn decode_write(r: &mut Reader) -> Result<WriteRequest, DecodeError> {
         from_hint: r.bool()?,
         record: decode_sealed(r)?,
     })
+}
+
+fn encode_offer(offer: &Offer, out: &mut impl Write) {
+    tag_with_time([47, 50], offer.ttl_start, out);
+    encode_write(&offer.write, out);
+    encode_sealed(&offer.base, out);
 }
 
 fn encode_offer_reply(call: CallId, answer: &OfferAnswer, out: &mut impl Write) {

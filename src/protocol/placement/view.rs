@@ -283,8 +283,8 @@ impl View {
     }
 
     /// The source of time for expiry. The local wall clock must not be used in its place.
-    pub(crate) fn expiry_clock(&self) -> ExpiryClock {
-        self.expiry_clock
+    pub(crate) fn expiry_clock(&self) -> &ExpiryClock {
+        &self.expiry_clock
     }
 
     /// The same, with these disks fenced.

@@ -52,6 +52,8 @@ pub(crate) struct Evaluation {
     pub(crate) refuses_ttls: bool,
     /// Whether it is too uncertain to tell if a value has expired, or how long it has left.
     pub(crate) is_time_unknown: bool,
+    /// Whether an operation has set the expiry that `state` has.
+    pub(crate) has_new_expiry: bool,
 }
 
 /// An evaluation that continues outside the worker.
@@ -100,6 +102,7 @@ impl Evaluation {
             has_room,
             refuses_ttls: false,
             is_time_unknown: false,
+            has_new_expiry: false,
         }
     }
 
@@ -136,8 +139,7 @@ impl Evaluation {
                     return Err(RegisterError::NotStarted(Refusal::DiskFull));
                 }
                 Step::Store(Some(Value { expiry: Some(at), .. }))
-                    if self.refuses_ttls
-                        && self.state.value.as_ref().and_then(|it| it.expiry) != Some(at) =>
+                    if self.refuses_ttls && self.state.expiry() != Some(at) =>
                 {
                     return Err(RegisterError::NotStarted(Refusal::UncertainClock));
                 }
@@ -148,9 +150,12 @@ impl Evaluation {
                 }
             };
             let after = changed.as_ref().unwrap_or(&self.state);
-            let answer = operation.answer(status, output, after, self.time.earliest);
+            let answer = operation.answer(status, output, after, self.time.latest);
             request.allowance.check(answer.value.len())?;
             if let Some(changed) = changed {
+                if changed.expiry() != self.state.expiry() {
+                    self.has_new_expiry = changed.has_ttl();
+                }
                 self.state = changed;
             }
             Ok(Some(answer))

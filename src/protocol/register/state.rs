@@ -102,7 +102,11 @@ impl Value {
 
 impl State {
     pub(crate) fn has_ttl(&self) -> bool {
-        self.value.as_ref().is_some_and(|value| value.expiry.is_some())
+        self.expiry().is_some()
+    }
+
+    pub(crate) fn expiry(&self) -> Option<Wall> {
+        self.value.as_ref()?.expiry
     }
 
     /// Reads a record of a register partition.

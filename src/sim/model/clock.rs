@@ -70,6 +70,12 @@ impl NodeClock {
         self.wall_ahead_ms_max = self.wall_ahead_ms_max.max(millis);
     }
 
+    /// Both clocks have stood still for this long, as in a paused virtual machine.
+    pub(crate) fn stand_still(&mut self, duration: Time) {
+        self.started += duration;
+        self.wall_offset_ms -= (duration * self.pace / 1000).cast_signed();
+    }
+
     /// A process reads the clocks: how the wall clock was set since the last time.
     pub(crate) fn take_turned(&mut self) -> Option<FaultKind> {
         self.turned.take()

@@ -144,7 +144,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             format!("ReadDigest {name}{hint}, call {}", read.call.0)
         }
-        PeerMessage::ReadReply(call, round, answer) => {
+        PeerMessage::ReadReply(call, round, answer, _) => {
             let said = match answer {
                 ReadAnswer::Record(sealed) => {
                     format!("a record of {} bytes", sealed_len(sealed))

@@ -1,14 +1,19 @@
-//! A wrong wall clock neither hides a live value nor shortens a TTL. These scenarios run the real
+//! A wrong wall clock neither hides a live value nor shortens a TTL. Most scenarios run the real
 //! control core, which compares the clocks.
 
 use super::support::{key, write};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Op, Outcome, Put, Reason};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::record::VersionVector;
+use crate::protocol::register::{Condition, Operation, RegisterKey, Request, Status, Write};
 use crate::protocol::step::Tuning;
 use crate::sim::Scenario;
+use crate::sim::model::clock::SECOND;
+use crate::types::RequestId;
 
 const HOUR_MS: u64 = 3_600_000;
+const LONG: &str = "a value that is worth freeing";
 const SKEW_MS: i64 = 7_200_000;
 /// Long enough for every node to read the other clocks and confirm a correction.
 const NOTICE_MS: u64 = 5_000;
@@ -232,4 +237,139 @@ fn tombstone_gc_follows_the_majority_whether_a_clock_is_ahead_or_behind() {
     assert!(s.wait(120_000, is_collected));
     assert!(live.iter().all(|&node| s.stored(node, "live").is_some()));
     s.settle();
+}
+
+/// Tries to take a lock. Returns whether it was free, or `None` after an error.
+fn lock(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64) -> Option<bool> {
+    let set = Write::Set { kind: 0, value: LONG.into(), ttl_ms: Some(ttl_ms), keep_ttl: false };
+    let operation = Operation::Write(set, Some(Condition::Exists(false)));
+    let request = Request::new(RegisterKey::new(name.as_bytes()).unwrap(), operation);
+    let call = s.world.call_register(via, request, 5 * SECOND);
+    while s.world.history.registers[call].end.is_none() {
+        s.run(1);
+    }
+    let answer = s.world.history.registers[call].end.as_ref()?.1.as_ref()?.as_ref().ok()?;
+    Some(answer.status == Status::Changed)
+}
+
+fn put_long(ttl_ms: u64) -> Put {
+    let (value, request) = (Some(LONG.into()), Some(RequestId([7; 16])));
+    Put { value, ttl_ms: Some(ttl_ms), context: None, request }
+}
+
+fn pause_machine(s: &mut Scenario, node: usize, millis: u64) {
+    s.pause(node);
+    s.run(millis);
+    s.world.nodes[node].clock.stand_still(millis * 1000);
+    s.resume(node);
+}
+
+#[test]
+fn a_minority_that_starts_first_with_fast_clocks_erases_nothing() {
+    let mut s = cluster(5);
+    let names: Vec<String> = (0..8).map(|number| format!("k{number}")).collect();
+    for name in &names {
+        s.ask(0, write(name, Put { request: None, ..put_long(HOUR_MS) }, Consistency::All));
+        assert_eq!(lock(&mut s, 0, name, HOUR_MS), Some(true));
+    }
+    (0..5).for_each(|node| s.kill(node));
+    (3..5).for_each(|node| s.wall_clock(node, SKEW_MS));
+    // The third node makes a majority of members, but not of clocks.
+    for node in [4, 3, 2] {
+        s.start(node);
+        s.run(15_000);
+        for name in &names {
+            let read = s.get(4, name, Consistency::One);
+            assert!(read.is_none_or(|values| values == [LONG]), "{name} with node {node}");
+            assert_ne!(lock(&mut s, 4, name, HOUR_MS), Some(true), "{name} with node {node}");
+        }
+    }
+    (0..2).for_each(|node| s.start(node));
+    s.run(2 * NOTICE_MS);
+    for name in &names {
+        assert_eq!(s.get(0, name, Consistency::All).unwrap(), [LONG]);
+        assert_eq!(lock(&mut s, 0, name, HOUR_MS), Some(false));
+    }
+}
+
+#[test]
+fn a_majority_frees_expired_values_after_a_restart_with_a_wrong_clock() {
+    for skew in [SKEW_MS, -SKEW_MS] {
+        let mut s = cluster(3);
+        s.ask(0, write("k", put_long(1_000), Consistency::All));
+        (1..3).for_each(|node| s.kill(node));
+        s.wall_clock(2, skew);
+        s.start(2);
+        let is_freed = |s: &Scenario| s.stored(2, "k").unwrap().has_freed();
+        assert!(s.wait(90_000, is_freed) && is_live(&mut s, 2, "live"), "skew {skew}");
+    }
+}
+
+#[test]
+fn locks_last_for_their_ttl_and_then_expire_although_the_clocks_are_split_evenly() {
+    for (nodes, replicas, skew) in [(1, 1, 0), (2, 2, 300), (2, 2, -300), (4, 3, 5_000_i64)] {
+        let mut s = Scenario::replicated(nodes, replicas, Tuning::default());
+        (0..nodes).for_each(|node| s.kill(node));
+        (0..nodes / 2).for_each(|node| s.wall_clock(node, skew));
+        (0..nodes).for_each(|node| s.start(node));
+        s.run(NOTICE_MS);
+        for (via, other) in [(0, nodes - 1), (nodes - 1, 0), (0, 0)] {
+            assert_eq!(lock(&mut s, via, "k", 3_000), Some(true), "skew {skew}");
+            set(&mut s, via, "k", 3_000);
+            s.run(2_800);
+            assert!(is_live(&mut s, other, "k"), "skew {skew}");
+            assert_eq!(lock(&mut s, other, "k", 3_000), Some(false), "skew {skew}");
+            s.run(500 + skew.unsigned_abs());
+            assert!(!is_live(&mut s, other, "k"), "skew {skew}");
+        }
+    }
+}
+
+/// Without control cores, only the replicas' answers can correct the paused node.
+#[test]
+fn a_paused_machine_shortens_no_lock() {
+    for paused in 0..3 {
+        let mut s = Scenario::new(3);
+        assert_eq!(lock(&mut s, paused, "k", 1), Some(true));
+        s.run(10);
+        pause_machine(&mut s, paused, 30_000);
+        assert_eq!(lock(&mut s, paused, "k", 28_000), Some(true));
+        s.kill(paused);
+        s.run(26_000);
+        assert_eq!(lock(&mut s, (paused + 1) % 3, "k", 1), Some(false), "node {paused}");
+        s.run(3_000);
+        assert_eq!(lock(&mut s, (paused + 1) % 3, "k", 1), Some(true), "node {paused}");
+    }
+}
+
+#[test]
+fn a_paused_machine_shortens_no_ttl_on_any_path_of_a_write() {
+    for path in ["read", "context", "offer", "retry", "hints"] {
+        let mut s = Scenario::new(if path == "hints" { 5 } else { 3 });
+        let replicas = s.homes("k");
+        let via = replicas[0];
+        if path == "offer" {
+            s.run(12_000);
+            s.world.network.separate_zones(30_000);
+            s.put(via, "measures the distance", "v").unwrap();
+        } else if path == "hints" {
+            replicas[1..].iter().for_each(|&node| s.kill(node));
+        }
+        s.run(200);
+        pause_machine(&mut s, via, 30_000);
+        let context = (path == "context").then(VersionVector::default);
+        let op = write("k", Put { context, ..put_long(28_000) }, Consistency::Quorum);
+        if path == "retry" {
+            s.partition(&[&[via], &replicas[1..]]);
+            assert!(matches!(s.ask(via, op.clone()), Outcome::Failed(_)));
+            s.mend();
+            s.run(NOTICE_MS);
+        }
+        let now = s.world.nodes[replicas[1]].clock.wall(s.world.time);
+        assert!(matches!(s.ask(via, op), Outcome::Written(_)), "{path}");
+        s.run(200);
+        let ttl_ms =
+            s.stored(via, "k").unwrap().siblings()[0].expiry.unwrap().0.saturating_sub(now.0);
+        assert!((27_900..29_000).contains(&ttl_ms), "{path}: {ttl_ms} ms");
+    }
 }

@@ -1,4 +1,4 @@
-//! Random runs in which one node's wall clock is wrong. In both key spaces, every value must live
+//! Random runs in which a minority of clocks is wrong. In both key spaces, every value must live
 //! for its TTL in true time, and must not return once a read has found it expired.
 
 use rand::RngExt as _;
@@ -42,9 +42,17 @@ struct Seen {
     ttl: Option<Time>,
 }
 
+/// The faults of a run, and for how long they may let a value outlive its TTL.
+type Faults = (Vec<(Time, Step)>, Time);
+
+#[derive(Debug)]
 enum Step {
     Inflict(Fault),
-    Write { ttl: Time },
+    /// Resumes a node whose clocks have stood still for this long.
+    ResumeMachine(usize, Time),
+    Write {
+        ttl: Time,
+    },
     Read(usize),
 }
 
@@ -55,10 +63,13 @@ pub(super) fn check_wrong_clock(
     defect: Option<SeededDefect>,
 ) -> (Result<usize, String>, Vec<String>) {
     let mut world = cluster(seed, trace, defect);
-    let faults = draw_faults(&mut world);
     let level = feature_level(seed);
-    let plan = format!("{} nodes, feature level {level}, {faults:?}", world.config.nodes);
-    let mut steps: Vec<_> = faults.into_iter().map(|(at, it)| (at, Step::Inflict(it))).collect();
+    let (mut steps, late) = match seed % 11 {
+        6.. if level >= FeatureLevel::SCALE => draw_pause(&mut world),
+        6.. if world.config.nodes == 5 => draw_cold_start(&mut world),
+        _ => draw_step(&mut world),
+    };
+    let plan = format!("{} nodes, feature level {level}, {steps:?}", world.config.nodes);
     steps.extend(draw_traffic(&mut world));
     steps.sort_by_key(|(at, _)| *at);
     let mut values = Vec::<Value>::new();
@@ -66,6 +77,10 @@ pub(super) fn check_wrong_clock(
         while world.next(at).is_some() {}
         match step {
             Step::Inflict(fault) => world.inflict(&fault),
+            Step::ResumeMachine(node, paused) => {
+                world.nodes[node].clock.stand_still(paused);
+                world.inflict(&Fault::Resume(node));
+            }
             Step::Write { ttl } => {
                 let is_register = level >= FeatureLevel::REGISTERS && world.rng.random::<bool>();
                 let write = call(&mut world, values.len(), is_register, Some(ttl / 1000));
@@ -80,7 +95,7 @@ pub(super) fn check_wrong_clock(
     while world.next(READS_UNTIL + TIMEOUT).is_some() {}
     let checked: Result<usize, String> = match world.observer.violations().first() {
         Some(violation) => Err(violation.to_string()),
-        None => values.iter().map(|value| value.check(&world)).sum(),
+        None => values.iter().map(|value| value.check(&world, late)).sum(),
     };
     (checked.map_err(|what| format!("{what} ({plan})")), world.trace.take_lines())
 }
@@ -111,7 +126,7 @@ fn cluster(seed: u64, trace: TraceMode, defect: Option<SeededDefect>) -> World {
 }
 
 /// A step of 32 ms to two years, which may end. One node may restart, and another may be down.
-fn draw_faults(world: &mut World) -> Vec<(Time, Fault)> {
+fn draw_step(world: &mut World) -> Faults {
     let (nodes, rng) = (world.config.nodes, &mut world.rng);
     let (sick, at) = (rng.random_range(0..nodes), rng.random_range(11 * SECOND..15 * SECOND));
     let bits = if rng.random() { rng.random_range(5..16) } else { rng.random_range(16..36) };
@@ -122,14 +137,45 @@ fn draw_faults(world: &mut World) -> Vec<(Time, Fault)> {
     if rng.random() {
         faults.push((at + rng.random_range(1_000..5 * SECOND), set(0)));
     }
-    if rng.random_ratio(1, 3) {
+    let (is_one_down, mut late) = (rng.random_ratio(1, 3), 0);
+    if is_one_down {
         faults.push((rng.random_range(WRITES_FROM..at + SECOND), Fault::Kill((sick + 2) % nodes)));
     }
     if rng.random_ratio(1, 3) {
         let node = (sick + rng.random_range(0..2)) % nodes;
         faults.extend([(at, Fault::Kill(node)), (at + SECOND, Fault::Start(node))]);
+        // The restarted node may be unable to decide between close clocks, and then waits for both.
+        if is_one_down && size <= 1_000 {
+            late = size.unsigned_abs() * 1000;
+        }
     }
-    faults
+    (faults.into_iter().map(|(at, it)| (at, Step::Inflict(it))).collect(), late)
+}
+
+/// One machine stands still. Until it has caught up, it may show values that have expired.
+fn draw_pause(world: &mut World) -> Faults {
+    let (node, rng) = (world.rng.random_range(0..world.config.nodes), &mut world.rng);
+    let (at, paused) =
+        (rng.random_range(9 * SECOND..12 * SECOND), rng.random_range(50..9_000) * 1000);
+    (
+        vec![
+            (at, Step::Inflict(Fault::Pause(node))),
+            (at + paused, Step::ResumeMachine(node, paused)),
+        ],
+        paused,
+    )
+}
+
+/// All five nodes stop. Two return first, with clocks that are equally far ahead.
+fn draw_cold_start(world: &mut World) -> Faults {
+    let (at, ahead) = (12 * SECOND, world.rng.random_range(2_000..30_000_000));
+    let mut faults: Vec<_> = (0..5).map(|node| (at, Fault::Kill(node))).collect();
+    faults.extend((0..2).map(|node| (at, Fault::WallClock(node, ahead, FaultKind::ClockJump))));
+    for node in 0..5 {
+        let delay = if node < 2 { 0..SECOND } else { 3 * SECOND..7 * SECOND };
+        faults.push((at + world.rng.random_range(delay), Fault::Start(node)));
+    }
+    (faults.into_iter().map(|(at, it)| (at, Step::Inflict(it))).collect(), 0)
 }
 
 /// Heavy or sparse writes. Each value is read close to its expiry, and at random times.
@@ -173,14 +219,15 @@ fn call(world: &mut World, index: usize, is_register: bool, ttl_ms: Option<u64>)
 }
 
 impl Value {
-    fn check(&self, world: &World) -> Result<usize, String> {
+    fn check(&self, world: &World, late: Time) -> Result<usize, String> {
         let Some(write) = self.seen(world, self.write) else { return Ok(0) };
         let reads = self.reads.iter().filter_map(|&read| self.seen(world, read));
         let reads: Vec<_> = reads.filter(|read| read.begin > write.end).collect();
-        let (first, last) = (write.begin + self.ttl - TOLERANCE, write.end + self.ttl + TOLERANCE);
+        let (first, last) =
+            (write.begin + self.ttl - TOLERANCE, write.end + self.ttl + TOLERANCE + late);
         let gone = reads.iter().filter(|read| !read.exists).map(|read| read.end).min();
         // Each node judges ordinary keys by its own reading of the cluster time.
-        let gone = gone.map(|at| if self.is_register { at } else { at + TOLERANCE / 2 });
+        let gone = gone.map(|at| if self.is_register { at } else { at + TOLERANCE / 2 + late });
         for read in &reads {
             let problem = if !read.exists && read.end < first {
                 "expired early"
@@ -188,7 +235,9 @@ impl Value {
                 "returned after it had expired"
             } else if read.exists && read.begin > last {
                 "outlived its TTL"
-            } else if read.ttl.is_some_and(|ttl| read.end + ttl < first || read.begin + ttl > last)
+            } else if read
+                .ttl
+                .is_some_and(|ttl| read.end + ttl + late < first || read.begin + ttl > last)
             {
                 "reported a wrong TTL"
             } else {

@@ -1,4 +1,5 @@
-//! Every kind of read gives the right answer through a node whose wall clock is two hours off.
+//! Every kind of read gives the right answer through a node whose wall clock is two hours off, and
+//! `status` names the nodes that refuse TTLs.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,7 @@ use coterie::proto::stored_sibling::Kind;
 
 use super::power::disks_of;
 use crate::cluster::{Cluster, LOOK_EVERY, until_logged};
-use crate::common::wait_until;
+use crate::common::{PATIENCE, wait_until};
 use crate::metrics::Scrape;
 use crate::process::coterie;
 use crate::turn;
@@ -74,5 +75,28 @@ async fn a_wrong_clock_hides_no_key_after_a_jump_or_a_restart() {
     disks[WRONG].wall_clock(SKEW_MS);
     cluster.start_nodes([WRONG]).await;
     assert_reads_are_right(&cluster).await;
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_nodes_report_that_they_refuse_ttls_until_their_clocks_are_close() {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 2);
+    let disks = disks_of(&mut cluster);
+    disks[1].wall_clock(SKEW_MS);
+    cluster.start_nodes(0..2).await;
+    let address = cluster.address(0);
+    let set = async || coterie(&["set", "k", "v", "--ttl", "1h", "--addr", &address]).await;
+    let status = async || coterie(&["status", "--addr", &address]).await;
+    let is_reported = async || {
+        let said = status().await;
+        said.code == Some(4) && said.out.contains("no majority of clocks agrees")
+    };
+    wait_until(PATIENCE, "the refusal is not reported", is_reported).await;
+    assert_ne!(set().await.code, Some(0));
+
+    disks[1].wall_clock(300);
+    wait_until(PATIENCE, "the cluster is not healthy", async || status().await.code == Some(0))
+        .await;
+    set().await.exits(0);
     cluster.assert_running();
 }

@@ -11,7 +11,7 @@ use crate::protocol::control::{Order, OrderId};
 /// Long enough for any step that can be taken.
 const SETTLE_MS: u64 = 15_000;
 /// The highest feature level of this build.
-const NEWEST: u16 = 4;
+const NEWEST: u16 = 5;
 
 fn cluster_of(seed: u64, builds: &[Build]) -> World {
     let mut world = World::cluster(seed, builds.len());

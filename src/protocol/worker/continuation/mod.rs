@@ -82,6 +82,7 @@ pub enum Purpose {
     LossNotice(Partition, RebuildId),
     RecordLossNotice(Partition),
     DiskProbe { op: OpId },
+    TimeCheck { op: OpId },
     ReadRepair { key: Key },
     Replay { delivery: DeliveryId },
     Sync { session: SessionId },

@@ -38,6 +38,8 @@ pub struct Findings {
     /// What the peers that answered with a digest store.
     pub digest: Option<Box<Digest>>,
     pub check: MajorityCheck,
+    /// Whether the write has passed its [time check](super::time_check).
+    pub is_time_checked: bool,
 }
 
 impl Findings {

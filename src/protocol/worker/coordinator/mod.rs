@@ -25,6 +25,7 @@ mod requests;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod time_check;
 mod timing;
 mod write;
 

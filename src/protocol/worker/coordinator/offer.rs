@@ -15,6 +15,7 @@
 //! shows nothing new. Otherwise a checked write supersedes the offer, which then cannot surface later.
 
 use super::majority_check::MajorityCheck;
+use super::time_check;
 use super::write::{Applied, ClientWrite, DotKind};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
@@ -35,6 +36,8 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 pub struct SentOffer {
     pub applied: Applied,
     refusals: usize,
+    /// Whether its TTL counts from a time that only a match confirms.
+    needs_match: bool,
     base: Digest,
 }
 
@@ -89,10 +92,12 @@ impl OpenOffer {
         let (partition, key) = (route.partition, &write.key);
         let (sealed, digest) = (applied.record.seal(partition, key), base.seal(partition, key));
         cx.epochs.offers.open(partition, key.clone(), applied.dot);
+        let needs_match = time_check::is_needed(write, route, &cx.env);
+        let ttl_start = needs_match.then(|| cx.env.ttl_start());
         let message = |call| {
             let (key, record) = (key.clone(), sealed.clone());
             let write = WriteRequest { call, key, record, hint_for: None, round, from_hint: false };
-            PeerMessage::Offer(Box::new(Offer { write, base: digest.clone() }))
+            PeerMessage::Offer(Box::new(Offer { write, base: digest.clone(), ttl_start }))
         };
         let calls = std::array::from_fn(|ask| {
             let node = route.targets[ask].node.filter(|&it| it != route.view.me)?;
@@ -103,7 +108,7 @@ impl OpenOffer {
             let task = Task::Merge(applied.record.clone().into(), Waiter::None);
             cx.store.submit(RecordId::own(partition, key), task);
         }
-        let sent = SentOffer { applied, refusals: 0, base };
+        let sent = SentOffer { applied, refusals: 0, needs_match, base };
         Some(Self { sent, local: local.clone(), calls, digest: None })
     }
 
@@ -136,7 +141,7 @@ impl SentOffer {
     ) -> Option<Applied> {
         let has_matched = digest.map_or(known.seen(), Digest::seen).covers(self.applied.dot);
         let would_match = read_majority && digest.is_none() && self.base.contains(known);
-        (has_matched || would_match).then(|| {
+        (has_matched || would_match && !self.needs_match).then(|| {
             let record = known.merge(&self.applied.record);
             let replaced = record.siblings().iter().all(|it| it.dot != self.applied.dot);
             Applied { record, replaced, ..self.applied }

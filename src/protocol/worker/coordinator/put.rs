@@ -7,7 +7,8 @@
 //!   Plan::Apply   Loading ──▶ Replicating, or on to Reading
 //! ```
 //!
-//! A replica skips `ReadingHints`. Any other node has no local copy to load.
+//! A replica skips `ReadingHints`. Any other node has no local copy to load. A write with a TTL
+//! that no peer has answered goes from `Loading` to `CheckingTime` and back.
 //!
 //! A write gets its dot when it leaves `Loading`. Until then it has changed nothing, so if the local
 //! copy is unreadable, the request declines it and another replica coordinates it. If the local copy is
@@ -25,6 +26,7 @@ use super::origin::Origin;
 use super::plan::{Attempt, Plan, ReadPolicy};
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
+use super::time_check;
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
 use crate::protocol::message::{OfferAnswer, PeerMessage, SyncAsk};
@@ -60,6 +62,8 @@ enum Stage {
     Reading(QuorumRead, ReadPolicy, Known),
     /// Waiting for the local copy.
     Loading(Next),
+    /// Waiting for any peer's time.
+    CheckingTime(Findings),
     /// Waiting for one match or two refusals.
     Offering(Box<OpenOffer>),
     Replicating(Written),
@@ -79,9 +83,9 @@ impl Stage {
     fn offer(&self) -> Option<&SentOffer> {
         match self {
             Self::Offering(offer) => Some(&offer.sent),
-            Self::Reading(.., known) | Self::Loading(Next::Apply(Findings { known, .. })) => {
-                known.offer.as_deref()
-            }
+            Self::Reading(.., known)
+            | Self::CheckingTime(Findings { known, .. })
+            | Self::Loading(Next::Apply(Findings { known, .. })) => known.offer.as_deref(),
             Self::ReadingHints(..) | Self::Loading(_) | Self::Replicating(_) => None,
         }
     }
@@ -187,7 +191,10 @@ impl PutRequest {
         match &mut self.stage {
             Stage::Reading(read, ..) => read.lower_round(round),
             Stage::Replicating(written) => written.replication.lower_round(round),
-            Stage::ReadingHints(..) | Stage::Loading(_) | Stage::Offering(_) => {}
+            Stage::ReadingHints(..)
+            | Stage::Loading(_)
+            | Stage::CheckingTime(_)
+            | Stage::Offering(_) => {}
         }
     }
 
@@ -254,6 +261,13 @@ impl PutRequest {
         }
         let status = self.apply(local, cx);
         (status, self.replication_mut().and_then(|replication| replication.local_write()))
+    }
+
+    pub fn on_time_checked(&mut self, cx: &mut Context) -> Status {
+        let Stage::CheckingTime(findings) = &mut self.stage else { return Status::Running };
+        let findings = Findings { is_time_checked: true, ..mem::take(findings) };
+        self.timer.reset(self.write.deadline, &mut cx.env);
+        self.load(Next::Apply(findings), None, cx)
     }
 
     pub fn on_record_unreadable(&mut self, cx: &mut Context) -> Status {
@@ -328,6 +342,7 @@ impl PutRequest {
                 {
                     self.finish_hints(cx)
                 }
+                Stage::CheckingTime(_) => self.check_time(true, cx),
                 Stage::Loading(_) if self.may_decline(cx) => self.probe_disks(cx),
                 _ => self.on_write_progress(&mut cx.env),
             };
@@ -364,6 +379,9 @@ impl PutRequest {
                 self.reject(Reason::QuorumNotReached, env)
             }
             Stage::Reading(read, ..) => self.abort(read.failure(), env),
+            Stage::CheckingTime(_) => {
+                self.abort(time_check::failure(&self.write, &self.route), env)
+            }
             Stage::Replicating(written) => {
                 if let Some(origin) = self.origin.take() {
                     written.replication.fail(origin, env);
@@ -439,9 +457,10 @@ impl PutRequest {
         let Stage::Reading(read, _, known) = &mut self.stage else { return Status::Running };
         self.round = self.round.min(read.round());
         let check = self.write.check_after_reading(read.has_majority());
+        let is_time_checked = self.write.put.ttl_ms.is_some() && read.has_peer_time();
         let (local, (merged, digest)) = (read.take_local(), read.finish());
         merged.into_iter().for_each(|merged| known.add(merged));
-        let findings = Findings { known: mem::take(known), digest, check };
+        let findings = Findings { known: mem::take(known), digest, check, is_time_checked };
         self.load(Next::Apply(findings), local, cx)
     }
 
@@ -461,22 +480,35 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
-        let Stage::Loading(next) = &self.stage else { return Status::Running };
+        let Stage::Loading(next) = &mut self.stage else { return Status::Running };
         let findings = match next {
             Next::Offer => return self.start_offer(local, cx),
             Next::Apply(findings) => findings,
             Next::ApplyOrRead => match ReadPolicy::for_context(&self.write, local, &self.route, cx)
             {
                 Some(policy) => return self.start_read(policy, Known::default(), cx),
-                None => &Findings::default(),
+                None => &mut Findings::default(),
             },
         };
+        if !findings.is_time_checked && time_check::is_needed(&self.write, &self.route, &cx.env) {
+            self.stage = Stage::CheckingTime(mem::take(findings));
+            return self.check_time(false, cx);
+        }
         let has_merged = findings.known.record.is_some() || findings.digest.is_some();
         match findings.apply(&self.write, local, &self.route, cx) {
             Ok(Some(applied)) => self.replicate(applied, has_merged, cx),
             Ok(None) => Status::NeedsValues,
             Err(reason) => self.reject(reason, &mut cx.env),
         }
+    }
+
+    fn check_time(&mut self, is_late: bool, cx: &mut Context) -> Status {
+        if !time_check::ask(self.op, &self.write, &self.route, is_late, cx) {
+            return self.abort(time_check::failure(&self.write, &self.route), &mut cx.env);
+        }
+        let wait = cx.env.config.tuning.replica_timeout * if is_late { SILENCE_MAX } else { 1 };
+        self.timer.reset(cx.env.now.mono.after_micros(wait), &mut cx.env);
+        Status::Running
     }
 
     /// `has_merged` says whether the record may include data that the local copy lacks.
@@ -606,6 +638,9 @@ impl PutRequest {
             return self.begin(Attempt::WithoutOffer, known, cx);
         }
         self.timer.reset(self.write.deadline, &mut cx.env);
-        self.load(Next::Apply(Findings { known, digest, check: MajorityCheck::Passed }), None, cx)
+        // A peer that is ahead in time declines an offer, and sends no digest.
+        let findings =
+            Findings { known, digest, check: MajorityCheck::Passed, is_time_checked: true };
+        self.load(Next::Apply(findings), None, cx)
     }
 }

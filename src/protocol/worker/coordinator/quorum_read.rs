@@ -209,6 +209,11 @@ impl QuorumRead {
         counted.count() >= majority(self.route.slots.len())
     }
 
+    /// Whether a peer has answered with its time.
+    pub fn has_peer_time(&self) -> bool {
+        self.as_digest && self.received().any(|(who, _)| who.node != self.route.view.me)
+    }
+
     /// Whether `node` was asked, and its answer counts or still can.
     pub fn may_count(&self, node: NodeId) -> bool {
         self.asked().any(|(who, answer)| who.node == node && !matches!(answer, Answer::Failed))

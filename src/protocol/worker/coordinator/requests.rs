@@ -248,6 +248,10 @@ impl Coordinator {
         }
     }
 
+    pub fn on_time_checked(&mut self, op: OpId, cx: &mut Context) {
+        self.update_put(op, cx, PutRequest::on_time_checked);
+    }
+
     /// The local copy that a put waits for could not be read.
     pub fn on_record_unreadable(&mut self, op: OpId, cx: &mut Context) {
         self.update_put(op, cx, PutRequest::on_record_unreadable);

@@ -12,9 +12,9 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Content, Fingerprint, Record, Sibling, VersionVector};
 use crate::protocol::step::Tuning;
-use crate::protocol::worker::services::{Context, Env, Route, zones};
+use crate::protocol::worker::services::{Context, Env, Route, Target, zones};
 use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Actor, Dot, Key, Mono, Stamp, TraceContext};
+use crate::types::{Actor, Dot, Key, Mono, Stamp, TraceContext, Wall};
 
 /// A write as the client requested it.
 #[derive(Debug, Clone)]
@@ -70,18 +70,23 @@ impl ClientWrite {
         if self.min_zones == MinZones::One || zones::can_reach_two(route, cx) {
             return None;
         }
-        let mut failure = Failure::before(Reason::QuorumNotReached);
         if !zones::span_two(route, |_| true) {
-            return Some((ZoneShortage::Layout, failure));
+            return Some((ZoneShortage::Layout, Failure::before(Reason::QuorumNotReached)));
         }
+        let is_up = |target: &Target| cx.rpc.peers.counts_for_zone(target, &cx.env);
+        Some((ZoneShortage::Unreachable, self.missed_quorum(route, is_up)))
+    }
+
+    /// The error for a write that is not applied because too few replicas are up.
+    pub fn missed_quorum(&self, route: &Route, is_up: impl Fn(&Target) -> bool) -> Failure {
+        let mut failure = Failure::before(Reason::QuorumNotReached);
         let needed = route.needed(self.consistency, self.strict).most();
         failure.needed = u32::try_from(needed).unwrap_or(u32::MAX);
         for target in &route.targets {
-            let is_up = cx.rpc.peers.counts_for_zone(target, &cx.env);
-            let names = if is_up { &mut failure.reached } else { &mut failure.missing };
+            let names = if is_up(target) { &mut failure.reached } else { &mut failure.missing };
             names.push(target.name.clone());
         }
-        Some((ZoneShortage::Unreachable, failure))
+        failure
     }
 
     /// Whether `digest` shows an earlier attempt of this write.
@@ -107,7 +112,7 @@ impl ClientWrite {
             return Ok(Applied { record: base.clone(), dot, replaced, check });
         }
         let seen = digest.map_or(base.seen(), Digest::seen);
-        let expiry = self.put.ttl_ms.map(|ttl| cx.env.expiry_clock().expiry(cx.env.now, ttl));
+        let expiry = self.put.ttl_ms.map(|ttl| Wall(cx.env.ttl_start().0.saturating_add(ttl)));
         let waives_quorum = self.consistency == Consistency::One && route.slots.len() > 1;
         if expiry.is_some() && !waives_quorum && cx.env.refuses_ttls(route) {
             return Err(Reason::NotConfirmed);

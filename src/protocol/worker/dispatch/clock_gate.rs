@@ -57,7 +57,7 @@ impl ClockGate {
     }
 
     /// `clock` is `None` until the worker has a view.
-    pub(super) fn update(&mut self, clock: Option<ExpiryClock>, now: Now) {
+    pub(super) fn update(&mut self, clock: Option<&ExpiryClock>, now: Now) {
         let doubt = match clock {
             Some(ExpiryClock::Unverified) => Some(Doubt::Unverified),
             clock => clock.filter(|it| it.awaits_check(now)).map(|_| Doubt::Checking),

@@ -143,9 +143,13 @@ impl Worker {
                 Some(Purpose::Scan { op }) => coordinator.on_scan_oversized(op, cx),
                 _ => {}
             },
-            PeerMessage::ReadReply(call, round, answer) => {
-                if let Some(Purpose::Read { op, ask }) = answered(call) {
+            PeerMessage::ReadReply(call, round, answer, time) => {
+                let purpose = answered(call);
+                cx.env.on_peer_time(time);
+                if let Some(Purpose::Read { op, ask }) = purpose {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
+                } else if let Some(Purpose::TimeCheck { op }) = purpose {
+                    coordinator.on_time_checked(op, cx);
                 }
             }
             PeerMessage::WriteReply(call, answer) => {
@@ -347,7 +351,7 @@ impl Worker {
             Purpose::RecordLossNotice(partition) => {
                 self.rebuild.records.on_notice_ended(partition, None, cx);
             }
-            Purpose::DiskProbe { .. } => {}
+            Purpose::DiskProbe { .. } | Purpose::TimeCheck { .. } => {}
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
             Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),
             Purpose::Sync { session } => self.anti_entropy.on_call_failed(session, cx),

@@ -108,8 +108,8 @@ impl Worker {
     fn read_clock(&mut self, now: Now) {
         let (clock, has_view) = (self.cx.env.expiry_clock(), self.cx.env.view().is_some());
         let is_raw = self.cx.env.has(SeededDefect::FreeByLocalClock);
-        self.cx.env.now = if is_raw { now } else { clock.correct(now) };
         self.clock_gate.update(has_view.then_some(clock), now);
+        self.cx.env.now = if is_raw { now } else { clock.correct(now) };
     }
 
     /// Sets what runs the programs of which this worker is the proposer.

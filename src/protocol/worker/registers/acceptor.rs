@@ -125,6 +125,7 @@ impl Acceptor {
         }
         let mut grant = std::mem::take(&mut asked.grant);
         grant.round = grant.round.min(cx.gc.own_round(id.partition));
+        grant.time = grant.time.and_then(|_| cx.env.time_for_peer());
         vote(&asked, Vote::Granted(grant), disks, cx);
     }
 
@@ -298,6 +299,9 @@ fn read_or_accept(
             if !cx.accepts(id.partition, &id.key, false, round) {
                 cx.notify_if_behind(from, id.partition, round);
                 return Err(Vote::Abstained);
+            }
+            if record.siblings().iter().any(|it| it.expiry.is_some()) {
+                asked.grant.time = cx.env.time_for_peer();
             }
             Ok(Incoming { record: Arc::new(record), sealed: Some(state.clone()), round })
         }

@@ -6,6 +6,7 @@
 //!    From the first script on, that is a [`Job`] outside the worker. Its requests count as started.
 //! 3. If the state has changed or the base is not *final*, a quorum must accept the result. Otherwise
 //!    a quorum must confirm the ballot after each request has arrived.
+//! 4. If the votes show that the proposer's time was behind, a further Accept postpones a new expiry.
 //!
 //! A base is final if it carries the current ballot, or if all replicas returned the same stamp or Merkle root.
 //! Otherwise some replica may hold a write of an earlier proposer, which a higher stamp must settle.
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use super::disks::Disks;
 use super::round::{Round, Tally};
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::expiry::{ClockBase, TOLERANCE_MS};
 use crate::protocol::message::{Grant, Question, Vote};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
@@ -27,7 +29,7 @@ use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::interface::{JobId, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env, RecordId, Route, zones};
 use crate::protocol::zones::MinZones;
-use crate::types::{NodeId, RoundNumber, Stamp, TraceContext, Wall};
+use crate::types::{NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
 
 /// Requests in order of arrival.
 pub type Requests = BTreeMap<OpId, Queued>;
@@ -45,6 +47,8 @@ pub struct Batch {
     pub version: Option<u64>,
     /// Set while a job applies the operations. Its Read round is then over.
     job: Option<Box<AwaitedJob>>,
+    /// The clock by which its operations set, or may still set, an expiry.
+    ttl_clock: Option<ClockBase>,
 }
 
 #[derive(Debug)]
@@ -108,16 +112,27 @@ impl Batch {
             let base = Base { state: State::default(), is_final: false, is_confirmed: false };
             let evaluation = evaluate(&requests, &base, &route, term, cx);
             if evaluation.results.len() == requests.len() {
+                let ttl_clock = evaluation.has_new_expiry.then(|| ttl_clock(&cx.env));
                 let Applied { results, state, question } =
                     conclude(&key, &mut requests, &base, evaluation, gc_round, &route, term);
                 let question = question.expect("a blind Set changes the state");
                 let round = Round::start(ballot, question, route, trace, cx);
                 let version = Some(state.version());
-                return Self { key, round, requests, results, gc_round, version, job: None };
+                return Self {
+                    key,
+                    round,
+                    requests,
+                    results,
+                    gc_round,
+                    version,
+                    job: None,
+                    ttl_clock,
+                };
             }
         }
         let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
-        Self { key, round, requests, results: Vec::new(), gc_round, version: None, job: None }
+        let (results, version, job, ttl_clock) = (Vec::new(), None, None, None);
+        Self { key, round, requests, results, gc_round, version, job, ttl_clock }
     }
 
     pub fn awaits_job(&self) -> bool {
@@ -140,6 +155,9 @@ impl Batch {
 
     pub fn on_vote(&mut self, from: NodeId, mut vote: Vote, cx: &mut Context) {
         let partition = self.round.route().partition;
+        if let Vote::Granted(grant) = &vote {
+            cx.env.on_peer_time(grant.time);
+        }
         if let (true, Vote::Granted(grant)) = (self.is_reading(), &vote) {
             let is_intact = |state: &Sealed| state.verify(partition, self.key.stored()).is_ok();
             if cx.is_below_drained(partition, grant.round)
@@ -171,6 +189,11 @@ impl Batch {
         }
         let tally = self.round.tally(cx);
         if tally == Tally::Won
+            && let Some(tally) = self.postpone_expiry(term, cx)
+        {
+            return tally;
+        }
+        if tally == Tally::Won
             && needs_second_zone(&self.results, self.round.route())
             && !cx.env.has(SeededDefect::MajorityInOneZone)
         {
@@ -187,6 +210,7 @@ impl Batch {
             Err(tally) => return tally,
         };
         let evaluation = evaluate(&self.requests, &base, self.round.route(), term, cx);
+        self.ttl_clock = Some(ttl_clock(&cx.env));
         if evaluation.results.len() == self.requests.len() {
             return self.propose(&base, evaluation, term, cx);
         }
@@ -223,6 +247,7 @@ impl Batch {
         term: &mut Proposing<'_>,
         cx: &mut Context,
     ) -> Tally {
+        self.ttl_clock = self.ttl_clock.filter(|_| evaluation.has_new_expiry);
         let (route, requests) = (self.round.route().clone(), &mut self.requests);
         let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
         let applied = conclude(&self.key, requests, base, evaluation, self.gc_round, &route, term);
@@ -231,6 +256,26 @@ impl Batch {
         self.round.cancel(&mut cx.env);
         self.round = Round::start(term.stamps.ballot, question, route, trace, cx);
         Tally::Pending
+    }
+
+    /// Makes up for a clock that was behind when it set the accepted expiry. `None` if it was not.
+    fn postpone_expiry(&mut self, term: &mut Proposing<'_>, cx: &mut Context) -> Option<Tally> {
+        let (used, right) = (self.ttl_clock?, ttl_clock(&cx.env));
+        let Question::Accept { state, round, .. } = self.round.question() else { return None };
+        if right <= used.plus(TOLERANCE_MS) {
+            return None;
+        }
+        let (route, key) = (self.round.route().clone(), self.key.clone());
+        let Ok(record) = state.open(route.partition, key.stored()) else {
+            return Some(Tally::Lost);
+        };
+        let mut state = State { stamp: term.stamps.next(), ..State::of(&record) };
+        let expiry = state.value.as_mut()?.expiry.as_mut()?;
+        expiry.0 = expiry.0.saturating_add(right.distance_ms(used));
+        let state = state.to_record().seal(route.partition, key.stored());
+        self.round.restart(Question::Accept { key, state, round: *round }, route, cx);
+        self.ttl_clock = Some(right);
+        Some(Tally::Pending)
     }
 
     fn is_reading(&self) -> bool {
@@ -385,8 +430,11 @@ fn conclude(
 }
 
 pub fn time(env: &Env) -> Time {
-    let clock = env.expiry_clock();
-    Time { earliest: clock.earliest(env.now), latest: clock.expiry(env.now, 0) }
+    Time { earliest: env.expiry_clock().earliest(env.now), latest: env.ttl_start() }
+}
+
+fn ttl_clock(env: &Env) -> ClockBase {
+    ClockBase::of(Now { wall: env.ttl_start(), ..env.now })
 }
 
 /// An earlier proposer's clock may have been behind this one, so its expiry times get a margin.

@@ -58,7 +58,7 @@ pub fn read_cached(
     let operation = &request.operation;
     let evaluated = operation.evaluate(&state, time, interpreter, Effort::Inline).transpose()?;
     Some(evaluated.and_then(|(_, output)| {
-        let answer = operation.answer(Status::Unchanged, output, &state, time.earliest);
+        let answer = operation.answer(Status::Unchanged, output, &state, time.latest);
         request.allowance.check(answer.value.len())?;
         Ok(answer)
     }))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use super::batch::{Batch, Queued, Requests, Stamps};
+use super::batch::{Batch, Queued, Requests, Stamps, time};
 use super::contact::Contact;
 use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
@@ -19,7 +19,7 @@ use super::shared::{Results, Shared};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
-    Answer, Ballot, Job, Operation, Refusal, RegisterError, RegisterKey, Status,
+    Answer, Ballot, Job, Operation, Refusal, RegisterError, RegisterKey, Status, Time,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
@@ -378,7 +378,12 @@ impl KeyQueue {
                         self.waiting.insert(op, request);
                         continue;
                     }
-                    let due = now.after_millis(ttl_ms.unwrap_or(u64::MAX)).min(request.hold_until);
+                    // A TTL counts from the latest time, but only the earliest expires the value.
+                    let Time { earliest, latest } = time(env);
+                    let due = now.after_millis(ttl_ms.unwrap_or(u64::MAX));
+                    let due = due
+                        .after_millis(latest.0.saturating_sub(earliest.0))
+                        .min(request.hold_until);
                     let timer = Timer::Register(RegisterTimer::Watch(partition, key.clone(), op));
                     self.parked.insert(op, (request, env.timers.set(due, timer)));
                 }

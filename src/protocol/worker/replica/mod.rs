@@ -24,10 +24,12 @@ use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::types::{NodeId, NodeName, Partition};
+use crate::types::{NodeId, NodeName, Partition, Wall};
 
 /// The most peers that are reported for sending hints for a non-member. No cluster has as many.
 const MISLED_BY_MAX: usize = 256;
+/// The sender of an older offer may be behind. The read that replaces the offer tells it the time.
+const OFFER_AGE_MS_MAX: u64 = 250;
 
 /// Serves requests from peers.
 #[derive(Debug, Default)]
@@ -59,8 +61,9 @@ impl Replica {
             (!is_hint && cx.is_rebuilding(partition, &key)).then_some(ReadAnswer::Rebuilding)
         };
         let round = cx.gc.read_round(partition, is_hint);
+        let time = as_digest.then(|| cx.env.time_for_peer()).flatten();
         if let Some(answer) = refusal {
-            return reply(sender, partition, PeerMessage::ReadReply(call, round, answer), cx);
+            return reply(sender, partition, PeerMessage::ReadReply(call, round, answer, time), cx);
         }
         if let Err(size) = allowance.check(cx.store.cache.size_hint(partition, &key)) {
             return reply(sender, partition, PeerMessage::Oversized(call, size), cx);
@@ -69,7 +72,7 @@ impl Replica {
         let id = RecordId { hint_for, partition, key };
         // A copy with the hash of the coordinator's verified one is intact too.
         if !is_hint && known.as_ref().is_some_and(|it| cx.store.cache.hash(&id) == Some(it.hash)) {
-            let answer = PeerMessage::ReadReply(call, round, ReadAnswer::Equal);
+            let answer = PeerMessage::ReadReply(call, round, ReadAnswer::Equal, time);
             return reply(sender, partition, answer, cx);
         }
         let cached = if is_hint { None } else { cx.store.cache.get(&id) };
@@ -140,14 +143,16 @@ impl Replica {
         &mut self,
         sender: Sender,
         partition: Partition,
-        Offer { write, base }: Offer,
+        Offer { write, base, ttl_start }: Offer,
         acked: Option<PlacementTag>,
         cx: &mut Context,
     ) {
         if !self.offers.insert(sender.from, write.call) {
             return;
         }
+        let is_recent = |sent: Wall| cx.env.now.wall.0.saturating_sub(sent.0) <= OFFER_AGE_MS_MAX;
         if acked == Some(sender.placement)
+            && ttl_start.is_none_or(is_recent)
             && write.hint_for.is_none()
             && !cx.store.is_backlogged(&cx.env)
             && let Ok(record) = self.check_write(sender.from, partition, &write, cx)
@@ -243,7 +248,8 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
                 ReadAnswer::Rebuilding
             }),
     };
-    reply(sender, id.partition, PeerMessage::ReadReply(call, round, answer), cx);
+    let time = as_digest.then(|| cx.env.time_for_peer()).flatten();
+    reply(sender, id.partition, PeerMessage::ReadReply(call, round, answer, time), cx);
 }
 
 /// `Equal`, a digest, or every sibling without the values that the peer has. `None` if the record

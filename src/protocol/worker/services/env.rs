@@ -13,7 +13,7 @@ use super::route::Route;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::clock::Clock;
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::expiry::ExpiryClock;
+use crate::protocol::expiry::{ClockFault, ExpiryClock, PeerTime};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, RegisterMessage};
 use crate::protocol::meta::partition_of;
@@ -58,6 +58,7 @@ pub struct Env {
     pub timers: Timers<Timer>,
     rng: ChaCha8Rng,
     hasher: Seeded,
+    peer_time: PeerTime,
     view: Option<Arc<View>>,
     view_epoch: u64,
     /// Routes computed from the current view.
@@ -83,6 +84,7 @@ impl Env {
             timers: Timers::default(),
             hasher: Seeded::new(rng.next_u64()),
             rng,
+            peer_time: PeerTime::default(),
             view: None,
             view_epoch: 0,
             routes: FxHashMap::default(),
@@ -172,19 +174,38 @@ impl Env {
     }
 
     /// The source of time for expiry.
-    pub fn expiry_clock(&self) -> ExpiryClock {
+    pub fn expiry_clock(&self) -> &ExpiryClock {
         if self.has(SeededDefect::TrustLocalClock) {
-            return ExpiryClock::Local;
+            return &ExpiryClock::Local;
         }
-        self.view().map_or(ExpiryClock::Unverified, |view| view.expiry_clock())
+        self.view().map_or(&ExpiryClock::Unverified, |view| view.expiry_clock())
     }
 
-    /// Whether the time is too uncertain for a new TTL. A single node is in doubt after a step forward,
-    /// which may be a blip or the end of a suspension.
-    pub fn refuses_ttls(&self, route: &Route) -> bool {
-        const DOUBT_MS_MAX: u64 = 1_000;
+    /// The time from which a new TTL counts: the latest that it can be.
+    pub fn ttl_start(&self) -> Wall {
         let clock = self.expiry_clock();
-        clock.doubt_ms() > DOUBT_MS_MAX || route.slots.len() > 1 && clock.is_unknown()
+        // The last timestamp survives a restart, so it exposes a clock that was set back meanwhile.
+        let is_unconfirmed = clock.fault() == Some(ClockFault::Unconfirmed);
+        let stored = if is_unconfirmed { self.clock.last().wall() } else { Wall(0) };
+        clock.latest(self.now).max(stored).max(self.peer_time.read(self.now))
+    }
+
+    /// The time for an answer to a coordinator. Older nodes understand none.
+    pub fn time_for_peer(&self) -> Option<Wall> {
+        self.has_level(FeatureLevel::SCALE).then(|| self.expiry_clock().earliest(self.now))
+    }
+
+    /// Notes the time in a replica's answer.
+    pub fn on_peer_time(&mut self, time: Option<Wall>) {
+        if let Some(time) = time {
+            self.peer_time.on_answer(time, self.now);
+        }
+    }
+
+    /// Whether the time is too uncertain for a new TTL. A key's only replica waits for no majority.
+    pub fn refuses_ttls(&self, route: &Route) -> bool {
+        let fault = self.expiry_clock().fault();
+        fault.is_some_and(|it| it != ClockFault::Unconfirmed || route.slots.len() > 1)
     }
 
     /// This worker's entries in a page of per-partition metadata under `prefix`.

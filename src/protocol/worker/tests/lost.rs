@@ -232,7 +232,7 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
     let closed = RoundNumber(4);
     let news =
         PeerMessage::Round(RoundMessage::Behind(Reached { number: closed, closed, id: CutId(9) }));
-    let answer = PeerMessage::ReadReply(call, closed, ReadAnswer::Absent);
+    let answer = PeerMessage::ReadReply(call, closed, ReadAnswer::Absent, None);
     for message in [news, answer] {
         cluster.says(0, from, cluster.placement.tag, partition, message);
         cluster.pass(SECOND / 2);

@@ -14,9 +14,9 @@ fn damaged(sealed: &Sealed) -> Sealed {
 fn with_damage(mut message: PeerMessage) -> PeerMessage {
     match &mut message {
         PeerMessage::Write(write) => write.record = damaged(&write.record),
-        PeerMessage::ReadReply(_, _, ReadAnswer::Record(record))
+        PeerMessage::ReadReply(_, _, ReadAnswer::Record(record), _)
         | PeerMessage::SyncReply(_, SyncAnswer::Key(_, Some(record))) => *record = damaged(record),
-        PeerMessage::ReadReply(_, _, ReadAnswer::Partial(partial)) => partial.crc ^= 1,
+        PeerMessage::ReadReply(_, _, ReadAnswer::Partial(partial), _) => partial.crc ^= 1,
         PeerMessage::ScanReply(_, ScanAnswer::Page { entries, .. }) => {
             entries.iter_mut().for_each(|(_, record)| *record = damaged(record));
         }
@@ -94,7 +94,7 @@ fn an_answer_that_is_equal_to_nothing_does_not_count() {
     let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::All), 59 * SECOND);
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
         let PeerMessage::Read(read) = message else { continue };
-        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, ReadAnswer::Equal);
+        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, ReadAnswer::Equal, None);
         cluster.says(0, to, cluster.placement.tag, partition, message);
     }
     cluster.assert_failed(ticket);
@@ -129,7 +129,7 @@ fn a_digest_does_not_count_as_the_answer_to_a_get() {
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
         let PeerMessage::Read(read) = message else { continue };
         let answer = ReadAnswer::Digest(digest.clone());
-        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, answer);
+        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, answer, None);
         cluster.says(0, to, cluster.placement.tag, partition, message);
     }
     cluster.assert_failed(ticket);
