@@ -33,6 +33,8 @@ use crate::cluster::LOOK_EVERY;
 
 /// Nodes export every five seconds.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
+const SPAN_DELAY_MS_MAX: u64 = 3_000;
+const METRICS_DELAY_MS_MAX: u64 = 200;
 
 /// A span as it has arrived.
 #[derive(Clone, Debug)]
@@ -156,6 +158,15 @@ impl Drop for Collector {
     }
 }
 
+/// Whether `.ci/flakes` runs the tests. Spans then arrive late, and in any order.
+fn is_delayed() -> bool {
+    std::env::var_os("FLAKES_PASS").is_some()
+}
+
+async fn random_delay(ms_max: u64) {
+    tokio::time::sleep(Duration::from_millis(rand::random_range(0..ms_max))).await;
+}
+
 #[tonic::async_trait]
 impl TraceService for Service {
     async fn export(
@@ -167,7 +178,17 @@ impl TraceService for Service {
             let resource = texts(&of_resource.resource.unwrap().attributes);
             let spans = of_resource.scope_spans.into_iter().flat_map(|scope| scope.spans);
             let told = spans.map(|span| Told::of(span, &resource, &headers));
-            self.0.lock().unwrap().extend(told);
+            if !is_delayed() {
+                self.0.lock().unwrap().extend(told);
+                continue;
+            }
+            for span in told {
+                let all = self.0.clone();
+                tokio::spawn(async move {
+                    random_delay(SPAN_DELAY_MS_MAX).await;
+                    all.lock().unwrap().push(span);
+                });
+            }
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
@@ -179,6 +200,9 @@ impl MetricsService for Counts {
         &self,
         request: Request<ExportMetricsServiceRequest>,
     ) -> Result<Response<ExportMetricsServiceResponse>, Status> {
+        if is_delayed() {
+            random_delay(METRICS_DELAY_MS_MAX).await;
+        }
         let headers = request.metadata().clone();
         for of_resource in request.into_inner().resource_metrics {
             let mut sent = Sent {
