@@ -12,13 +12,25 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 pub const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Polls until `holds`. Panics with `failure` once `limit` has passed.
-pub async fn wait_until(limit: Duration, failure: &str, mut holds: impl AsyncFnMut() -> bool) {
+/// Polls until the whole expectation holds, and returns what it found. Panics with its last error once
+/// `limit` has passed.
+pub async fn eventually<T>(
+    limit: Duration,
+    mut expectation: impl AsyncFnMut() -> Result<T, String>,
+) -> T {
     let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < limit, "{failure}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+    loop {
+        match expectation().await {
+            Ok(found) => return found,
+            Err(failure) => assert!(began.elapsed() < limit, "{failure}"),
+        }
+        tokio::time::sleep((began.elapsed() / 10).clamp(POLL_INTERVAL, 10 * POLL_INTERVAL)).await;
     }
+}
+
+/// [`eventually`], for a plain condition.
+pub async fn wait_until(limit: Duration, failure: &str, mut holds: impl AsyncFnMut() -> bool) {
+    eventually(limit, async || holds().await.then_some(()).ok_or_else(|| failure.to_owned())).await;
 }
 
 #[track_caller]

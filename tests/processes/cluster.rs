@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::client::{Client, Options};
 use coterie::harness::cluster::{self as launcher, Durability, Plan, temporary_dir};
@@ -13,7 +13,7 @@ pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::proto::StatusResponse;
 use tempfile::TempDir;
 
-use crate::common::{PATIENCE, assert_says, is_free, raise_file_limit};
+use crate::common::{PATIENCE, assert_says, eventually, is_free, raise_file_limit};
 use crate::process::{PROGRAM, Process, Signal};
 use crate::turn::{self, Turn};
 
@@ -68,25 +68,24 @@ pub async fn single_node() -> (Turn, TempDir, Place) {
 
 /// Waits until the node's readiness probe succeeds.
 pub async fn until_ready(place: &Place, limit: Duration) {
-    let began = Instant::now();
-    while http_get(place.admin, "/readyz").await.is_none_or(|answer| answer.0 != 200) {
-        assert!(began.elapsed() < limit, "the node is not ready: {}", place.log_text());
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    eventually(limit, async || {
+        let answer = http_get(place.admin, "/readyz").await.filter(|answer| answer.0 == 200);
+        answer.ok_or_else(|| format!("the node is not ready: {}", place.log_text()))
+    })
+    .await;
 }
 
 /// Waits until the node's log has all of `parts`, and returns it. A background thread writes the log,
 /// so a line can appear after the response to the request that caused it.
 pub async fn until_logged(place: &Place, parts: &[&str]) -> String {
-    let began = Instant::now();
-    loop {
+    eventually(PATIENCE, async || {
         let log = place.log_text();
-        if parts.iter().all(|part| log.contains(part)) {
-            return log;
+        match parts.iter().find(|part| !log.contains(*part)) {
+            None => Ok(log),
+            Some(part) => Err(format!("{} did not log `{part}`:\n{log}", place.name)),
         }
-        assert!(began.elapsed() < PATIENCE, "{} did not log {parts:?}:\n{log}", place.name);
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    })
+    .await
 }
 
 /// Makes a node independent of this machine's CPUs, memory and environment.

@@ -8,6 +8,7 @@ use coterie::client::{Client, Options};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, LOOK_EVERY, Threads, http_get};
+use crate::common::eventually;
 use crate::process::{Said, coterie};
 #[cfg(target_os = "linux")]
 use crate::turn;
@@ -27,16 +28,12 @@ async fn succeeds(cluster: &Cluster, line: &str) -> String {
 
 /// Repeats `status` until `holds` accepts its JSON.
 async fn status_until(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Value {
-    let began = Instant::now();
-    loop {
+    eventually(WITHIN, async || {
         let said = run(cluster, "status -o json").await;
         let status = serde_json::from_str(&said.out).unwrap_or_default();
-        if holds(&status) {
-            return status;
-        }
-        assert!(began.elapsed() < WITHIN, "{said:?}");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+        if holds(&status) { Ok(status) } else { Err(format!("{said:?}")) }
+    })
+    .await
 }
 
 fn is_healthy(status: &Value, nodes: usize) -> bool {

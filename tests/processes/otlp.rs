@@ -1,9 +1,11 @@
 //! A collector: a server of OTLP that keeps the spans that it is sent, and the newest metrics.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_server::{
     MetricsService, MetricsServiceServer,
@@ -29,7 +31,7 @@ use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::LOOK_EVERY;
+use crate::common::eventually;
 
 /// Nodes export every five seconds.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
@@ -98,14 +100,10 @@ impl Collector {
 
     /// Starts one where another has been.
     pub async fn start_at(at: SocketAddr) -> Self {
-        let began = Instant::now();
-        loop {
-            match TcpListener::bind(at) {
-                Ok(listener) => return Self::listen(listener),
-                Err(error) => assert!(began.elapsed() < SEEN_WITHIN, "{error}"),
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+        eventually(SEEN_WITHIN, async || {
+            TcpListener::bind(at).map(Self::listen).map_err(|error| error.to_string())
+        })
+        .await
     }
 
     fn listen(listener: TcpListener) -> Self {
@@ -136,17 +134,24 @@ impl Collector {
         self.metrics.lock().unwrap().get(node).cloned()
     }
 
+    /// Waits until none of the assertions fails. Spans only accumulate, so an assertion that some span
+    /// is absent cannot pass by waiting.
+    pub async fn expect(&self, assertions: impl Fn(&[Told])) {
+        let checked = Cell::new(0);
+        let holds = |spans: &[Told]| {
+            checked.replace(spans.len()) < spans.len()
+                && catch_unwind(AssertUnwindSafe(|| assertions(spans))).is_ok()
+        };
+        self.when("match for the last assertion above", holds).await;
+    }
+
     /// Every span, once they are what is waited for.
     pub async fn when(&self, what: &str, holds: impl Fn(&[Told]) -> bool) -> Vec<Told> {
-        let began = Instant::now();
-        loop {
+        eventually(SEEN_WITHIN, async || {
             let spans = self.spans();
-            if holds(&spans) {
-                return spans;
-            }
-            assert!(began.elapsed() < SEEN_WITHIN, "no {what} among {spans:#?}");
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+            if holds(&spans) { Ok(spans) } else { Err(format!("no {what} among {spans:?}")) }
+        })
+        .await
     }
 }
 

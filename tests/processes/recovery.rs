@@ -1,24 +1,21 @@
 //! An unmounted volume and a restore of every machine, each resolved by following `coterie status`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::client::{Consistency, WriteOptions};
 
-use crate::cluster::{Cluster, LOOK_EVERY, until_logged};
-use crate::common::assert_says;
+use crate::cluster::{Cluster, until_logged};
+use crate::common::{assert_says, eventually};
 use crate::process::{Signal, copy_folder, coterie};
 
 /// Waits until the first line of `status` has this text, and returns that line.
 async fn summary_with(cluster: &Cluster, node: usize, text: &str) -> String {
-    let began = Instant::now();
-    loop {
+    eventually(Duration::from_secs(60), async || {
         let said = coterie(&["status", "--addr", &cluster.address(node)]).await;
-        if let Some(line) = said.out.lines().next().filter(|line| line.contains(text)) {
-            return line.to_owned();
-        }
-        assert!(began.elapsed() < Duration::from_secs(60), "{said:?}");
-        tokio::time::sleep(5 * LOOK_EVERY).await;
-    }
+        let line = said.out.lines().next().filter(|line| line.contains(text));
+        line.map(str::to_owned).ok_or_else(|| format!("{said:?}"))
+    })
+    .await
 }
 
 async fn write_keys(cluster: &Cluster, prefix: &str) {

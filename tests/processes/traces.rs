@@ -104,68 +104,70 @@ async fn a_write_is_one_tree_of_spans_over_all_nodes() {
     let caller = Caller::sampled(7 << 64 | 1);
     client.set(KEY, "value").with_context(caller.context()).await.unwrap();
 
-    // The request; two writes, asked and done; a commit on each of three nodes. Before them come
-    // one read, asked and done, or two if the first was slow.
-    let is_complete = |all: &[&Told]| {
-        let reads = all.iter().filter(|span| span.name == "peer read").count();
-        all.len() - reads >= 8 && reads > 0 && reads % 2 == 0
-    };
-    let spans = collector.when("whole write", |spans| is_complete(&caller.of(spans))).await;
-    let all = caller.of(&spans);
-    let reads = all.iter().filter(|span| span.name == "peer read").count();
-    assert!(reads <= 4, "{all:#?}");
-    assert_eq!(
-        (all.len(), spans.len()),
-        (8 + reads, 8 + reads),
-        "more than was asked for: {spans:#?}"
-    );
-
-    let request = only(all.iter().filter(|span| span.name == SET).copied().collect());
-    assert_eq!(request.parent, Caller::SPAN.to_be_bytes());
-    assert_eq!((request.kind, request.failed), (SpanKind::Server, false));
-    assert_eq!(request.attribute("rpc.method"), Some(SET));
-    let address = cluster.place(0).client;
-    for (name, value) in [
-        ("db.system.name", "coterie"),
-        ("db.operation.name", "Set"),
-        ("db.namespace", "processes"),
-        ("server.address", &address.ip().to_string()),
-        ("server.port", &address.port().to_string()),
-        ("coterie.consistency", "QUORUM"),
-        ("coterie.acks.received", "2"),
-    ] {
-        assert_eq!(request.attribute(name), Some(value), "{name}");
-    }
-    assert_eq!(node_name(request), "node-0");
-    assert!(!children(&all, request, "peer read").is_empty(), "it read no majority: {all:#?}");
-    let own = only(children(&all, request, "commit"));
-    assert_eq!(own.node, request.node);
-    let asked = children(&all, request, "peer write");
-    assert_eq!(asked.len(), 2);
-    let mut nodes = BTreeSet::from([request.node.clone()]);
-    for asked in asked {
-        assert_eq!((asked.kind, &asked.node), (SpanKind::Client, &request.node));
-        let done = only(children(&all, asked, "peer write"));
-        assert_eq!(done.kind, SpanKind::Server);
-        assert_eq!(asked.attribute("coterie.peer.id"), Some(done.node.as_str()));
-        assert_eq!(asked.attribute("coterie.peer.name"), Some(node_name(done)));
-        assert_eq!(done.attribute("coterie.peer.name"), Some("node-0"));
-        let commit = only(children(&all, done, "commit"));
-        assert_eq!(commit.node, done.node);
-        assert!(commit.nanos <= done.nanos, "the answer came before its commit: {all:#?}");
-        nodes.insert(done.node.clone());
-    }
-
     let mut ids = BTreeSet::new();
     for node in 0..3 {
         ids.insert(cluster.answer(node).await.node_id);
     }
-    assert_eq!(nodes, ids);
-    for span in &spans {
-        assert_eq!(span.service, "coterie");
-        assert_eq!(value_of(&span.resource, "coterie.cluster.name"), Some("processes"));
-        assert!(!format!("{span:?}").contains(KEY), "{span:?}");
-    }
+    // The request; two writes, asked and done; a commit on each of three nodes. Before them come
+    // one read, asked and done, or two if the first was slow.
+    collector
+        .expect(|spans| {
+            let all = caller.of(spans);
+            let reads = all.iter().filter(|span| span.name == "peer read").count();
+            assert!([2, 4].contains(&reads), "{all:#?}");
+            assert_eq!(
+                (all.len(), spans.len()),
+                (8 + reads, 8 + reads),
+                "more than was asked for: {spans:#?}"
+            );
+
+            let request = only(all.iter().filter(|span| span.name == SET).copied().collect());
+            assert_eq!(request.parent, Caller::SPAN.to_be_bytes());
+            assert_eq!((request.kind, request.failed), (SpanKind::Server, false));
+            assert_eq!(request.attribute("rpc.method"), Some(SET));
+            let address = cluster.place(0).client;
+            for (name, value) in [
+                ("db.system.name", "coterie"),
+                ("db.operation.name", "Set"),
+                ("db.namespace", "processes"),
+                ("server.address", &address.ip().to_string()),
+                ("server.port", &address.port().to_string()),
+                ("coterie.consistency", "QUORUM"),
+                ("coterie.acks.received", "2"),
+            ] {
+                assert_eq!(request.attribute(name), Some(value), "{name}");
+            }
+            assert_eq!(node_name(request), "node-0");
+            assert!(
+                !children(&all, request, "peer read").is_empty(),
+                "it read no majority: {all:#?}"
+            );
+            let own = only(children(&all, request, "commit"));
+            assert_eq!(own.node, request.node);
+            let asked = children(&all, request, "peer write");
+            assert_eq!(asked.len(), 2);
+            let mut nodes = BTreeSet::from([request.node.clone()]);
+            for asked in asked {
+                assert_eq!((asked.kind, &asked.node), (SpanKind::Client, &request.node));
+                let done = only(children(&all, asked, "peer write"));
+                assert_eq!(done.kind, SpanKind::Server);
+                assert_eq!(asked.attribute("coterie.peer.id"), Some(done.node.as_str()));
+                assert_eq!(asked.attribute("coterie.peer.name"), Some(node_name(done)));
+                assert_eq!(done.attribute("coterie.peer.name"), Some("node-0"));
+                let commit = only(children(&all, done, "commit"));
+                assert_eq!(commit.node, done.node);
+                assert!(commit.nanos <= done.nanos, "the answer came before its commit: {all:#?}");
+                nodes.insert(done.node.clone());
+            }
+
+            assert_eq!(nodes, ids);
+            for span in spans {
+                assert_eq!(span.service, "coterie");
+                assert_eq!(value_of(&span.resource, "coterie.cluster.name"), Some("processes"));
+                assert!(!format!("{span:?}").contains(KEY), "{span:?}");
+            }
+        })
+        .await;
 }
 
 /// A read, those whom it asks, and what they do for it.
@@ -249,20 +251,26 @@ async fn a_replayed_hint_is_linked_to_its_write() {
     cluster.spawn(2);
     cluster.wait_without_hints().await;
 
-    // It may have to be tried again.
-    let spans = collector.when("whole replay", |spans| replayed(spans).is_some()).await;
-    let [replay, done, commit] = replayed(&spans).unwrap();
-    let of_write = caller.of(&spans);
-    let request = only(of_write.iter().filter(|span| span.name == SET).copied().collect());
-    assert_eq!(replay.links, [(request.trace.clone(), request.id.clone())]);
-    assert!(replay.parent.is_empty() && replay.trace != request.trace, "{replay:?}");
-    assert_eq!(replay.node, request.node);
-    let stored = only(children(&of_write, request, "store hint for node-2"));
-    for span in [stored, replay, done] {
-        assert_eq!(span.attribute("coterie.hint.target"), Some("node-2"), "{span:?}");
-    }
     let target = cluster.answer(2).await.node_id;
-    assert_eq!((done.node.as_str(), commit.node.as_str()), (target.as_str(), target.as_str()));
+    // It may have to be tried again.
+    collector
+        .expect(|spans| {
+            let [replay, done, commit] = replayed(spans).unwrap();
+            let of_write = caller.of(spans);
+            let request = only(of_write.iter().filter(|span| span.name == SET).copied().collect());
+            assert_eq!(replay.links, [(request.trace.clone(), request.id.clone())]);
+            assert!(replay.parent.is_empty() && replay.trace != request.trace, "{replay:?}");
+            assert_eq!(replay.node, request.node);
+            let stored = only(children(&of_write, request, "store hint for node-2"));
+            for span in [stored, replay, done] {
+                assert_eq!(span.attribute("coterie.hint.target"), Some("node-2"), "{span:?}");
+            }
+            assert_eq!(
+                (done.node.as_str(), commit.node.as_str()),
+                (target.as_str(), target.as_str())
+            );
+        })
+        .await;
 }
 
 /// The write that the coordinator sent to node-2.
@@ -283,19 +291,21 @@ async fn a_frozen_replicas_span_ends_at_the_requests_timeout() {
     let caller = Caller::sampled(7 << 64 | 5);
     client.set(KEY, "value").with_context(caller.context()).await.unwrap();
 
-    let ended = |spans: &[Told]| write_to_node_2(&caller.of(spans)).is_some();
-    let spans = collector.when("unanswered write", ended).await;
-    let all = caller.of(&spans);
-    let write = write_to_node_2(&all).unwrap();
-    assert_eq!((write.failed, write.attribute("error.type")), (true, Some("timeout")));
-    assert_eq!(write.why, "node-2 did not respond before the timeout");
-    assert_eq!(write.attribute("peer.service"), Some("node-2"));
-    // A timer, and not the request, has caused this hint.
-    let request = only(all.iter().filter(|span| span.name == SET).copied().collect());
-    only(children(&all, request, "store hint for node-2"));
-    let took = Duration::from_nanos(write.nanos);
-    assert!((took + Duration::from_nanos(request.nanos)).as_millis() >= 1400, "{took:?}");
-    assert!(took < Duration::from_secs(5), "it lasted for the default timeout: {took:?}");
+    collector
+        .expect(|spans| {
+            let all = caller.of(spans);
+            let write = write_to_node_2(&all).unwrap();
+            assert_eq!((write.failed, write.attribute("error.type")), (true, Some("timeout")));
+            assert_eq!(write.why, "node-2 did not respond before the timeout");
+            assert_eq!(write.attribute("peer.service"), Some("node-2"));
+            // A timer, and not the request, has caused this hint.
+            let request = only(all.iter().filter(|span| span.name == SET).copied().collect());
+            only(children(&all, request, "store hint for node-2"));
+            let took = Duration::from_nanos(write.nanos);
+            assert!((took + Duration::from_nanos(request.nanos)).as_millis() >= 1400, "{took:?}");
+            assert!(took < Duration::from_secs(5), "it lasted for the default timeout: {took:?}");
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,6 +6,7 @@ use opentelemetry::trace::{FutureExt, TraceFlags};
 
 use super::{Caller, SET};
 use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::common::wait_until;
 use crate::otlp::{Collector, Sent, Told, value_of};
 use crate::process::Signal;
 use crate::turn;
@@ -27,17 +28,12 @@ fn url(collector: &Collector) -> String {
     format!("http://{}", collector.at)
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < SEEN_WITHIN, "timed out waiting for {what}");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
 async fn metrics(cluster: &Cluster, collector: &Collector) -> Sent {
     let id = cluster.answer(0).await.node_id;
-    until("metrics", || collector.metrics(&id).is_some()).await;
+    wait_until(SEEN_WITHIN, "timed out waiting for metrics", async || {
+        collector.metrics(&id).is_some()
+    })
+    .await;
     collector.metrics(&id).unwrap().1
 }
 
@@ -171,7 +167,10 @@ async fn a_failing_span_export_is_logged_once_and_so_is_its_recovery() {
         client.set("key", "value").await.unwrap();
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    until("the warning", || cluster.place(0).log_text().contains(lost)).await;
+    wait_until(SEEN_WITHIN, "timed out waiting for the warning", async || {
+        cluster.place(0).log_text().contains(lost)
+    })
+    .await;
     let collector = Collector::start_at(at).await;
     traced_write(&cluster, &collector).await;
     let log = stop(&mut cluster).await;
