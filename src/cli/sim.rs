@@ -2,23 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Mutex;
 
 use clap::Args;
 use serde::Serialize;
 
 use super::exit::{Coded, Exit};
-use crate::sim::{self, Limits, Report, RunConfig, RunStats, Story, TraceMode};
+use crate::sim::{
+    self, Counters, Limits, Preset, Report, RunConfig, RunStats, Story, Totals, TraceMode,
+};
 use crate::term::{self, Output, Progress};
 
 /// Test the protocol in a deterministic simulation with injected faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Each seed defines one simulation run: 3 to 7 initial members, nodes that may join later, clients,
-and random faults. The faults include kills, pauses, power loss, network partitions, clock errors,
-disk corruption, and lost, duplicated or delayed messages. The run then heals all faults and
-checks the replies that clients received against every replica's disk. The same seed always
-produces the same run. A failing run is shrunk to a smaller one that fails in the same way.
+Each seed defines one simulation run: 3 to 7 initial members, nodes that may join later, clients
+of ordinary keys and registers, and random faults. The faults include kills, paused machines, cold
+starts, network partitions, wrong clocks, slow or corrupt disks, and lost or delayed messages. The
+run then heals all faults and checks the clients' replies against every replica's disk. The same
+seed always produces the same run. A failing run is shrunk to a smaller one that fails in the same
+way. The presets --keys, --registers, --offers, --sick and --verdict narrow what a seed may draw.
 
 Examples:
   coterie sim --seeds 1000                 run seeds 0 to 999
@@ -71,17 +73,20 @@ pub struct SimArgs {
     /// and write ten keys.
     #[arg(long)]
     story: Option<Story>,
+    /// Run only clients of ordinary keys
+    #[arg(long, group = "preset")]
+    keys: bool,
     /// Check the verdicts of `status` and `can-restart` in settled states with faults
-    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story"])]
+    #[arg(long, group = "preset", conflicts_with = "story")]
     verdict: bool,
-    /// Run clients of registers instead of ordinary keys, and check that their histories are linearizable
-    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict"])]
+    /// Run only clients of registers, and check that their histories are linearizable
+    #[arg(long, group = "preset", conflicts_with = "story")]
     registers: bool,
     /// Give one node a slow disk, bad links or a wrong clock, and check what the others' clients see
-    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict", "registers"])]
+    #[arg(long, group = "preset", conflicts_with = "story")]
     sick: bool,
     /// Put all nodes far apart, so that writes take one round trip, and count how their offers end
-    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict", "registers", "sick"])]
+    #[arg(long, group = "preset", conflicts_with = "story")]
     offers: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
@@ -107,12 +112,30 @@ fn faults(list: &str) -> Result<Faults, String> {
     list.split(',').map(number).collect::<Result<_, _>>().map(Faults)
 }
 
-/// A document, and what the oracle of the sequential clients has judged and excused.
+/// The document of mixed runs, and what their checkers have covered.
 #[derive(Serialize)]
-struct WithOracle<T> {
+struct WithTotals<T> {
     #[serde(flatten)]
     document: T,
     sequential: sim::Judged,
+    registers: Counters,
+    ttl_reads: u64,
+}
+
+/// The document of a preset, for one seed or many.
+#[derive(Serialize)]
+struct PresetDocument {
+    seeds: u64,
+    covered: Counters,
+    #[serde(flatten)]
+    registers: Counters,
+    faults: Counters,
+    /// By seed, the first violation.
+    failures: BTreeMap<u64, String>,
+    /// By seed, the command for the smallest run that fails in the same way.
+    shrunk: BTreeMap<u64, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    trace: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -160,116 +183,54 @@ struct CountsDocument {
 /// # Errors
 /// If standard output is closed.
 pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
+    let faults = args.faults.as_ref().map(|list| list.0.clone());
+    let options = RunConfig {
+        preset: args.preset().map_or(Preset::Mixed, |it| it.0),
+        trace: if args.trace { TraceMode::Lines } else { TraceMode::Hash },
+        limits: Limits { nodes: args.nodes, ops: args.ops.clone(), faults },
+        story: args.story,
+        defect: crate::node::seeded_defect(),
+    };
     match args.seed {
-        Some(seed) if args.verdict || args.sick || args.offers => cases(seed, 1, args),
-        Some(seed) if args.registers => registers(seed, 1, args),
-        Some(seed) => one(seed, args),
+        Some(seed) => one(seed, args, &options),
         None if args.trace => {
             let first = args.first;
             let sentence =
                 format!("--trace requires --seed, for example: coterie sim --seed {first} --trace");
             Err(Coded::error(Exit::Usage, sentence))
         }
-        None if args.verdict || args.sick || args.offers => cases(args.first, args.seeds, args),
-        None if args.registers => registers(args.first, args.seeds, args),
-        None => many(args),
+        None => many(args, &options),
     }
 }
 
-fn options(story: Option<Story>, trace: TraceMode, limits: Limits) -> RunConfig {
-    RunConfig { trace, limits, story, defect: crate::node::seeded_defect() }
+impl SimArgs {
+    fn preset(&self) -> Option<(Preset, &'static str)> {
+        let flags = [
+            (self.keys, Preset::Keys, "--keys"),
+            (self.registers, Preset::Registers, "--registers"),
+            (self.offers, Preset::Offers, "--offers"),
+            (self.sick, Preset::Sick, "--sick"),
+            (self.verdict, Preset::Verdict, "--verdict"),
+        ];
+        flags.into_iter().find_map(|(is_set, preset, flag)| is_set.then_some((preset, flag)))
+    }
 }
 
-fn one(seed: u64, args: &SimArgs) -> anyhow::Result<Exit> {
-    let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
-    let faults = args.faults.as_ref().map(|list| list.0.clone());
-    let limits = Limits { nodes: args.nodes, ops: args.ops.clone(), faults };
-    let (report, sequential) = sim::examine_judged(seed, &options(args.story, trace, limits));
-    let (good, output) = (report.violations.is_empty(), args.output);
-    if output == Output::Json {
-        term::json(&WithOracle { document: SeedDocument::of(report), sequential })?;
-        return Ok(verdict(good));
+fn one(seed: u64, args: &SimArgs, options: &RunConfig) -> anyhow::Result<Exit> {
+    let (report, totals) = sim::run_and_shrink(seed, options);
+    let (good, stats) = (report.violations.is_empty(), report.stats);
+    if let Some((_, flag)) = args.preset() {
+        PresetDocument::new(flag, options, 1, &stats, vec![report], totals).print(args)?;
+    } else if args.output == Output::Json {
+        term::json(&with_totals(SeedDocument::of(report), totals))?;
+    } else {
+        report.lines.iter().try_for_each(term::line)?;
+        term::line(format_args!("{}\n{report}", coverage(&totals)))?;
     }
-    for line in &report.lines {
-        term::line(line)?;
-    }
-    term::line(sequential)?;
-    term::line(&report)?;
     Ok(verdict(good))
 }
 
-fn threads(args: &SimArgs) -> usize {
-    match args.threads {
-        0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-        threads => threads,
-    }
-}
-
-fn registers(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
-    let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
-    let progress = Progress::start("simulating", Some(count), "seeds");
-    let seeds = first..first.saturating_add(count);
-    let runs =
-        sim::check_registers(seeds, threads(args), trace, &|done| progress.show(done, "seeds"));
-    progress.finish();
-    if args.output == Output::Json {
-        term::json(&runs)?;
-        return Ok(verdict(runs.failures.is_empty()));
-    }
-    for line in &runs.trace {
-        term::line(line)?;
-    }
-    for (seed, failure) in &runs.failures {
-        term::line(format_args!("coterie sim --registers --seed {seed} --trace\n  {failure}"))?;
-    }
-    let [answered, not_started, unknown, histories, undecided] =
-        [runs.answered, runs.not_started, runs.unknown, runs.histories, runs.undecided]
-            .map(term::grouped);
-    term::line(format_args!(
-        "calls: {answered} answered, {not_started} not started, {unknown} unknown"
-    ))?;
-    term::line(format_args!("histories: {histories} checked, {undecided} undecided"))?;
-    term::line(format_args!(
-        "{}, {} failed",
-        term::count(runs.seeds, "seed"),
-        runs.failures.len()
-    ))?;
-    Ok(verdict(runs.failures.is_empty()))
-}
-
-fn cases(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
-    let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
-    let progress = Progress::start("simulating", Some(count), "seeds");
-    let seeds = first..first.saturating_add(count);
-    let (flag, check): (_, fn(u64, TraceMode) -> _) = match (args.sick, args.offers) {
-        (true, _) => ("--sick", sim::check_sick_node),
-        (_, true) => ("--offers", sim::check_offers),
-        _ => ("--verdict", sim::check_verdict),
-    };
-    let failing = if args.verdict { "with a wrong verdict" } else { "failed" };
-    let checked = sim::check_seeds(seeds, threads(args), &|seed| check(seed, trace), &|done| {
-        progress.show(done, "seeds");
-    });
-    progress.finish();
-    if args.output == Output::Json {
-        term::json(&checked)?;
-        return Ok(verdict(checked.failures.is_empty()));
-    }
-    for line in &checked.trace {
-        term::line(line)?;
-    }
-    for (case, runs) in &checked.covered {
-        term::line(format_args!("{:>7}  {case}", term::grouped(*runs)))?;
-    }
-    for (seed, failure) in &checked.failures {
-        term::line(format_args!("coterie sim {flag} --seed {seed} --trace\n  {failure}"))?;
-    }
-    let (seeds, failed) = (term::count(checked.seeds, "seed"), checked.failures.len());
-    term::line(format_args!("{seeds}, {failed} {failing}"))?;
-    Ok(verdict(failed == 0))
-}
-
-fn many(args: &SimArgs) -> anyhow::Result<Exit> {
+fn many(args: &SimArgs, options: &RunConfig) -> anyhow::Result<Exit> {
     let progress = Progress::start("simulating", Some(args.seeds), "seeds");
     let show = |done, failed: &[u64]| {
         let which: Vec<String> = failed.iter().map(u64::to_string).collect();
@@ -277,42 +238,92 @@ fn many(args: &SimArgs) -> anyhow::Result<Exit> {
         let count = failed.len();
         progress.show(done, &format!("seeds, {count} with violations{colon}{}", which.join(", ")));
     };
-    let hashes = Mutex::new(BTreeMap::new());
-    let keep_hash = |report: &Report| {
-        if args.hashes
-            && let Ok(mut hashes) = hashes.lock()
-        {
-            hashes.insert(report.seed, report.trace_hash);
-        }
+    let threads = match args.threads {
+        0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        threads => threads,
     };
-    let (summary, sequential) = sim::run_many_judged(
-        args.first,
-        args.seeds,
-        threads(args),
-        &options(args.story, TraceMode::Hash, Limits::default()),
-        &show,
-        &keep_hash,
-    );
+    let seeds = args.first..args.first.saturating_add(args.seeds);
+    let (summary, totals) = sim::run_seeds(seeds, threads, options, &show);
     progress.finish();
-    let good = summary.failures.is_empty();
-    match args.output {
-        Output::Text if args.hashes => {
-            for (seed, hash) in hashes.into_inner().unwrap_or_default() {
-                term::line(format_args!("{seed} {hash:016x}"))?;
-            }
+    let (good, seeds) = (summary.failures.is_empty(), summary.seeds);
+    if args.hashes {
+        for (seed, hash) in totals.hashes {
+            term::line(format_args!("{seed} {hash:016x}"))?;
         }
-        Output::Text => term::line(format_args!("{sequential}\n{summary}"))?,
-        Output::Json => term::json(&WithOracle {
-            sequential,
-            document: SummaryDocument {
-                seeds: summary.seeds,
-                seconds: summary.elapsed.as_secs_f64(),
-                counts: CountsDocument::of(&summary.stats),
-                failures: summary.failures.into_iter().map(SeedDocument::of).collect(),
-            },
-        })?,
+    } else if let Some((_, flag)) = args.preset() {
+        PresetDocument::new(flag, options, seeds, &summary.stats, summary.failures, totals)
+            .print(args)?;
+    } else if args.output == Output::Json {
+        let (seconds, counts) = (summary.elapsed.as_secs_f64(), CountsDocument::of(&summary.stats));
+        let failures = summary.failures.into_iter().map(SeedDocument::of).collect();
+        term::json(&with_totals(SummaryDocument { seeds, seconds, counts, failures }, totals))?;
+    } else {
+        term::line(format_args!("{}\n{summary}", coverage(&totals)))?;
     }
     Ok(verdict(good))
+}
+
+fn with_totals<T>(document: T, totals: Totals) -> WithTotals<T> {
+    let Totals { sequential, registers, ttl_reads, .. } = totals;
+    WithTotals { document, sequential, registers, ttl_reads }
+}
+
+fn coverage(Totals { sequential, registers, ttl_reads, .. }: &Totals) -> String {
+    format!("{sequential}\n{}\nTTLs: {ttl_reads} reads checked in true time", calls(registers))
+}
+
+fn calls(registers: &Counters) -> String {
+    let [answered, not_started, unknown, histories, undecided] =
+        ["answered", "not_started", "unknown", "histories", "undecided"]
+            .map(|name| registers.get(name).unwrap_or(&0));
+    format!(
+        "register calls: {answered} answered, {not_started} not started, {unknown} unknown; \
+         histories: {histories} checked, {undecided} undecided"
+    )
+}
+
+impl PresetDocument {
+    fn new(
+        flag: &str,
+        options: &RunConfig,
+        seeds: u64,
+        stats: &RunStats,
+        reports: Vec<Report>,
+        totals: Totals,
+    ) -> Self {
+        let (mut failures, mut shrunk, mut trace) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for report in reports {
+            trace.extend(report.lines);
+            let Some(violation) = report.violations.first() else { continue };
+            let (seed, story) = (report.seed, Story::flag(report.story));
+            let limits = report.shrunk.as_ref().map_or(&options.limits, |it| &it.limits).flags();
+            failures.insert(seed, format!("{violation} ({})", report.plan));
+            shrunk.insert(seed, format!("coterie sim {flag}{story} --seed {seed}{limits} --trace"));
+        }
+        let (Totals { covered, registers, .. }, faults) =
+            (totals, CountsDocument::of(stats).faults);
+        Self { seeds, covered, registers, faults, failures, shrunk, trace }
+    }
+
+    fn print(&self, args: &SimArgs) -> anyhow::Result<()> {
+        if args.output == Output::Json {
+            term::json(self)?;
+            return Ok(());
+        }
+        self.trace.iter().try_for_each(term::line)?;
+        for (case, runs) in &self.covered {
+            term::line(format_args!("{:>7}  {case}", term::grouped(*runs)))?;
+        }
+        if args.registers {
+            term::line(calls(&self.registers))?;
+        }
+        for (seed, failure) in &self.failures {
+            term::line(format_args!("seed {seed}: {failure}\n  {}", self.shrunk[seed]))?;
+        }
+        let (seeds, failed) = (term::count(self.seeds, "seed"), self.failures.len());
+        term::line(format_args!("{seeds}, {failed} failed"))?;
+        Ok(())
+    }
 }
 
 impl SeedDocument {

@@ -2,20 +2,27 @@
 //!
 //! Record new hashes only in a commit that changes behaviour on purpose: see docs/testing.md.
 
-use super::run;
-use super::{RunOptions, Story};
+use super::presets::run;
+use super::{Preset, RunConfig, Story};
 
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/trace-hashes.txt");
-const RUNS: [(Option<Story>, u64); 3] =
-    [(None, 24), (Some(Story::RingChanges), 6), (Some(Story::Riak1754), 1)];
+const RUNS: [(Preset, Option<Story>, u64); 7] = [
+    (Preset::Mixed, None, 24),
+    (Preset::Mixed, Some(Story::RingChanges), 6),
+    (Preset::Mixed, Some(Story::Riak1754), 1),
+    (Preset::Registers, None, 6),
+    (Preset::Offers, None, 4),
+    (Preset::Sick, None, 5),
+    (Preset::Verdict, None, 4),
+];
 
 #[test]
 fn trace_hashes_match_the_baseline() {
     let mut lines = Vec::new();
-    for (story, seeds) in RUNS {
+    for (preset, story, seeds) in RUNS {
         for seed in 1..=seeds {
-            let hash = run(seed, &RunOptions { story, ..RunOptions::default() }).trace_hash;
-            lines.push(format!("{story:?} {seed} {hash:016x}\n"));
+            let hash = run(seed, &RunConfig { story, ..RunConfig::of(preset, None) }).0.trace_hash;
+            lines.push(format!("{preset:?} {story:?} {seed} {hash:016x}\n"));
         }
     }
     if std::env::var_os("RECORD_TRACE_HASHES").is_some() {

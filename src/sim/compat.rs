@@ -3,9 +3,9 @@
 use super::model::trace::TraceMode;
 use super::report::shrunk::Limits;
 use super::report::summary::{Report, Summary};
-use super::run::draw::RunConfig;
-use super::run::{batch, runner};
+use super::run::draw::{Preset, RunConfig};
 use super::story::Story;
+use super::{batch, presets};
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
 
@@ -29,20 +29,21 @@ impl From<&RunOptions> for RunConfig {
         let defect = options.defect.map(Into::into);
         #[cfg(not(any(test, debug_assertions, feature = "seeded-defects")))]
         let defect = None;
-        Self { trace: options.trace, limits: options.limits.clone(), story: options.story, defect }
+        let RunOptions { trace, limits, story, .. } = options.clone();
+        Self { preset: Preset::Mixed, trace, limits, story, defect }
     }
 }
 
 /// Runs one seed to its verdict.
 #[must_use]
 pub fn run(seed: u64, options: &RunOptions) -> Report {
-    runner::run(seed, &options.into())
+    presets::run(seed, &options.into()).0
 }
 
 /// Runs one seed. If it fails, looks for a smaller run that fails in the same way.
 #[must_use]
 pub fn examine(seed: u64, options: &RunOptions) -> Report {
-    batch::examine_judged(seed, &options.into()).0
+    batch::run_and_shrink(seed, &options.into()).0
 }
 
 /// Runs `count` seeds, starting at `first`. After each, `progress` gets the number of finished seeds
@@ -54,5 +55,5 @@ pub fn run_many(
     options: &RunOptions,
     progress: &(dyn Fn(u64, &[u64]) + Sync),
 ) -> Summary {
-    batch::run_many_judged(first, count, threads, &options.into(), progress, &|_| ()).0
+    batch::run_seeds(first..first.saturating_add(count), threads, &options.into(), progress).0
 }

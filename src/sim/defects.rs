@@ -3,9 +3,9 @@
 
 use std::sync::Mutex;
 
+use super::presets::run;
 use super::registers::schedules::SCHEDULED;
-use super::run::runner::run;
-use super::{Check, RunConfig, Story};
+use super::{Check, Preset, RunConfig, Story};
 use crate::protocol::defect::SeededDefect;
 
 /// Seeds that a mistake may survive.
@@ -92,10 +92,10 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 9] = [
 fn hunt(defect: SeededDefect) -> Option<(u64, Vec<Check>)> {
     // What a transfer leaves behind is healed by reads and comparisons before many of the random clients miss it.
     let story = (defect == SeededDefect::SyncEarly).then_some(Story::Riak1754);
-    let options = RunConfig { defect: Some(defect), story, ..RunConfig::default() };
+    let options = RunConfig { story, ..RunConfig::of(Preset::Keys, Some(defect)) };
     let first = KNOWN_SEEDS.iter().find(|known| known.0 == defect).map_or(0, |known| known.1);
     (first..BUDGET).chain(0..first).find_map(|seed| {
-        let violations = run(seed, &options).violations;
+        let violations = run(seed, &options).0.violations;
         let mut checks: Vec<Check> = violations.iter().map(|violation| violation.check).collect();
         checks.sort_unstable();
         checks.dedup();
@@ -122,4 +122,25 @@ fn every_mistake_is_caught() {
     std::thread::scope(|scope| (0..hunters).for_each(|_| _ = scope.spawn(hunter)));
     let missed = missed.into_inner().unwrap();
     assert!(missed.is_empty(), "nobody noticed {missed:?}");
+}
+
+/// One of the seeds must report a violation that contains `text`.
+#[track_caller]
+pub(super) fn assert_caught(
+    seeds: impl Iterator<Item = u64>,
+    preset: Preset,
+    defect: SeededDefect,
+    text: &str,
+) {
+    let options = RunConfig::of(preset, Some(defect));
+    let mut violations = seeds.flat_map(|seed| run(seed, &options).0.violations);
+    assert!(violations.any(|it| it.what.contains(text)), "{preset:?} missed {defect:?}: {text}");
+}
+
+#[test]
+fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
+    for text in ["a key expired early", "a register expired early"] {
+        assert_caught((5..200).step_by(6), Preset::Sick, SeededDefect::TrustLocalClock, text);
+        assert_caught(0..200, Preset::Mixed, SeededDefect::TrustLocalClock, text);
+    }
 }

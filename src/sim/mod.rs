@@ -23,14 +23,15 @@
 //!
 //! A rule of the protocol that can be told as a story is a [`Scenario`]; see its tests.
 //!
-//! Imports point one way: `model` ← `observer` ← `world` ← `faults`, `workload` ← `checks`, `story`
-//! ← `report` ← `run` ← `registers`, `scenarios`, `sick`, `verdict`.
+//! Imports point one way: `model` ← `observer` ← `world` ← `faults` ← `workload` ← `checks`, `story`
+//! ← `report` ← `run` ← `scenarios`, `sick`, `verdict` ← `presets` ← `shrink` ← `batch`.
 //!
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
 
 #[cfg(test)]
 mod baseline;
+mod batch;
 mod checks;
 mod compat;
 #[cfg(test)]
@@ -38,32 +39,31 @@ mod defects;
 mod faults;
 mod model;
 mod observer;
+mod presets;
+#[cfg(test)]
 mod registers;
 mod report;
 #[cfg(test)]
 mod round_trips;
 mod run;
 mod scenarios;
+mod shrink;
 mod sick;
 mod story;
 mod verdict;
 mod workload;
 mod world;
 
+pub(crate) use self::batch::{run_and_shrink, run_seeds};
 pub use self::compat::{RunOptions, examine, run, run_many};
 pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;
 pub use self::observer::violation::{Check, Violation};
-pub(crate) use self::registers::check_registers;
-pub(crate) use self::report::checked::check_seeds;
 pub use self::report::shrunk::{Limits, Shrunk, Size};
 pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
-pub(crate) use self::run::batch::{examine_judged, run_many_judged};
-pub(crate) use self::run::draw::RunConfig;
-pub(crate) use self::run::runner::check_offers;
+pub(crate) use self::report::totals::{Counters, Totals};
+pub(crate) use self::run::draw::{Preset, RunConfig};
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
-pub(crate) use self::sick::check_sick_node;
 pub use self::story::Story;
-pub(crate) use self::verdict::check_verdict;
 pub(crate) use self::workload::sequential::Judged;
 pub use self::world::state::{Counts, Tap};

@@ -34,10 +34,12 @@ impl World {
     pub(crate) fn check_bounds(&mut self, keys: usize) {
         let tuning = &self.config.tuning;
         let workers = self.config.workers as u64;
+        // Each key space admits its own requests.
+        let spaces = if self.history.registers.is_empty() { 1 } else { 2 };
         // What is fetched because it was found damaged is not asked for by anybody: no limit of
         // requests holds for it, only the number of keys.
         let limits = Limits {
-            ops: (tuning.in_flight_max as u64) * workers + keys as u64,
+            ops: (tuning.in_flight_max as u64) * workers * spaces + keys as u64,
             hints: keys as u64 * (self.config.nodes as u64 - 1),
             hint_bytes: tuning.hint_bytes_max.saturating_mul(workers),
         };

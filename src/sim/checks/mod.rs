@@ -5,4 +5,5 @@ mod catch_up;
 mod reads;
 mod register;
 pub(super) mod registers;
+pub(super) mod ttls;
 mod verdict;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::sickness::Sickness;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::Space;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::describe;
@@ -27,6 +28,8 @@ pub(crate) enum Fault {
     PowerLossOfAll,
     Start(usize),
     Pause(usize),
+    /// A pause that also stops both of the node's clocks.
+    PauseMachine(usize),
     Resume(usize),
     Cut(Shape, Vec<(usize, usize)>),
     Mend,
@@ -92,6 +95,7 @@ impl World {
             }
             Fault::Start(node) => self.start(*node),
             Fault::Pause(node) => self.pause(*node),
+            Fault::PauseMachine(node) => self.pause_machine(*node),
             Fault::Resume(node) => self.resume(*node),
             Fault::Cut(shape, links) => {
                 self.trace.say(self.time, None, || format!("{shape:?} partition: cut {links:?}"));
@@ -136,6 +140,16 @@ impl World {
             Fault::Snapshot(node) => self.snapshot(*node),
             Fault::Restore(node) => _ = self.restore(*node),
             Fault::Ring(what) => self.move_ring(*what),
+        }
+    }
+
+    /// Below feature level 5, nothing shows a node that its clocks have stopped, so they keep running.
+    fn pause_machine(&mut self, node: usize) {
+        self.pause(node);
+        let mut views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
+        if self.nodes[node].paused && views.all(|it| it.feature_level() >= FeatureLevel::SCALE) {
+            self.trace.say(self.time, Some(node), || "its clocks stop".into());
+            self.nodes[node].clock.freeze(self.time);
         }
     }
 
@@ -185,6 +199,7 @@ impl World {
         for node in 0..self.config.nodes {
             self.nodes[node].disk.full = false;
             self.report_disk(node);
+            self.nodes[node].clock.thaw(self.time);
             self.nodes[node].clock.set_wall_offset(0, None);
             self.unstall_disk(node);
             self.cure(node);

@@ -1,5 +1,6 @@
 //! Fault plans and their injection.
 
+pub(super) mod clocks;
 pub(super) mod inject;
 pub(super) mod plan;
 pub(super) mod sickness;

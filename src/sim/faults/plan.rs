@@ -50,6 +50,8 @@ pub(crate) enum Kind {
     Ring,
     Remove,
     Sick,
+    ColdStart,
+    PausedMachine,
 }
 
 const KINDS: [Kind; 20] = [
@@ -97,7 +99,20 @@ pub(crate) struct Plan {
     victims_max: usize,
     /// Nodes that are not started at the beginning: a fault starts them.
     pub(crate) late: BTreeSet<usize>,
-    kinds: Vec<Kind>,
+    pub(super) kinds: Vec<Kind>,
+    pub(crate) distances: Distances,
+    /// How far the rate of a monotonic clock can be off, in parts per million.
+    pub(crate) drift_ppm: u32,
+}
+
+/// The delays of the links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Distances {
+    /// Some links take up to 20 ms.
+    Near,
+    /// Sometimes the zones are also far apart.
+    Any,
+    Equal(Time),
 }
 
 /// In which worlds nodes join and leave.
@@ -110,6 +125,7 @@ pub(crate) enum Moves {
 }
 
 /// Whom a plan is drawn for.
+#[derive(Clone, Copy)]
 pub(crate) struct Cast {
     pub(crate) nodes: usize,
     /// The first so many nodes.
@@ -129,8 +145,7 @@ impl Plan {
         let &Cast { nodes, founders, replicas, disks, moves, theme } = cast;
         // Every write asks for a quorum, where disks are at risk.
         let victims_max = usize::from(replicas / 2);
-        let (faults, kinds, late) = (Vec::new(), Vec::new(), BTreeSet::new());
-        let mut plan = Self { faults, span, victims: Vec::new(), victims_max, late, kinds };
+        let mut plan = Self { victims_max, ..Self::told(Vec::new(), span, []) };
         let length = span.heal - span.begin;
         // Who is no founder comes when it is told to, or at the end.
         plan.late.extend((founders..nodes).filter(|_| disks));
@@ -174,7 +189,8 @@ impl Plan {
     ) -> Self {
         faults.sort_by_key(|fault| fault.0);
         let (victims, late) = (Vec::new(), late.into_iter().collect());
-        Self { faults, span, victims, victims_max: 0, late, kinds: Vec::new() }
+        let (kinds, distances) = (Vec::new(), Distances::Any);
+        Self { faults, span, victims, victims_max: 0, late, kinds, distances, drift_ppm: 10_000 }
     }
 
     /// Only these faults are left, by their place in the plan.
@@ -283,7 +299,7 @@ impl Plan {
             Kind::Ring => self.draw_moves(cast, at, rng),
             Kind::Remove => self.draw_removal(cast, at, rng),
             Kind::Overload => self.push(at, Fault::Overload(node, rng.random_range(12..=24))),
-            Kind::ClockOffset | Kind::RoughStart => {}
+            Kind::ClockOffset | Kind::RoughStart | Kind::ColdStart | Kind::PausedMachine => {}
         }
     }
 
@@ -348,7 +364,7 @@ impl Plan {
         if is_one { node } else { self.victims[node % self.victims.len()] }
     }
 
-    fn push(&mut self, at: Time, fault: Fault) {
+    pub(super) fn push(&mut self, at: Time, fault: Fault) {
         self.faults.push((at, fault));
     }
 }
@@ -356,11 +372,11 @@ impl Plan {
 impl World {
     /// Draws clocks and distances, starts the nodes that are not late, and schedules the faults.
     pub(crate) fn begin_run(&mut self, plan: &Plan) {
-        let pace = self.config.pace;
-        for node in 0..self.config.nodes {
-            let drift = self.rng.random_range(-10_000..=10_000);
+        let (nodes, pace, drift) = (self.config.nodes, self.config.pace, i64::from(plan.drift_ppm));
+        for node in 0..nodes {
+            let drift = self.rng.random_range(-drift..=drift);
             self.nodes[node].clock = NodeClock::new(drift, pace);
-            for other in 0..self.config.nodes {
+            for other in 0..nodes {
                 if self.rng.random_ratio(1, 6) {
                     let far = self.rng.random_range(0..=20_000) / pace;
                     self.network.stretch(node, other, far);
@@ -371,10 +387,13 @@ impl World {
             }
         }
         let has_zones = self.observer.founded().members.iter().any(|it| !it.zone.is_empty());
-        if has_zones && self.config.seed % 4 == 3 {
+        if plan.distances == Distances::Any && has_zones && self.config.seed % 4 == 3 {
             let way: Time = self.rng.random_range(30_000..=100_000);
             self.trace.say(self.time, None, || format!("zones are {way} µs apart each way"));
             self.network.separate_zones(way / pace);
+        }
+        if let Distances::Equal(way) = plan.distances {
+            (0..nodes * nodes).for_each(|at| self.network.stretch(at / nodes, at % nodes, way));
         }
         if self.config.control {
             self.begin_streams();
@@ -396,7 +415,7 @@ impl Span {
 
 impl Kind {
     /// One seed in so many has it.
-    fn odds(self) -> u32 {
+    pub(super) fn odds(self) -> u32 {
         match self {
             Self::Kill
             | Self::PowerLoss
@@ -409,7 +428,7 @@ impl Kind {
             | Self::ClockJump
             | Self::ClockStrobe => 2,
             Self::ClockOffset | Self::Damage | Self::Overload | Self::RoughStart => 4,
-            Self::Ring | Self::Sick => 3,
+            Self::Ring | Self::Sick | Self::ColdStart | Self::PausedMachine => 3,
             Self::Wipe | Self::Restore => 6,
             Self::Twin | Self::Remove => 8,
         }
@@ -431,6 +450,8 @@ impl Kind {
             | Self::Ring
             | Self::Remove
             | Self::Sick
+            | Self::ColdStart
+            | Self::PausedMachine
             | Self::RoughStart => false,
             Self::Network
             | Self::Full

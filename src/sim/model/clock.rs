@@ -39,6 +39,8 @@ pub(crate) struct NodeClock {
     wall_ahead_ms_max: i64,
     /// How the wall clock was last set, until a process reads it.
     turned: Option<FaultKind>,
+    /// Since when both clocks have stood still, as in a paused virtual machine.
+    frozen: Option<Time>,
 }
 
 impl NodeClock {
@@ -52,12 +54,14 @@ impl NodeClock {
             wall_offset_ms: 0,
             wall_ahead_ms_max: 0,
             turned: None,
+            frozen: None,
         }
     }
 
     /// A new process starts: its monotonic clock begins at `mono`.
     pub(crate) fn start(&mut self, time: Time, mono: u64) {
         self.started = time;
+        self.frozen = None;
         self.mono_at_start = mono;
     }
 
@@ -70,8 +74,13 @@ impl NodeClock {
         self.wall_ahead_ms_max = self.wall_ahead_ms_max.max(millis);
     }
 
-    /// Both clocks have stood still for this long, as in a paused virtual machine.
-    pub(crate) fn stand_still(&mut self, duration: Time) {
+    pub(crate) fn freeze(&mut self, time: Time) {
+        self.frozen.get_or_insert(time);
+    }
+
+    /// Frozen clocks go on from where they stopped.
+    pub(crate) fn thaw(&mut self, time: Time) {
+        let duration = self.frozen.take().map_or(0, |since| time - since);
         self.started += duration;
         self.wall_offset_ms -= (duration * self.pace / 1000).cast_signed();
     }
@@ -88,6 +97,7 @@ impl NodeClock {
 
     /// What both clocks read at `time`.
     pub(crate) fn now(&self, time: Time) -> Now {
+        let time = self.frozen.unwrap_or(time);
         // Saturates after ten days; a run lasts minutes.
         let elapsed = time.saturating_sub(self.started).saturating_mul(self.rate) / MILLION;
         Now { mono: Mono(self.mono_at_start + elapsed), wall: self.wall(time) }

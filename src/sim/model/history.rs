@@ -1,5 +1,7 @@
 //! What clients requested and what they were told.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::clock::Time;
@@ -83,6 +85,18 @@ pub(crate) struct History {
     pub(crate) attempts: Vec<Attempt>,
     pub(crate) scans: Vec<ScanRecord>,
     pub(crate) registers: Vec<RegisterCall>,
+    /// How many requests the clients of all workloads have wanted to send.
+    pub(crate) wanted: usize,
+    /// The ones that a shrunk run sends.
+    pub(crate) window: Option<Range<usize>>,
+}
+
+impl History {
+    /// Numbers the next request, and returns whether to send it.
+    pub(crate) fn admit(&mut self) -> bool {
+        self.wanted += 1;
+        self.window.as_ref().is_none_or(|it| it.contains(&(self.wanted - 1)))
+    }
 }
 
 impl OpRecord {

@@ -19,6 +19,10 @@ impl Freed {
         later.min_by_key(|(first, _)| *first).map(|(_, before)| before)
     }
 
+    pub(crate) fn first(&self, key: &Key, dot: Dot) -> Option<Time> {
+        Some(self.0.get(key)?.get(&dot)?.0)
+    }
+
     /// Notes a durable record. Returns the violation if one of its values was freed too early.
     pub(super) fn note(
         &mut self,

@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::run::stats;
 use super::script::{A, B, C, Kind, Script, add, get};
 use crate::protocol::step::Tuning;
 use crate::sim::faults::inject::Fault;
@@ -31,7 +30,7 @@ pub(super) fn settle(s: &mut Script) {
     s.run(20_000);
     s.answer(A, get());
     s.run(100);
-    assert_eq!(stats(&s.world).settled, 1);
+    assert_eq!(s.world.register_stats().settled, 1);
 }
 
 fn read(s: &mut Script, expected: &'static str) -> Vec<Kind> {

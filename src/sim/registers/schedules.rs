@@ -1,7 +1,6 @@
 //! One schedule for each seeded defect. It must pass without the defect, and be caught with it.
 
 use super::reads::{questions, settle};
-use super::run::stats;
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::lost::Mark;
@@ -342,7 +341,7 @@ fn a_partition_is_compared_again_after_corruption_or_gc() {
             Some(node) => s.damage(node),
             None => delete_and_collect(&mut s),
         }
-        assert_eq!(stats(&s.world).settled, 0, "damaged: {damaged:?}");
+        assert_eq!(s.world.register_stats().settled, 0, "damaged: {damaged:?}");
     }
     settle(&mut s);
     assert_eq!((s.value(C, add()), s.violation()), ("1".into(), None));

@@ -1,23 +1,20 @@
-use std::collections::BTreeMap;
-
-use super::run::run;
-use super::*;
 use crate::protocol::defect::SeededDefect;
+use crate::sim::Preset;
+use crate::sim::batch::assert_hold;
+use crate::sim::defects::assert_caught;
 
 #[test]
 fn histories_are_linearizable_under_random_faults() {
-    let runs = check_registers(0..40, 2, TraceMode::Hash, &|_| ());
-    assert_eq!(runs.failures, BTreeMap::new());
-    assert!(runs.undecided * 100 <= runs.histories, "{runs:?}");
-    assert!(runs.unknown > 0 && runs.answered > runs.not_started, "{runs:?}");
+    let runs = assert_hold(0..40, Preset::Registers).registers;
+    assert!(runs["undecided"] * 100 <= runs["histories"], "{runs:?}");
+    assert!(runs["unknown"] > 0 && runs["answered"] > runs["not_started"], "{runs:?}");
     // Only warming settles more partitions than there are registers.
-    assert!(runs.settled > runs.histories && runs.confirmed_reads > 40, "{runs:?}");
+    assert!(runs["settled"] > runs["histories"] && runs["confirmed_reads"] > 40, "{runs:?}");
 }
 
 #[test]
 fn random_runs_catch_a_proposer_that_trusts_its_old_copy() {
-    let defect = Some(SeededDefect::TrustColdCopy);
-    let failures =
-        (0..40).flat_map(|seed| run(seed, TraceMode::Hash, defect).failures.into_values());
-    assert!(failures.into_iter().any(|what| what.starts_with("no order explains")));
+    for preset in [Preset::Registers, Preset::Mixed] {
+        assert_caught(0..40, preset, SeededDefect::TrustColdCopy, "no order explains");
+    }
 }

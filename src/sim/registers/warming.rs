@@ -1,6 +1,5 @@
 //! Terms and sessions over distant links.
 
-use super::run::stats;
 use super::script::{A, B, C, Script, add, get};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::step::Tuning;
@@ -10,7 +9,7 @@ use crate::sim::world::state::Tap;
 fn warm_cluster() -> Script {
     let mut s = Script::apart(30_000, false, Tuning::default(), None);
     s.run(15_000);
-    let stats = stats(&s.world);
+    let stats = s.world.register_stats();
     assert_eq!((stats.takeovers, stats.settled), (16, 16), "{stats:?}");
     s
 }
@@ -31,7 +30,7 @@ fn one_request_warms_every_partition_and_then_all_is_idle() {
 fn nearby_nodes_take_over_only_on_demand() {
     let mut s = Script::new(false, Tuning::default(), None);
     s.run(15_000);
-    assert_eq!(stats(&s.world).takeovers, 1);
+    assert_eq!(s.world.register_stats().takeovers, 1);
 }
 
 #[test]
@@ -42,7 +41,7 @@ fn a_cut_link_causes_no_takeover_while_reads_ask_no_replica() {
         assert_eq!(s.value(if count % 10 == 0 { B } else { C }, get()), "1");
         s.run(50);
     }
-    assert_eq!((stats(&s.world).takeovers, s.violation()), (16, None));
+    assert_eq!((s.world.register_stats().takeovers, s.violation()), (16, None));
 }
 
 #[test]
@@ -57,6 +56,6 @@ fn a_restarted_node_warms_again_and_its_old_renewals_do_no_harm() {
     s.run(3_000);
     late.into_iter().rev().for_each(|event| _ = s.world.dispatch(event));
     assert_eq!([s.value(B, add()), s.value(C, add())], ["2", "3"]);
-    assert!(s.wait(|s| stats(&s.world).settled == 16), "{:?}", stats(&s.world));
+    assert!(s.wait(|s| s.world.register_stats().settled == 16), "{:?}", s.world.register_stats());
     assert_eq!(s.violation(), None);
 }

@@ -1,5 +1,5 @@
 //! Results of runs, and their text.
 
-pub(super) mod checked;
 pub(super) mod shrunk;
 pub(super) mod summary;
+pub(super) mod totals;

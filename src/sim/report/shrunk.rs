@@ -60,21 +60,29 @@ impl fmt::Display for Shrunk {
             writeln!(f, "  {violation}")?;
         }
         let story = Story::flag(self.story);
-        write!(f, "to reproduce the shrunk run: coterie sim{story} --seed {seed}")?;
-        if let Some(nodes) = limits.nodes {
-            write!(f, " --nodes {nodes}")?;
-        }
-        if let Some(Range { start, end }) = &limits.ops {
-            write!(f, " --ops {start}..{end}")?;
-        }
-        if let Some(faults) = &limits.faults {
+        let limits = limits.flags();
+        write!(f, "to reproduce the shrunk run: coterie sim{story} --seed {seed}{limits} --trace")
+    }
+}
+
+impl Limits {
+    /// The flags that set these limits, each with a space before it.
+    pub(crate) fn flags(&self) -> String {
+        let nodes = self.nodes.map(|nodes| format!(" --nodes {nodes}"));
+        let ops = self.ops.as_ref().map(|ops| format!(" --ops {ops:?}"));
+        let faults = self.faults.as_ref().map(|faults| {
             let list: Vec<String> = faults.iter().map(ToString::to_string).collect();
-            write!(
-                f,
-                " --faults {}",
-                if list.is_empty() { "none".into() } else { list.join(",") }
-            )?;
-        }
-        write!(f, " --trace")
+            format!(" --faults {}", if list.is_empty() { "none".into() } else { list.join(",") })
+        });
+        [nodes, ops, faults].into_iter().flatten().collect()
+    }
+
+    /// The size of a cluster that was drawn with `drawn` nodes and needs `least`.
+    pub(crate) fn nodes(&self, drawn: usize, least: u8) -> usize {
+        self.nodes.unwrap_or(drawn).clamp(least.into(), drawn)
+    }
+
+    pub(crate) fn keeps_fault(&self, number: usize) -> bool {
+        self.faults.as_ref().is_none_or(|kept| kept.contains(&number))
     }
 }

@@ -29,9 +29,23 @@ pub(crate) const ROUND: Time = 60 * SECOND;
 pub(crate) const SCRUB: Time = 60 * SECOND;
 pub(crate) const SCRUB_IDLE: Time = 600 * SECOND;
 
+/// Which workloads and faults a run may draw.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Preset {
+    #[default]
+    Mixed,
+    Keys,
+    Registers,
+    /// Overwrites in a small cluster whose nodes are all distant.
+    Offers,
+    Sick,
+    Verdict,
+}
+
 /// How to run a seed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunConfig {
+    pub(crate) preset: Preset,
     /// Whether lines are wanted.
     pub(crate) trace: TraceMode,
     /// What is left out of what the seed says.
@@ -43,6 +57,16 @@ pub(crate) struct RunConfig {
 }
 
 impl RunConfig {
+    #[cfg(test)]
+    pub(crate) fn of(preset: Preset, defect: Option<SeededDefect>) -> Self {
+        Self { preset, defect, ..Self::default() }
+    }
+
+    /// Whether the run is short and has few partitions. It has as many faults, at a fraction of the cost.
+    pub(crate) fn is_small(&self, seed: u64) -> bool {
+        self.preset == Preset::Offers || self.preset == Preset::Mixed && !seed.is_multiple_of(13)
+    }
+
     /// Whether nobody joins or leaves: a mistake that has nothing to do with that is met sooner without.
     pub(crate) fn is_still(&self) -> bool {
         self.defect.is_some_and(|mistake| !mistake.is_of_the_ring())
@@ -73,9 +97,13 @@ impl RunConfig {
 /// The world that a seed makes.
 pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5eed);
-    let founders = rng.random_range(3..=7);
+    let founders: usize = rng.random_range(3..=7);
     let replicas = if founders >= 5 && rng.random_ratio(1, 4) { 5 } else { 3 };
-    let nodes = options.limits.nodes.unwrap_or(founders).clamp(usize::from(replicas), founders);
+    let (founders, replicas) = match options.preset {
+        Preset::Offers => (founders.min(if seed % 7 < 4 { 3 } else { 5 }), 3),
+        _ => (founders, replicas),
+    };
+    let nodes = options.limits.nodes(founders, replicas);
     let recent_bytes_max = *[0, 250, 1 << 20].get(rng.random_range(0..3)).unwrap_or(&0);
     let control = rng.random_ratio(1, 2);
     let still = options.is_still();
@@ -106,6 +134,12 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
     };
     if options.collects(seed) {
         drawn.tuning.collect_interval = 5 * SECOND;
+    }
+    if options.preset == Preset::Offers {
+        drawn.level_limit = LevelLimit::None;
+    }
+    if options.is_small(seed) {
+        drawn.partitions = 16;
     }
     match options.theme(seed) {
         Some(NEWCOMERS) => WorldConfig { nodes: nodes + 2, control: true, ..drawn },

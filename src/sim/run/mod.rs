@@ -1,6 +1,6 @@
-//! Runs from seeds: the setup, the phases of a run, and shrinking.
+//! A run from a seed: what it draws, its phases, and its report.
 
-pub(super) mod batch;
 pub(super) mod draw;
 pub(super) mod runner;
-mod shrink;
+pub(super) mod script;
+pub(super) mod setup;

@@ -5,34 +5,34 @@
 //!            until everybody is tired      late    bounded        bounded        bounded
 //! ```
 //!
+//! If the run has register clients, their recovery is checked first, right after the healing.
 //! All times below are the nodes' own; in most worlds they live at twenty times the world's
 //! pace, so that a run of six hundred of their seconds takes thirty of the world's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::seq::SliceRandom;
 
-use super::draw::{ROUND, RunConfig, SCRUB, draw_length, draw_world};
+use super::draw::{Preset, ROUND, RunConfig};
+use super::script::{JUDGE, Script};
+use super::setup::{Clients, Setup};
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
+use crate::sim::checks::registers::Guarantees;
+use crate::sim::checks::ttls;
 use crate::sim::faults::inject::Fault;
-use crate::sim::faults::plan::{Cast, Kind, Moves, Plan, Span};
+use crate::sim::faults::plan::{Kind, Plan};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
-use crate::sim::model::trace::TraceMode;
 use crate::sim::observer::violation::Check;
-use crate::sim::report::checked::Checked;
-use crate::sim::report::shrunk::Size;
-use crate::sim::report::summary::{Report, RunStats};
-use crate::sim::story::Story;
+use crate::sim::report::totals::Totals;
 use crate::sim::workload::mixed::{TURNS, Workload};
-use crate::sim::workload::sequential::{Judged, SEQUENTIAL, Sequential};
-use crate::sim::world::state::{LevelLimit, Notice, World, WorldConfig};
+use crate::sim::workload::registers::REGISTERS;
+use crate::sim::workload::sequential::SEQUENTIAL;
+use crate::sim::workload::ttls::TTLS;
+use crate::sim::world::state::{Notice, World};
 use crate::types::Key;
 
-/// Clients and faults begin when the cluster has had this long to come up.
-const WARM_UP: Time = 8 * SECOND;
 /// After the last message that was under way at the healing has arrived, coordinators wait for
 /// answers that were lost for ten seconds: until then they leave the key to the write under way.
 const LATE: Time = 12 * SECOND;
@@ -50,152 +50,132 @@ const EXCHANGE: Time = 3 * SECOND;
 const REPAIR_MAX: Time = 60 * SECOND;
 /// What is under way after all that must have ended within this.
 const REST_MAX: Time = 30 * SECOND;
-/// Ops that a worker takes on at a time where requests come in floods.
-const IN_FLIGHT_FEW: usize = 8;
-/// Bytes that a worker has on their way to the disk there: a dozen records.
-const COMMIT_BYTES_FEW: usize = 10 << 10;
-/// Bytes of hints that a worker keeps there: as many.
-const HINT_BYTES_FEW: u64 = 1 << 10;
+/// Every register must be readable this long after the healing, and the cluster at rest.
+const RECOVERY_MAX: Time = 180 * SECOND;
+/// A register write that a replica has missed must be reported within this time.
+const NOTICE_MAX: Time = 10 * SECOND;
 /// A run has at most so many events: a core that never rests is a finding, not a hang.
 const EVENTS_MAX: u64 = 3_000_000;
 /// ALL reads that are under way at a time at the end.
 const FINAL_READS: usize = 8;
-/// The client's number of those reads: no client of the workload.
-const JUDGE: usize = usize::MAX;
-/// In a run for offers, clients and faults are at work for at most this long.
-const OFFERS_LENGTH_MAX: Time = 40 * SECOND;
 
-/// Runs one seed to its verdict.
-pub(crate) fn run(seed: u64, options: &RunConfig) -> Report {
-    run_judged(seed, options).0
-}
-
-pub(super) fn run_judged(seed: u64, options: &RunConfig) -> (Report, Judged) {
-    let made = catch_unwind(AssertUnwindSafe(|| {
-        Runner::new(draw_world(seed, options), Time::MAX, options)
-    }));
-    let Ok(mut runner) = made else {
-        return (Report::of_panic(seed, options.story), Judged::default());
-    };
-    runner.run_caught();
-    let judged = runner.judged;
-    (runner.report(), judged)
-}
-
-/// Runs a seed with the usual faults and checks, in a small cluster whose nodes are all distant.
-pub(crate) fn check_offers(seed: u64, trace: TraceMode) -> Checked {
-    let mut options = RunConfig { trace, ..RunConfig::default() };
-    options.limits.nodes = Some(if seed % 7 < 4 { 3 } else { 5 });
-    let drawn = draw_world(seed, &options);
-    let config =
-        WorldConfig { replicas: 3, partitions: 16, level_limit: LevelLimit::None, ..drawn };
-    let mut runner = Runner::new(config, OFFERS_LENGTH_MAX, &options);
-    runner.workload.overwrite_often();
-    runner.delay = Some(runner.world.paced(5_000 + seed % 11 * 2_500));
-    runner.run_caught();
-    let names = ["offers matched", "offers refused", "offers abandoned"];
-    let covered = names.into_iter().zip(runner.world.offers()).collect();
-    let report = runner.report();
-    let failures = report.violations.iter().take(1).map(|it| (seed, it.to_string())).collect();
-    Checked { seeds: 1, covered, failures, trace: report.lines }
-}
-
-struct Runner {
+pub(crate) struct Runner {
     world: World,
     workload: Workload,
-    sequential: Option<Sequential>,
-    judged: Judged,
+    clients: Clients,
     plan: Plan,
-    /// The delay of every link, in place of the plan's.
-    delay: Option<Time>,
-    seed: u64,
-    story: Option<Story>,
     /// The ALL read of each key that has been answered.
     final_reads: BTreeMap<Key, usize>,
     unread: Vec<Key>,
-    overwritten: u64,
     /// The world had more events than any sound run: no further verdict means anything.
     exhausted: bool,
 }
 
-impl Runner {
-    fn new(config: WorldConfig, length_max: Time, options: &RunConfig) -> Self {
-        let (seed, pace) = (config.seed, config.pace);
-        let mut world = World::new(config);
-        let begin = WARM_UP / pace;
-        let drawn = draw_length(pace, &mut world.rng).min(length_max / pace);
-        let length = options.story.and_then(|story| story.length(pace)).unwrap_or(drawn);
-        let told = options.story.and_then(|story| story.workload(length));
-        let mut workload = told.unwrap_or_else(|| Workload::draw(length, &mut world.rng));
-        if options.collects(seed) {
-            workload.delete_often();
-        }
-        let span = Span { begin, heal: begin + length, pace, beat: workload.beat() };
-        let cast = Cast {
-            nodes: world.nodes.len(),
-            founders: world.config.founders,
-            disks: world.config.control,
-            replicas: world.config.replicas,
-            moves: if options.is_still() { Moves::Never } else { Moves::Sometimes },
-            theme: options.theme(seed),
-        };
-        let mut plan = match options.story {
-            Some(story) => story.plan(cast, span, &mut world.rng),
-            None => Plan::draw(&cast, span, &mut world.rng),
-        };
-        if !plan.victims.is_empty() {
-            // A good copy in memory would hide the damage on disk from the reads that mend it.
-            world.config.tuning.recent_bytes_max = 0;
-            world.config.tuning.scrub_interval = SCRUB;
-            workload.ask_for_quorums();
-        }
-        if plan.has(Kind::Overload) {
-            world.config.tuning.in_flight_max = IN_FLIGHT_FEW;
-            world.config.tuning.commit_bytes_max = COMMIT_BYTES_FEW;
-            world.config.tuning.hint_bytes_max = HINT_BYTES_FEW;
-        }
+impl Script for Runner {
+    fn world(&mut self) -> &mut World {
+        &mut self.world
+    }
+
+    fn faults(&self) -> (usize, String) {
+        (self.plan.faults.len(), self.plan.to_string())
+    }
+
+    fn play(&mut self, options: &RunConfig, totals: &mut Totals) -> Result<(), String> {
         if let Some(faults) = &options.limits.faults {
-            plan.keep(faults);
+            self.plan.keep(faults);
         }
-        if let Some(window) = &options.limits.ops {
-            workload.limit(window);
-        }
-        Self {
-            world,
-            workload,
-            // Their keys would draw disk faults away from the keys that expose a seeded defect.
-            sequential: options.defect.is_none().then(|| Sequential::new(seed, length)),
-            judged: Judged::default(),
-            plan,
-            delay: None,
-            seed,
-            story: options.story,
-            final_reads: BTreeMap::new(),
-            unread: Vec::new(),
-            overwritten: 0,
-            exhausted: false,
-        }
-    }
-
-    /// Runs, and reports a panic as a violation.
-    fn run_caught(&mut self) {
-        let done = catch_unwind(AssertUnwindSafe(|| self.run()));
-        if let Err(panic) = done {
-            let text = panic.downcast_ref::<String>().cloned();
-            let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-            let what = format!("the core panicked: {}", text.unwrap_or_default());
-            let time = self.world.time;
-            self.world.observer.violate(Check::Panic, time, what);
-        }
-    }
-
-    fn run(&mut self) {
         self.begin();
         self.until(self.plan.span.heal, |_| false);
+        let uses_registers = self.clients.registers.is_some() || self.clients.ttls.is_some();
+        if uses_registers && self.world.level_limit(0) != self.world.level_limit(1) {
+            // The node that holds the feature level down is upgraded at last.
+            self.world.kill(0);
+        }
         self.world.heal();
         self.workload.stopped = true;
-        let healed = self.world.time;
-        let late = self.world.network.last_arrival().max(healed);
+        let late = self.world.network.last_arrival().max(self.world.time);
+        let recovered = self.recover_registers();
+        self.recover_keys(late);
+        if !self.exhausted {
+            self.judge(totals);
+        }
+        if options.preset == Preset::Offers {
+            let names = ["offers matched", "offers refused", "offers abandoned"];
+            totals.covered.extend(names.into_iter().zip(self.world.offers()));
+        }
+        recovered
+    }
+}
+
+impl Runner {
+    pub(crate) fn new(Setup { world, plan, workload, clients }: Setup) -> Self {
+        let (final_reads, unread) = Default::default();
+        Self { world, workload, clients, plan, final_reads, unread, exhausted: false }
+    }
+
+    fn judge(&mut self, totals: &mut Totals) {
+        let Self { world, clients, plan, .. } = self;
+        for value in clients.ttls.iter().flat_map(|it| &it.values) {
+            match clients.slack.map_or(Ok(0), |slack| ttls::judge(world, value, slack)) {
+                Ok(reads) => totals.ttl_reads += reads,
+                Err(what) => world.observer.violate(Check::C1, world.time, what),
+            }
+        }
+        totals.overwritten = world.judge(&self.workload.keys, &self.final_reads);
+        if let Some(sequential) = &clients.sequential {
+            totals.sequential = sequential.judge(world, &self.final_reads);
+        }
+        let guarantees =
+            Guarantees { ttls: !plan.changes_clocks(), settling: !plan.has(Kind::Damage) };
+        let histories = world.judge_registers(guarantees);
+        totals.registers =
+            [("histories", histories.checked), ("undecided", histories.undecided)].into();
+        for what in histories.violations {
+            world.observer.violate(Check::C4, world.time, what);
+        }
+    }
+
+    /// Every register must become readable again, and every call must end.
+    fn recover_registers(&mut self) -> Result<(), String> {
+        let limit = self.world.time + self.world.paced(RECOVERY_MAX);
+        while let (Some(registers), false) = (&mut self.clients.registers, self.exhausted) {
+            let (unread, lost) = (registers.unread.len(), self.world.partitions_lost());
+            let have_ended = self.world.history.registers.iter().all(|call| call.end.is_some());
+            if unread + lost == 0 && have_ended && self.world.is_at_rest() {
+                return self.await_catch_up();
+            }
+            if self.world.time >= limit {
+                return Err(format!(
+                    "no recovery: {unread} registers unread, {lost} partitions lost"
+                ));
+            }
+            registers.read_unread(&mut self.world);
+            self.until(self.world.time + self.world.paced(2 * SECOND), |_| false);
+        }
+        Ok(())
+    }
+
+    /// Once the nodes have stopped reporting any lag, every replica must have the acknowledged writes.
+    fn await_catch_up(&mut self) -> Result<(), String> {
+        let limit = self.world.time + self.world.paced(RECOVERY_MAX);
+        let mut quiet_since = self.world.time;
+        while self.world.time < limit && !self.exhausted {
+            // Only a scrub finds damage.
+            let stale = self.world.stale_register().filter(|_| self.plan.victims.is_empty());
+            if !self.world.reports_registers_in_sync() {
+                quiet_since = self.world.time;
+            } else if stale.is_none()
+                || self.world.time > quiet_since + self.world.paced(NOTICE_MAX)
+            {
+                return stale.map_or(Ok(()), Err);
+            }
+            self.until(self.world.time + self.world.paced(SECOND / 4), |_| false);
+        }
+        Err("registers are still reported as lagging after healing".to_owned())
+    }
+
+    /// `late` is when the last message from before the healing arrives.
+    fn recover_keys(&mut self, late: Time) {
         self.until(late + self.world.paced(LATE), |_| false);
         let drained = self.until(late + self.world.paced(DRAIN_MAX), |runner| {
             let world = &runner.world;
@@ -214,10 +194,6 @@ impl Runner {
         if drained {
             self.settle(read_at);
         }
-        self.overwritten = self.world.judge(&self.workload.keys, &self.final_reads);
-        if let Some(sequential) = &self.sequential {
-            self.judged = sequential.judge(&mut self.world, &self.final_reads);
-        }
     }
 
     /// Homes come to agree without a reader's help; in some worlds, the next round is seen to find nothing to do.
@@ -229,7 +205,10 @@ impl Runner {
             let what = format!("replicas still differ: {}", copies.unwrap_or_default());
             return self.world.observer.violate(Check::C6, self.world.time, what);
         }
-        if !self.seed.is_multiple_of(IDLE_ROUND_EVERY) {
+        // The count of exchanged records includes registers, which have not been compared here.
+        if !self.world.config.seed.is_multiple_of(IDLE_ROUND_EVERY)
+            || !self.world.history.registers.is_empty()
+        {
             return;
         }
         let agreed_at = self.world.time;
@@ -278,16 +257,13 @@ impl Runner {
 
     fn begin(&mut self) {
         self.world.begin_run(&self.plan);
-        if let Some(delay) = self.delay {
-            let nodes = self.world.config.nodes;
-            (0..nodes * nodes)
-                .for_each(|at| self.world.network.stretch(at / nodes, at % nodes, delay));
-        }
         self.until(self.plan.span.begin, |_| false);
         self.workload.begin(&mut self.world);
-        if let Some(sequential) = &mut self.sequential {
+        if let Some(sequential) = &mut self.clients.sequential {
             sequential.begin(&mut self.world);
         }
+        self.planned(REGISTERS);
+        self.planned(TTLS);
     }
 
     /// Lets the world go on until a time or until `done`, which is asked every tenth of a second.
@@ -307,7 +283,10 @@ impl Runner {
             }
             match self.world.next(time.min(look_at)) {
                 None if self.world.time >= time => return done(self),
-                None | Some(Notice::None | Notice::RegisterEnded(_)) => {}
+                None | Some(Notice::None) => {}
+                Some(Notice::RegisterEnded(call)) => {
+                    self.clients.registers.iter_mut().for_each(|it| it.ended(&self.world, call));
+                }
                 Some(Notice::Ended(op)) => self.ended(op),
                 Some(Notice::Planned(what)) => self.planned(what),
             }
@@ -321,33 +300,40 @@ impl Runner {
     }
 
     fn planned(&mut self, what: usize) {
-        if let (Some(client), Some(sequential)) =
-            (what.checked_sub(SEQUENTIAL), &mut self.sequential)
-        {
-            if self.workload.admits_other() {
-                self.workload.keys.insert(sequential.turn(&mut self.world, client));
-            } else if !self.workload.stopped {
-                sequential.rest(&mut self.world, client);
+        let Self { world, workload, plan, .. } = self;
+        let Clients { sequential, registers, ttls, .. } = &mut self.clients;
+        let sent = world.history.ops.len();
+        match (what, sequential) {
+            (TURNS..SEQUENTIAL, _) => workload.turn(world, what - TURNS),
+            (SEQUENTIAL..TTLS, Some(sequential)) if !workload.stopped => {
+                if !workload.is_done() && world.history.admit() {
+                    sequential.turn(world, what - SEQUENTIAL);
+                } else {
+                    sequential.rest(world, what - SEQUENTIAL);
+                }
             }
-            return;
+            (SEQUENTIAL..TTLS, _) => {}
+            _ if world.time >= plan.span.heal => {}
+            (REGISTERS, _) => registers.iter_mut().for_each(|it| it.turn(world)),
+            (TTLS.., _) => ttls.iter_mut().for_each(|it| it.turn(world, what)),
+            _ => {
+                let fault = &plan.faults[what].1;
+                world.inflict(fault);
+                if let Fault::Overload(node, count) = *fault {
+                    workload.flood(world, node, count);
+                }
+                registers.iter_mut().for_each(|it| it.on_fault(world, fault));
+                ttls.iter_mut().for_each(|it| it.on_fault(world, fault));
+            }
         }
-        if what >= TURNS {
-            return self.workload.turn(&mut self.world, what - TURNS);
-        }
-        if self.world.time >= self.plan.span.heal {
-            return;
-        }
-        self.world.inflict(&self.plan.faults[what].1);
-        if let Fault::Overload(node, count) = self.plan.faults[what].1 {
-            self.workload.flood(&mut self.world, node, count);
-        }
+        workload.keys.extend(world.history.ops[sent..].iter().map(|op| op.key().clone()));
     }
 
     fn ended(&mut self, op: usize) {
         let record = &self.world.history.ops[op];
-        match (record.client, &mut self.sequential) {
+        match (record.client, &mut self.clients.sequential) {
             (JUDGE, _) => {}
-            (SEQUENTIAL.., Some(sequential)) => return sequential.ended(&mut self.world, op),
+            (SEQUENTIAL..TTLS, Some(sequential)) => return sequential.ended(&mut self.world, op),
             _ => return self.workload.ended(&mut self.world, op),
         }
         let key = record.key().clone();
@@ -408,54 +394,5 @@ impl Runner {
             None => return self.violate_hints("after the reads at ALL"),
         };
         self.world.observer.violate(Check::C6, self.world.time, what);
-    }
-
-    fn report(mut self) -> Report {
-        let config = &self.world.config;
-        let topology = format!(
-            "{} nodes, N = {}, {} partitions, {} workers per node, pace {}, {}",
-            config.nodes,
-            config.replicas,
-            config.partitions,
-            config.workers,
-            config.pace,
-            if config.control { "real membership protocol" } else { "membership from an oracle" }
-        );
-        let mut stats = RunStats {
-            virtual_micros: self.world.time,
-            node_micros: self.world.time * self.world.config.pace,
-            faults: self.world.took_effect(),
-            counts: self.world.counts,
-            overwritten: self.overwritten,
-            ..RunStats::default()
-        };
-        for op in self.world.history.ops.iter().filter(|op| op.client != JUDGE) {
-            stats.ops += 1;
-            match &op.end {
-                Some(End::Written(_)) => stats.acknowledged += 1,
-                Some(End::Read(_)) => stats.reads += 1,
-                Some(End::Failed(_)) if !op.maybe => stats.failed += 1,
-                Some(End::Failed(_)) | None => stats.unknown += 1,
-            }
-        }
-        let ops = usize::try_from(stats.ops).unwrap_or(usize::MAX);
-        let size = Size {
-            nodes: config.nodes,
-            ops,
-            wanted: self.workload.wanted(),
-            faults: self.plan.faults.len(),
-        };
-        Report {
-            seed: self.seed,
-            story: self.story,
-            topology,
-            size,
-            plan: self.plan.to_string(),
-            trace_hash: self.world.trace.hash(),
-            violations: self.world.observer.violations().to_vec(),
-            stats,
-            lines: self.world.trace.take_lines(),
-            shrunk: None,
-        }
     }
 }

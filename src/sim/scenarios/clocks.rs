@@ -259,8 +259,8 @@ fn put_long(ttl_ms: u64) -> Put {
 
 fn pause_machine(s: &mut Scenario, node: usize, millis: u64) {
     s.pause(node);
+    s.world.nodes[node].clock.freeze(s.world.time);
     s.run(millis);
-    s.world.nodes[node].clock.stand_still(millis * 1000);
     s.resume(node);
 }
 

@@ -9,10 +9,11 @@ use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
 use crate::protocol::step::Tuning;
+use crate::sim::batch::assert_hold;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::ring::Move;
 use crate::sim::world::state::WorldConfig;
-use crate::sim::{Scenario, Tap, TraceMode, check_offers};
+use crate::sim::{Preset, Scenario, Tap, TraceMode};
 use crate::types::{Dot, RequestId};
 
 const KEY: &str = "k";
@@ -295,13 +296,10 @@ fn near_replicas_get_no_offers() {
 
 #[test]
 fn random_runs_make_offers() {
-    let runs = [0, 1, 2].map(|seed| check_offers(seed, TraceMode::Hash));
-    assert!(runs.iter().all(|it| it.failures.is_empty()), "{runs:?}");
-    assert!(runs.iter().any(|it| it.covered["offers matched"] > 0), "{runs:?}");
+    assert!(assert_hold(0..3, Preset::Offers).covered["offers matched"] > 0);
 }
 
 #[test]
 fn an_attempt_that_is_nine_writes_late_does_not_let_a_newer_retry_through() {
-    let failures = check_offers(1_200_610, TraceMode::Hash).failures;
-    assert!(failures.is_empty(), "{failures:?}");
+    assert_hold(1_200_610..1_200_611, Preset::Offers);
 }

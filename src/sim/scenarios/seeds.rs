@@ -1,6 +1,6 @@
 //! Tests that run seeds, including those that once exposed a bug.
 
-use crate::sim::{FaultKind, RunOptions, Story, run, run_many};
+use crate::sim::{FaultKind, Preset, RunConfig, RunOptions, Story, presets, run, run_many};
 
 #[test]
 fn one_seed_gives_one_trace() {
@@ -137,6 +137,6 @@ fn rings_change_under_all_other_faults_and_nothing_is_lost() {
 
 #[track_caller]
 fn assert_passes(story: Option<Story>, seed: u64) {
-    let report = run(seed, &RunOptions { story, ..RunOptions::default() });
-    assert!(report.violations.is_empty(), "{report}");
+    let report = presets::run(seed, &RunConfig { story, ..RunConfig::of(Preset::Keys, None) }).0;
+    assert!(report.violations.is_empty(), "with --keys, {report}");
 }

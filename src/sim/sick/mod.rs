@@ -11,18 +11,19 @@
 mod run;
 #[cfg(test)]
 mod tests;
-mod wrong_clock;
+pub(super) mod wrong_clock;
 
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use self::run::{Latencies, Run};
-use self::wrong_clock::check_wrong_clock;
 use super::faults::sickness::Sickness;
 use super::model::clock::{SECOND, Time};
 use super::model::trace::TraceMode;
-use super::report::checked::Checked;
-use crate::protocol::defect::SeededDefect;
+use super::report::totals::Totals;
+use super::run::draw::RunConfig;
+use super::run::script::Script;
+use super::world::state::World;
 
 /// The rule applies from this long after the fault.
 const GRACE: Time = 10 * SECOND;
@@ -32,35 +33,48 @@ const RECOVERY: Time = 35 * SECOND;
 /// A request that waits for one takeover can take this long in a sound cluster, so less is not compared.
 const NOISE: Time = 10_000;
 
-pub(crate) fn check_sick_node(seed: u64, trace: TraceMode) -> Checked {
-    if seed % 6 != 5 {
-        return check(seed, trace, None);
-    }
-    let mut checked = Checked { seeds: 1, ..Checked::default() };
-    checked.cover("wrong clock");
-    let (result, lines) = check_wrong_clock(seed, trace, None);
-    checked.failures.extend(result.err().map(|failure| (seed, failure)));
-    Checked { trace: lines, ..checked }
+pub(super) struct SickNode {
+    run: Run,
+    /// `None` in a run that was shrunk to no faults.
+    sickness: Option<Sickness>,
+    affects_all: bool,
 }
 
-fn check(seed: u64, trace: TraceMode, defect: Option<SeededDefect>) -> Checked {
-    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x51c4);
-    let (sickness, mut run) = (Sickness::draw(&mut rng), Run::start(seed, trace, defect));
-    let mut checked = Checked { seeds: 1, ..Checked::default() };
-    checked.cover(if run.is_heavy { "heavy traffic" } else { "sparse traffic" });
-    let is_steady = matches!(sickness, Sickness::SlowCommits(_) | Sickness::SlowLinks(_));
-    let result = if is_steady && rng.random_ratio(1, 6) {
-        checked.cover("all nodes equally slow");
-        sicken_all(&mut run, sickness)
-    } else {
-        checked.cover(sickness.name());
-        sicken_one(&mut run, sickness)
-    };
-    if let Err(failure) = result.and_then(|()| run.check_safety()) {
-        checked.failures.insert(seed, format!("{failure} ({sickness:?}, {run})"));
+impl SickNode {
+    pub(super) fn draw(seed: u64, options: &RunConfig) -> Self {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x51c4);
+        let sickness = Some(Sickness::draw(&mut rng)).filter(|_| options.limits.keeps_fault(0));
+        let is_steady = matches!(sickness, Some(Sickness::SlowCommits(_) | Sickness::SlowLinks(_)));
+        let affects_all = is_steady && rng.random_ratio(1, 6);
+        Self { run: Run::start(seed, options), sickness, affects_all }
     }
-    checked.trace = run.world.trace.take_lines();
-    checked
+}
+
+impl Script for SickNode {
+    fn world(&mut self) -> &mut World {
+        &mut self.run.world
+    }
+
+    fn faults(&self) -> (usize, String) {
+        self.sickness.map_or_else(Default::default, |it| (1, format!("{it:?}, {}", self.run)))
+    }
+
+    fn play(&mut self, options: &RunConfig, totals: &mut Totals) -> Result<(), String> {
+        let run = &mut self.run;
+        totals.cover(if run.is_heavy { "heavy traffic" } else { "sparse traffic" });
+        match self.sickness {
+            None => run.load(GRACE, Some(&[]))?,
+            Some(sickness) if self.affects_all => {
+                totals.cover("all nodes equally slow");
+                sicken_all(run, sickness)?;
+            }
+            Some(sickness) => {
+                totals.cover(sickness.name());
+                sicken_one(run, sickness, options)?;
+            }
+        }
+        run.check_safety()
+    }
 }
 
 fn sicken_all(run: &mut Run, sickness: Sickness) -> Result<(), String> {
@@ -68,7 +82,7 @@ fn sicken_all(run: &mut Run, sickness: Sickness) -> Result<(), String> {
     run.load(GRACE, Some(&[]))
 }
 
-fn sicken_one(run: &mut Run, sickness: Sickness) -> Result<(), String> {
+fn sicken_one(run: &mut Run, sickness: Sickness, options: &RunConfig) -> Result<(), String> {
     let sick = run.sick;
     run.world.sicken(sick, sickness);
     // This fault begins with the first read that reaches the disk.
@@ -78,7 +92,7 @@ fn sicken_one(run: &mut Run, sickness: Sickness) -> Result<(), String> {
     run.load(GRACE, None)?;
     let found = run.measure(MEASURED, &[sick])?;
     if found.iter().any(|(_, p99)| *p99 > NOISE) {
-        for ((space, p99), (_, dead)) in found.into_iter().zip(with_node_dead(run.seed)?) {
+        for ((space, p99), (_, dead)) in found.into_iter().zip(with_node_dead(run.seed, options)?) {
             if p99 > NOISE.max(2 * dead) {
                 return Err(format!("{space} take {p99} µs, and {dead} µs with the node dead"));
             }
@@ -88,8 +102,9 @@ fn sicken_one(run: &mut Run, sickness: Sickness) -> Result<(), String> {
     run.await_recovery(RECOVERY)
 }
 
-fn with_node_dead(seed: u64) -> Result<Latencies, String> {
-    let mut run = Run::start(seed, TraceMode::Hash, None);
+fn with_node_dead(seed: u64, options: &RunConfig) -> Result<Latencies, String> {
+    let mut run =
+        Run::start(seed, &RunConfig { trace: TraceMode::Hash, defect: None, ..options.clone() });
     run.world.kill(run.sick);
     run.load(GRACE, Some(&[]))?;
     run.measure(MEASURED, &[])

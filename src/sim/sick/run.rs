@@ -5,14 +5,13 @@ use std::fmt;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use crate::protocol::defect::SeededDefect;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, RegisterKey, Request, Write};
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
-use crate::sim::model::trace::TraceMode;
+use crate::sim::run::draw::RunConfig;
 use crate::sim::world::state::{World, WorldConfig};
 use crate::types::Key;
 
@@ -35,15 +34,15 @@ pub(super) struct Run {
 
 impl Run {
     /// Bootstraps a cluster, and serves its first requests.
-    pub(super) fn start(seed: u64, trace: TraceMode, defect: Option<SeededDefect>) -> Self {
+    pub(super) fn start(seed: u64, options: &RunConfig) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let nodes = [3, 3, 3, 4, 5, 6][rng.random_range(0..6)];
+        let nodes = options.limits.nodes([3, 3, 3, 4, 5, 6][rng.random_range(0..6)], 3);
         let mut world = World::new(WorldConfig {
             replicas: if nodes >= 5 && rng.random_ratio(1, 4) { 5 } else { 3 },
             workers: 1 << rng.random_range(0..3),
-            ..WorldConfig::new(seed, nodes, trace)
+            defect: options.defect,
+            ..WorldConfig::new(seed, nodes, options.trace)
         });
-        world.config.defect = defect;
         (0..nodes).for_each(|node| world.start(node));
         world.begin_streams();
         let (sick, is_heavy) = (rng.random_range(0..nodes), rng.random_ratio(1, 4));
@@ -60,7 +59,10 @@ impl Run {
     pub(super) fn load(&mut self, time: Time, slow: Option<&[usize]>) -> Result<(), String> {
         let gap = if self.is_heavy { SECOND / 100 } else { SECOND / 2 };
         for _ in 0..time / gap {
-            self.send();
+            // Shrinking keeps the traffic that lets the nodes notice the fault.
+            if slow.is_none_or(<[_]>::is_empty) || self.world.history.admit() {
+                self.send();
+            }
             self.pass(gap);
             slow.map_or(Ok(()), |slow| self.expect_slow(slow))?;
         }

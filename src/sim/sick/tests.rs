@@ -1,17 +1,19 @@
 //! Seeds of the check, and the cases that it does not draw.
 
 use super::run::Run;
-use super::{GRACE, MEASURED, NOISE, check};
+use super::{GRACE, MEASURED, NOISE};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request};
+use crate::sim::batch::assert_hold;
+use crate::sim::defects::assert_caught;
 use crate::sim::faults::sickness::Sickness;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
-use crate::sim::model::trace::TraceMode;
 use crate::sim::world::state::{Tap, World};
+use crate::sim::{Preset, RunConfig};
 use crate::types::{Key, RequestId};
 
 fn cluster(nodes: usize) -> Run {
@@ -19,7 +21,7 @@ fn cluster(nodes: usize) -> Run {
         let placement = run.world.observer.placement();
         (placement.members.len(), placement.replicas) == (nodes, 3)
     };
-    (0..200).map(|seed| Run::start(seed, TraceMode::Hash, None)).find(fits).unwrap()
+    (0..200).map(|seed| Run::start(seed, &RunConfig::default())).find(fits).unwrap()
 }
 
 fn set(request: u8) -> Op {
@@ -38,16 +40,12 @@ fn replicas_and_other(run: &Run) -> (Vec<usize>, usize) {
 
 #[test]
 fn one_sick_node_hurts_no_more_than_a_dead_one() {
-    let failures: Vec<_> =
-        (0..40).flat_map(|seed| check(seed, TraceMode::Hash, None).failures).collect();
-    assert!(failures.is_empty(), "{failures:#?}");
+    assert_hold(0..48, Preset::Sick);
 }
 
 #[test]
 fn a_slow_node_that_keeps_its_work_is_caught() {
-    let defect = Some(SeededDefect::SlowNodeKeepsWork);
-    let mut failures = (0..20).flat_map(|seed| check(seed, TraceMode::Hash, defect).failures);
-    assert!(failures.any(|(_, failure)| failure.contains("with the node dead")));
+    assert_caught(0..20, Preset::Sick, SeededDefect::SlowNodeKeepsWork, "with the node dead");
 }
 
 #[test]

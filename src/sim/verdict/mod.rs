@@ -21,56 +21,63 @@ use rand::{RngExt, SeedableRng};
 
 use self::probe::{Failures, probe};
 use self::reports::{Access, Report, Reports};
-use super::model::trace::TraceMode;
-use super::report::checked::Checked;
+use super::report::totals::Totals;
+use super::run::draw::RunConfig;
+use super::run::script::Script;
 use super::world::state::World;
 
 /// How often a run waits for a state that does not change while it is probed.
 const ATTEMPTS: usize = 4;
 
-pub(crate) fn check_verdict(seed: u64, trace: TraceMode) -> Checked {
-    check(seed, trace, |_| {})
-}
-
-/// One run. Tests pass a `falsify` that changes each report, to see the check fail.
-fn check(seed: u64, trace: TraceMode, falsify: fn(&mut Report)) -> Checked {
-    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x7e2d);
-    let mut world = state::draw(seed, trace, &mut rng);
-    let mut checked = Checked { seeds: 1, ..Checked::default() };
-    if let Err(disagreement) = compare_all(&mut world, &mut rng, falsify, &mut checked) {
-        checked.failures.insert(seed, disagreement);
-    }
-    checked.trace = world.trace.take_lines();
-    checked
-}
-
-fn compare_all(
-    world: &mut World,
-    rng: &mut ChaCha8Rng,
+pub(super) struct Verdicts {
+    world: World,
+    rng: ChaCha8Rng,
+    faults: usize,
+    /// Tests change each report with this, to see the check fail.
     falsify: fn(&mut Report),
-    checked: &mut Checked,
-) -> Result<(), String> {
-    let Some((reports, failures)) = settled_probe(world) else {
-        checked.cover("skipped: the state kept changing");
-        return Ok(());
-    };
-    state::cases(world, &reports).for_each(|case| checked.cover(case));
-    let views = reports.views([Access::Connected, Access::Direct], falsify);
-    for view in &views {
-        checked.cover(compare::status(view, &failures)?);
+}
+
+impl Verdicts {
+    pub(super) fn draw(seed: u64, options: &RunConfig) -> Self {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x7e2d);
+        Self { world: state::draw(seed, options, &mut rng), rng, faults: 0, falsify: |_| {} }
     }
-    let stopped = rng.random_range(0..world.config.founders);
-    let name = world.nodes[stopped].name.to_string();
-    world.kill(stopped);
-    match settled_probe(world) {
-        Some((after, failures)) if after.is_same_without(&reports, &name) => {
-            for view in &views {
-                checked.cover(compare::restart(view, &name, &failures)?);
-            }
+}
+
+impl Script for Verdicts {
+    fn world(&mut self) -> &mut World {
+        &mut self.world
+    }
+
+    fn faults(&self) -> (usize, String) {
+        (self.faults, format!("lasting faults: {}", self.faults))
+    }
+
+    fn play(&mut self, options: &RunConfig, totals: &mut Totals) -> Result<(), String> {
+        let Self { world, rng, faults, falsify } = self;
+        *faults = state::inflict(world, &options.limits, rng);
+        let Some((reports, failures)) = settled_probe(world) else {
+            totals.cover("skipped: the state kept changing");
+            return Ok(());
+        };
+        state::cases(world, &reports).for_each(|case| totals.cover(case));
+        let views = reports.views([Access::Connected, Access::Direct], *falsify);
+        for view in &views {
+            totals.cover(compare::status(view, &failures)?);
         }
-        _ => checked.cover("can-restart skipped: the stop changed the ring or a rebuild"),
+        let stopped = rng.random_range(0..world.config.founders);
+        let name = world.nodes[stopped].name.to_string();
+        world.kill(stopped);
+        match settled_probe(world) {
+            Some((after, failures)) if after.is_same_without(&reports, &name) => {
+                for view in &views {
+                    totals.cover(compare::restart(view, &name, &failures)?);
+                }
+            }
+            _ => totals.cover("can-restart skipped: the stop changed the ring or a rebuild"),
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// The reports of a settled state, and the requests that fail in it.

@@ -7,7 +7,8 @@ use super::reports::Reports;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{PACE, SECOND, Time};
 use crate::sim::model::ring::Move;
-use crate::sim::model::trace::TraceMode;
+use crate::sim::report::shrunk::Limits;
+use crate::sim::run::draw::RunConfig;
 use crate::sim::world::state::{LevelLimit, World, WorldConfig};
 
 /// A state is settled if the reports stay the same for this long, in the nodes' time. That is longer
@@ -16,37 +17,49 @@ const QUIET: Time = 15 * SECOND;
 /// Bounds the wait, in periods of [`QUIET`].
 const PERIODS_MAX: usize = 8;
 
-/// A bootstrapped cluster with one spare node, after up to four faults.
-pub(super) fn draw(seed: u64, trace: TraceMode, rng: &mut ChaCha8Rng) -> World {
+/// A bootstrapped cluster with one spare node.
+pub(super) fn draw(seed: u64, options: &RunConfig, rng: &mut ChaCha8Rng) -> World {
     let founders = rng.random_range(3..=6);
-    let replicas = match rng.random_range(0..10) {
+    let replicas: u8 = match rng.random_range(0..10) {
         0 => rng.random_range(1..=2),
         1..=3 if founders >= 5 => 5,
         _ => 3,
     };
+    let founders = options.limits.nodes(founders, replicas.max(3));
     let mut world = World::new(WorldConfig {
         founders,
         replicas,
         workers: rng.random_range(1..=2),
         pace: PACE,
         level_limit: LevelLimit::draw(seed),
-        ..WorldConfig::new(seed, founders + 1, trace)
+        defect: options.defect,
+        ..WorldConfig::new(seed, founders + 1, options.trace)
     });
     (0..founders).for_each(|node| world.start(node));
     world.begin_streams();
     run(&mut world, 8 * SECOND);
-    for _ in 0..rng.random_range(1..=4) {
-        inflict_one(&mut world, rng);
-        run(&mut world, rng.random_range(0..2 * SECOND));
-    }
     world
 }
 
-fn inflict_one(world: &mut World, rng: &mut ChaCha8Rng) {
+/// Injects up to four faults, and returns their number.
+pub(super) fn inflict(world: &mut World, limits: &Limits, rng: &mut ChaCha8Rng) -> usize {
+    let (founders, mut count) = (world.config.founders, 0);
+    for number in 0..rng.random_range(1..=4) {
+        let node = rng.random_range(0..founders);
+        let other = (node + rng.random_range(1..founders)) % founders;
+        let kind = rng.random_range(0..18);
+        if limits.keeps_fault(number) {
+            inflict_one(world, kind, node, other);
+            count += 1;
+        }
+        run(world, rng.random_range(0..2 * SECOND));
+    }
+    count
+}
+
+fn inflict_one(world: &mut World, kind: u32, node: usize, other: usize) {
     let (founders, nodes) = (world.config.founders, world.config.nodes);
-    let node = rng.random_range(0..founders);
-    let other = (node + rng.random_range(1..founders)) % founders;
-    let faults = match rng.random_range(0..18) {
+    let faults = match kind {
         0..=1 => vec![Fault::Kill(node)],
         2 => vec![Fault::PowerLoss(node)],
         3..=5 => return cut(world, [(node, other), (other, node)]),

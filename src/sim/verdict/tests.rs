@@ -1,14 +1,15 @@
 use std::ops::Range;
 
 use super::*;
-use crate::sim::check_seeds;
+use crate::sim::Preset;
+use crate::sim::batch::assert_hold;
+use crate::sim::run::script::play;
 
 const SEEDS: Range<u64> = 0..48;
 
 #[test]
 fn the_verdict_agrees_with_quorum_reads_and_strict_writes() {
-    let checked = check_seeds(SEEDS, 2, &|seed| check_verdict(seed, TraceMode::Hash), &|_| {});
-    assert!(checked.failures.is_empty(), "{:#?}", checked.failures);
+    let checked = assert_hold(SEEDS, Preset::Verdict);
     for case in [
         "a dead node",
         "a cut link",
@@ -28,7 +29,7 @@ fn the_verdict_agrees_with_quorum_reads_and_strict_writes() {
 
 fn assert_agrees(seeds: &[u64]) {
     for &seed in seeds {
-        assert_eq!(check(seed, TraceMode::Hash, |_| {}).failures.remove(&seed), None, "{seed}");
+        assert_hold(seed..seed + 1, Preset::Verdict);
     }
 }
 
@@ -49,8 +50,11 @@ fn a_replica_that_rebuilds_only_registers_counts_only_for_ordinary_keys() {
 
 /// The first disagreement if every report is changed by `falsify`.
 fn disagreement(falsify: fn(&mut Report)) -> String {
-    let failure = |seed| check(seed, TraceMode::Hash, falsify).failures.remove(&seed);
-    SEEDS.into_iter().find_map(failure).expect("the check has noticed nothing")
+    let options = RunConfig::of(Preset::Verdict, None);
+    let run =
+        |seed| play(seed, &options, || Verdicts { falsify, ..Verdicts::draw(seed, &options) });
+    let found = SEEDS.into_iter().find_map(|seed| run(seed).0.violations.pop());
+    found.expect("the check has noticed nothing").what
 }
 
 #[test]

@@ -13,7 +13,6 @@
 //! In some worlds one more client scans the partitions of these keys: see `world/scans.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
@@ -77,9 +76,9 @@ pub(crate) struct Workload {
     /// queue up.
     bursts: bool,
     keys_each: u32,
-    /// How often clients have wanted something so far; and which of that they ask for.
+    /// How often clients have wanted something so far, and how often they will.
     wanted: usize,
-    window: Range<usize>,
+    wanted_max: usize,
     /// Ops that were asked for, and the most that may be.
     asked: usize,
     asked_max: usize,
@@ -192,7 +191,7 @@ impl Workload {
             bursts: false,
             keys_each: 1,
             wanted: 0,
-            window: 0..wanted,
+            wanted_max: wanted,
             asked: 0,
             asked_max: OPS_MAX,
             scans_every: None,
@@ -233,32 +232,22 @@ impl Workload {
         self.consistencies[0] = 0;
     }
 
-    /// Of what clients want, only this is asked for.
-    pub(crate) fn limit(&mut self, window: &Range<usize>) {
-        self.window = window.start..window.end.min(self.window.end);
-    }
-
-    /// How often clients have wanted something.
-    pub(crate) fn wanted(&self) -> usize {
-        self.wanted
-    }
-
-    /// Whether a client with a workload of its own may ask now. It shares the window, and with it
-    /// the shrinking of a failed run.
-    pub(crate) fn admits_other(&self) -> bool {
-        !self.stopped && self.window.contains(&self.wanted)
+    /// Whether the clients have sent all their requests.
+    pub(crate) fn is_done(&self) -> bool {
+        self.stopped || self.wanted >= self.wanted_max
     }
 
     /// A client wants something: whether it is asked for.
-    fn wants(&mut self) -> bool {
+    fn wants(&mut self, world: &mut World) -> bool {
+        let is_done = self.is_done();
         self.wanted += 1;
-        self.asked < self.asked_max && self.window.contains(&(self.wanted - 1))
+        !is_done && self.asked < self.asked_max && world.history.admit()
     }
 
     /// So many requests at once, all to one node.
     pub(crate) fn flood(&mut self, world: &mut World, node: usize, count: usize) {
         for _ in 0..count {
-            if !self.wants() {
+            if !self.wants(world) {
                 continue;
             }
             let key = self.shared_key(Class::Blind, world);
@@ -295,7 +284,7 @@ impl Workload {
 
     /// It is a client's turn.
     pub(crate) fn turn(&mut self, world: &mut World, client: usize) {
-        let tired = self.wanted >= self.window.end && !self.thinking.contains_key(&client);
+        let tired = self.wanted >= self.wanted_max && !self.thinking.contains_key(&client);
         if self.stopped || tired {
             return;
         }
@@ -305,7 +294,7 @@ impl Workload {
         if let Some(thought) = self.thinking.remove(&client) {
             return self.write_over(world, client, thought);
         }
-        if !self.wants() {
+        if !self.wants(world) {
             return self.rest(world, client);
         }
         let class = CLASSES[pick(&self.weights, &mut world.rng)];

@@ -97,8 +97,8 @@ impl Sequential {
         (0..CLIENTS).for_each(|client| self.rest(world, client));
     }
 
-    /// A client sends its next write. Returns the key.
-    pub(crate) fn turn(&mut self, world: &mut World, client: usize) -> Key {
+    /// A client sends its next write.
+    pub(crate) fn turn(&mut self, world: &mut World, client: usize) {
         let (key, left) = self.current[client].take().unwrap_or_else(|| {
             let key = Key::new(format!("p{}", self.writes.len()));
             let key = key.unwrap_or_else(|_| unreachable!("a key is one letter and digits"));
@@ -118,8 +118,7 @@ impl Sequential {
         let delayed = self.rng.random_ratio(1, DELAYED_EVERY);
         let delay = if delayed { self.rng.random_range(0..=world.paced(DELAY_MAX)) } else { 0 };
         let op = world.submit_delayed(SEQUENTIAL + client, op, nodes, world.paced(TIMEOUT), delay);
-        self.writes.entry(key.clone()).or_default().push(op);
-        key
+        self.writes.entry(key).or_default().push(op);
     }
 
     /// A write has ended. After one that was never acknowledged, the client leaves its key alone.

@@ -176,6 +176,7 @@ impl World {
             return;
         }
         self.nodes[at].paused = false;
+        self.nodes[at].clock.thaw(self.time);
         self.trace.set_lane(at, Lane::Runs);
         let held = self.take_held(at);
         let count = held.len();

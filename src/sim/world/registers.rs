@@ -9,7 +9,7 @@ use rand::RngExt;
 use super::state::{Notice, World};
 use crate::protocol::register::{Effort, Job, Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::Ticket;
-use crate::protocol::worker::{JobId, WorkerInput};
+use crate::protocol::worker::{JobId, RegisterStats, WorkerInput};
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::Event;
 use crate::sim::model::history::RegisterCall;
@@ -28,6 +28,12 @@ impl World {
         self.history.registers.push(record);
         self.schedule(WAY, Event::RegisterRequest { call });
         call
+    }
+
+    /// The sum over all running processes.
+    pub(crate) fn register_stats(&self) -> RegisterStats {
+        let workers = self.nodes.iter().flat_map(|node| &node.process).flat_map(|it| &it.workers);
+        workers.fold(RegisterStats::default(), |sum, worker| sum + worker.register_stats())
     }
 
     pub(super) fn register_request_arrives(&mut self, call: usize) {

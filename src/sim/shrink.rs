@@ -8,8 +8,8 @@
 
 use std::ops::Range;
 
-use super::draw::RunConfig;
-use super::runner::run;
+use super::presets::run;
+use super::run::draw::RunConfig;
 use crate::sim::model::trace::TraceMode;
 use crate::sim::observer::violation::Check;
 use crate::sim::report::shrunk::{Limits, Shrunk};
@@ -58,7 +58,7 @@ impl Search<'_> {
         }
         let mut options = self.options.clone();
         (options.trace, options.limits) = (TraceMode::Hash, limits);
-        let report = run(self.seed, &options);
+        let report = run(self.seed, &options).0;
         self.runs += 1;
         self.events += report.stats.counts.events;
         let same = report.violations.iter().any(|violation| violation.check == self.check);
@@ -136,17 +136,22 @@ impl Search<'_> {
 mod tests {
     use super::*;
     use crate::protocol::defect::SeededDefect;
+    use crate::sim::Preset;
 
     #[test]
     fn a_failing_seed_shrinks_to_a_smaller_one_that_fails_in_the_same_way() {
-        let defect = Some(SeededDefect::AckBeforeFsync);
-        let options = RunConfig { defect, ..RunConfig::default() };
-        let reports = (0..100).map(|seed| run(seed, &options));
+        assert_shrinks(Preset::Keys, SeededDefect::AckBeforeFsync);
+        assert_shrinks(Preset::Registers, SeededDefect::TrustColdCopy);
+    }
+
+    fn assert_shrinks(preset: Preset, defect: SeededDefect) {
+        let options = RunConfig::of(preset, Some(defect));
+        let reports = (0..100).map(|seed| run(seed, &options).0);
         let failed = |report: &Report| !report.violations.is_empty();
         let report = reports.into_iter().find(failed).expect("nobody noticed");
         let shrunk = shrink(&report, &options).expect("nothing could be left out");
         let again =
-            run(report.seed, &RunConfig { limits: shrunk.limits.clone(), ..options.clone() });
+            run(report.seed, &RunConfig { limits: shrunk.limits.clone(), ..options.clone() }).0;
         assert_eq!(again.violations, shrunk.violations);
         assert_eq!(again.size, shrunk.size);
         let check = report.violations[0].check;

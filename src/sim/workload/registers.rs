@@ -1,29 +1,41 @@
 //! Clients that send random operations on a few registers, through random nodes.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::protocol::allowance::Allowance;
-use crate::protocol::register::{Answer, Condition, Operation, RegisterKey, Request, Write};
+use crate::protocol::register::{Condition, Operation, RegisterKey, Request, Write};
+use crate::sim::faults::inject::Fault;
+use crate::sim::faults::plan::Span;
 use crate::sim::model::clock::{SECOND, Time};
+use crate::sim::model::event::Event;
 use crate::sim::model::program;
 use crate::sim::world::state::World;
 
+/// Names the clients' turn in the agenda.
+pub(crate) const REGISTERS: usize = usize::MAX;
+/// The requests of a run, about.
+const CALLS: u64 = 200;
 /// The kinds of operations. A run draws its mix from them.
 const KINDS: u8 = 10;
 /// Deadlines in the nodes' time: one that is shorter than a start deadline, and the default.
 const TIMEOUTS: [Time; 3] = [SECOND / 2, 2 * SECOND, 5 * SECOND];
 
-pub(super) struct Clients {
+pub(crate) struct Registers {
+    span: Span,
     rng: ChaCha8Rng,
     mix: Vec<u8>,
     /// Each register, with the last version and value that a client has seen of it.
-    registers: Vec<(RegisterKey, u64, Bytes)>,
+    seen: Vec<(RegisterKey, u64, Bytes)>,
+    /// The registers that have not been read since the healing.
+    pub(crate) unread: BTreeSet<RegisterKey>,
 }
 
-impl Clients {
-    pub(super) fn new(seed: u64) -> Self {
+impl Registers {
+    pub(crate) fn new(seed: u64, span: Span) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x2e9);
         // With a hash tag, all share one partition and its ballot.
         let tag = if rng.random() { "{tag}" } else { "" };
@@ -31,20 +43,39 @@ impl Clients {
             let key = RegisterKey::new(format!("{tag}r{seed}.{number}").as_bytes());
             (key.expect("the name is short"), 0, Bytes::new())
         };
-        let registers = (0..rng.random_range(1..=6)).map(register).collect();
+        let seen: Vec<_> = (0..rng.random_range(1..=6)).map(register).collect();
         let mix = (0..6).map(|_| rng.random_range(0..KINDS)).chain([0, 1]).collect();
-        Self { rng, mix, registers }
+        Self { span, rng, mix, unread: seen.iter().map(|it| it.0.clone()).collect(), seen }
     }
 
-    pub(super) fn keys(&self) -> Vec<RegisterKey> {
-        self.registers.iter().map(|(key, ..)| key.clone()).collect()
+    pub(crate) fn turn(&mut self, world: &mut World) {
+        self.call(world, None);
+        // Most calls follow closely on another, so that they share batches and meet faults together.
+        let mean = (self.span.heal - self.span.begin) / CALLS;
+        let most = if self.rng.random_ratio(3, 4) { mean / 8 } else { 8 * mean };
+        world.schedule(self.rng.random_range(0..=most), Event::Planned(REGISTERS));
+    }
+
+    /// Faults strike while calls run.
+    pub(crate) fn on_fault(&mut self, world: &mut World, fault: &Fault) {
+        match *fault {
+            Fault::Overload(node, calls) => (0..calls).for_each(|_| self.call(world, Some(node))),
+            _ if world.time >= self.span.begin => self.call(world, None),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn read_unread(&mut self, world: &mut World) {
+        for key in self.unread.clone() {
+            let node = self.rng.random_range(0..world.config.nodes);
+            world.call_register(node, Request::new(key, Operation::Get), SECOND);
+        }
     }
 
     /// Sends a random operation to this node, or else to any.
-    pub(super) fn call(&mut self, world: &mut World, node: Option<usize>) {
+    fn call(&mut self, world: &mut World, node: Option<usize>) {
         let rng = &mut self.rng;
-        let (key, version, seen) =
-            self.registers[rng.random_range(0..self.registers.len())].clone();
+        let (key, version, seen) = self.seen[rng.random_range(0..self.seen.len())].clone();
         // Each value is a unique integer, so that any register can be incremented, and long enough to be freed.
         let value = Bytes::from(format!("1{:012}000", world.history.registers.len()));
         let ttl_ms = Some(rng.random_range(20..=5_000));
@@ -67,12 +98,20 @@ impl Clients {
         let node = node.unwrap_or_else(|| rng.random_range(0..world.config.nodes));
         // Some of the values have more digits.
         let allowance = if rng.random_ratio(1, 4) { Allowance(4) } else { Allowance::UNLIMITED };
-        world.call_register(node, Request { allowance, ..Request::new(key, operation) }, timeout);
+        if world.history.admit() {
+            let request = Request { allowance, ..Request::new(key, operation) };
+            world.call_register(node, request, timeout);
+        }
     }
 
-    pub(super) fn on_answer(&mut self, key: &RegisterKey, answer: &Answer) {
-        if let Some(register) = self.registers.iter_mut().find(|it| it.0 == *key) {
+    pub(crate) fn ended(&mut self, world: &World, call: usize) {
+        let call = &world.history.registers[call];
+        let Some((_, Some(Ok(answer)))) = &call.end else { return };
+        if let Some(register) = self.seen.iter_mut().find(|it| it.0 == call.request.key) {
             (register.1, register.2) = (answer.version, answer.value.clone());
+        }
+        if call.begin >= self.span.heal {
+            self.unread.remove(&call.request.key);
         }
     }
 }
