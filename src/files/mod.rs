@@ -5,7 +5,7 @@ mod visibility;
 
 use std::fs::{self, File};
 use std::io;
-use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+use std::io::ErrorKind::{InvalidInput, Unsupported};
 use std::path::{Path, PathBuf};
 
 pub(crate) use self::visibility::Visibility;
@@ -26,7 +26,7 @@ pub(crate) struct Staged {
 #[derive(Clone, Copy)]
 pub(crate) enum DirectorySync {
     Required,
-    /// Some network file systems cannot sync a directory, and a write-only one cannot be opened.
+    /// Some network file systems cannot sync a directory.
     IfSupported,
 }
 
@@ -48,10 +48,14 @@ impl Staged {
     }
 
     /// Replaces `path`, which must be in the same directory.
-    pub(crate) fn commit(mut self, path: &Path, sync: DirectorySync) -> io::Result<()> {
-        fs::rename(&self.temporary, path)?;
-        self.keep();
+    pub(crate) fn commit(self, path: &Path, sync: DirectorySync) -> io::Result<()> {
+        self.rename(path)?;
         sync_parent(path, sync)
+    }
+
+    /// Like [`Self::commit`], but the caller must sync the directory.
+    pub(crate) fn rename(mut self, path: &Path) -> io::Result<()> {
+        fs::rename(&self.temporary, path).map(|()| self.keep())
     }
 }
 
@@ -67,7 +71,7 @@ impl Drop for Staged {
 pub(crate) fn sync_parent(path: &Path, sync: DirectorySync) -> io::Result<()> {
     let synced = File::open(parent(path)).and_then(|directory| directory.sync_all());
     synced.or_else(|error| match (sync, error.kind()) {
-        (DirectorySync::IfSupported, InvalidInput | PermissionDenied | Unsupported) => Ok(()),
+        (DirectorySync::IfSupported, InvalidInput | Unsupported) => Ok(()),
         _ => Err(error),
     })
 }

@@ -65,16 +65,24 @@ impl Batch {
             let file = stage(&path, &text).map_err(failed("write", &path))?;
             staged.push((file, path));
         }
-        staged.into_iter().try_for_each(|(file, path)| {
-            file.commit(&path, DirectorySync::IfSupported).map_err(failed("write", &path))
-        })
+        // No sync comes between the renames, because a key is of no use without its certificate.
+        let mut renamed = Vec::new();
+        for (file, path) in staged {
+            file.rename(&path).map_err(failed("write", &path))?;
+            renamed.push(path);
+        }
+        renamed.iter().try_for_each(|path| sync_name(path))
     }
 }
 
 /// Renames a file durably, within its directory.
 pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).map_err(failed("rename", from))?;
-    sync_parent(to, DirectorySync::IfSupported).map_err(failed("sync", parent(to)))
+    sync_name(to)
+}
+
+fn sync_name(path: &Path) -> Result<()> {
+    sync_parent(path, DirectorySync::Required).map_err(failed("sync", parent(path)))
 }
 
 fn stage(path: &Path, text: &str) -> io::Result<Staged> {

@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 use super::format::{self, Format};
 use super::sink::{Sink, Summary};
 use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
-use crate::files::{AtomicFile, DirectorySync, Visibility};
+use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
 use crate::term::{self, Progress};
 
 /// Walks that fail this often in a row, without a page between, are given up.
@@ -54,10 +54,16 @@ pub async fn to_file(
     let summary = write(scan, format, &new.file, path).await?;
     let mut staged = new.sync().with_context(context)?;
     staged.keep();
-    let renamed = staged.commit(path, DirectorySync::IfSupported);
+    let renamed = staged.rename(path);
     renamed
         .with_context(|| format!("cannot rename {} to {}", partial.display(), path.display()))?;
-    Ok(summary)
+    match sync_parent(path, DirectorySync::IfSupported) {
+        // A write-only directory cannot be opened.
+        Err(error) if error.kind() != std::io::ErrorKind::PermissionDenied => {
+            Err(error).with_context(|| format!("cannot sync the directory of {}", path.display()))
+        }
+        _ => Ok(summary),
+    }
 }
 
 /// Writes the content of the file `path`, compressed if its name says so.
