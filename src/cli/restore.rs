@@ -191,12 +191,11 @@ fn clock_offset_ms(view: &ClusterView, sent_ms: u64, received_ms: u64) -> i64 {
     let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
     let mut clocks: Vec<u64> = clocks.filter(|&wall_ms| wall_ms > 0).collect();
     clocks.sort_unstable();
-    // Of two medians, the local clock picks one.
-    let medians = [clocks.len().saturating_sub(1) / 2, clocks.len() / 2];
-    let medians = medians.into_iter().filter_map(|at| clocks.get(at));
-    medians.min_by_key(|wall_ms| wall_ms.abs_diff(sent_ms)).map_or(0, |&wall_ms| {
-        wall_ms.cast_signed() - wall_ms.max(sent_ms).min(received_ms).cast_signed()
-    })
+    // A later time skips live values, so it takes a majority of all nodes to move the local clock forward.
+    let Some(&median) = clocks.get(clocks.len() / 2) else { return 0 };
+    let passed = clocks.iter().rev().nth(view.nodes.len() / 2).copied().unwrap_or(0);
+    let wall_ms = sent_ms.clamp(passed, median);
+    wall_ms.cast_signed() - wall_ms.max(sent_ms).min(received_ms).cast_signed()
 }
 
 /// A restore can always be repeated, so the outcome of its last write does not matter.
@@ -242,6 +241,8 @@ mod tests {
         assert_eq!(offset(&[1_050, 9_000, 1_060]), 0);
         assert_eq!(offset(&[5_100, 5_100, 1]), 4_000);
         assert_eq!([offset(&[1_050, 9_000]), offset(&[1, 1_050])], [0, 0]);
+        assert_eq!(offset(&[9_000, 9_000, 1_050, 0, 0]), 0, "two of five are no majority");
+        assert_eq!(offset(&[400, 400, 1_050, 0, 0]), -600);
         assert_eq!(offset(&[400]), -600);
         assert_eq!(offset(&[0, 0]), 0, "older builds report no clock");
     }

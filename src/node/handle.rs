@@ -264,7 +264,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> ClusterState for NodeHandle<W, K
 
     fn expiry_time(&self) -> Wall {
         let now = self.0.node.clock.now();
-        self.view().map_or(now.wall, |view| view.expiry_clock().earliest(now))
+        self.view().map_or(Wall(0), |view| view.expiry_clock().earliest(now))
     }
 
     fn cluster_time(&self) -> Wall {

@@ -24,7 +24,7 @@ use crate::protocol::record::Record;
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery, bound_of};
 use crate::protocol::step::MergedPage;
 use crate::protocol::window::Window;
-use crate::types::{KEY_BYTES_MAX, Key, Partition, Wall};
+use crate::types::{KEY_BYTES_MAX, Key, Partition};
 
 /// Fetches that are due at a time. It bounds the pages that a scan holds outside the node's pool.
 const AHEAD: usize = 8;
@@ -270,7 +270,7 @@ impl<B: DataPath> Pager<B> {
 }
 
 async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration) -> Read {
-    let (partition, consistency, partial) = (query.partition, query.consistency, query.partial);
+    let (partition, consistency) = (query.partition, query.consistency);
     // A bounded page gets a second attempt.
     let limit = if bound_of(query.bytes_max).is_some() { timeout / 4 } else { timeout };
     let (mut page, is_complete) = backend.scan(query, limit).await?;
@@ -278,19 +278,10 @@ async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration)
         // A proposer needs a majority, which other scans must not wait for.
         let has_majority = is_complete && consistency != Consistency::One;
         let patience = if has_majority { timeout / 2 } else { Duration::ZERO };
-        let now = expiry_time(&backend, partial);
+        let now = backend.expiry_time();
         expired::remove(&backend, &mut page.entries, now, patience).await;
     }
     Ok((page, is_complete))
-}
-
-/// The time by which a scan counts values as expired.
-pub(super) fn expiry_time(backend: &impl DataPath, is_partial: bool) -> Wall {
-    match backend.expiry_time() {
-        // A lone survivor has nobody to verify its clock with.
-        Wall(0) if is_partial => backend.cluster_time(),
-        now => now,
-    }
 }
 
 /// A position before every key with `prefix`, and after nearly all smaller keys.

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::pager::{Gap, Order, Page, Pager, Position, Selection, expiry_time};
+use super::pager::{Gap, Order, Page, Pager, Position, Selection};
 use super::token::{self, PageToken};
 use crate::api::admission::gate::{Gate, Place};
 use crate::api::error;
@@ -220,11 +220,7 @@ impl Walk {
             list.dedup();
         }
         // The pager has already judged the expiry of registers.
-        let now = if self.selection.registers {
-            Wall(0)
-        } else {
-            expiry_time(backend, self.is_partial())
-        };
+        let now = if self.selection.registers { Wall(0) } else { backend.expiry_time() };
         gathered.add(page.entries, self.show, now);
     }
 
