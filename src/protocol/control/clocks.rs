@@ -71,6 +71,8 @@ struct Poll {
     median: Option<Interval>,
     /// The latest cluster time among the answers.
     told: Option<Interval>,
+    /// The same, without older builds. They tell a time that only a minority may have confirmed.
+    vouched: Option<Interval>,
     /// Whether every connected member has answered.
     is_complete: bool,
 }
@@ -295,13 +297,16 @@ impl Poll {
         let agreeing = answers().filter(|(peer, answer)| peer.agrees(local, *answer)).count();
         let own = members.includes_me.then(|| Interval::at(local));
         let clocks = answers().filter_map(|(_, answer)| Some(answer?.wall)).chain(own);
-        // Older builds tell a time that only a minority may have confirmed.
-        let told = answers().filter(|(peer, _)| peer.supports >= Some(FeatureLevel::SCALE));
+        let told = |level| {
+            let answers = answers().filter(|(peer, _)| peer.supports >= level);
+            answers.filter_map(|(_, answer)| answer?.cluster_time).max_by_key(|it| it.low)
+        };
         Self {
             dissenters: members.connected().count() - agreeing,
             backs_local: agreeing + usize::from(members.includes_me) >= majority,
             median: median(clocks, majority),
-            told: told.filter_map(|(_, answer)| answer?.cluster_time).max_by_key(|it| it.low),
+            told: told(None),
+            vouched: told(Some(FeatureLevel::SCALE)),
             is_complete: answers().all(|(_, answer)| answer.is_some()),
         }
     }
@@ -312,7 +317,7 @@ impl Poll {
         let time = time.filter(|it| it.gap_ms(median) <= TOLERANCE_MS).unwrap_or(median);
         // Where the wall clocks leave a choice, a node whose own is of no use goes by its peers.
         let is_local = [time.low, time.high].iter().all(|it| it.distance_ms(local) <= TOLERANCE_MS);
-        let told = self.told.filter(|it| !is_local && it.gap_ms(time) <= ORDINARY_MS_MAX);
+        let told = self.vouched.filter(|it| !is_local && it.gap_ms(time) <= ORDINARY_MS_MAX);
         Some(told.map_or(time, |told| time.within(told)).within(median))
     }
 }

@@ -120,7 +120,7 @@ pub struct Grant {
     pub(crate) round: RoundNumber,
     /// In a handover, whether the voter could be the proposer itself.
     pub(crate) may_propose: bool,
-    /// For an Accept of a value with a TTL, the voter's cluster time. Sent from feature level 5.
+    /// The voter's cluster time, for a Prepare or an Accept with a TTL. Sent from feature level 5.
     pub(crate) time: Option<Wall>,
 }
 

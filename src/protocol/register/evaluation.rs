@@ -45,7 +45,7 @@ pub(crate) struct Evaluation {
     /// The state after the operations that have a result.
     pub(crate) state: State,
     pub(crate) results: SmallVec<[RegisterResult; 1]>,
-    time: Time,
+    pub(crate) time: Time,
     /// Whether enough disks accept new values.
     has_room: bool,
     /// Whether the time is too uncertain for a new expiry.

@@ -125,7 +125,9 @@ impl Acceptor {
         }
         let mut grant = std::mem::take(&mut asked.grant);
         grant.round = grant.round.min(cx.gc.own_round(id.partition));
-        grant.time = grant.time.and_then(|_| cx.env.time_for_peer());
+        if grant.time.is_some() || matches!(asked.question, Question::Prepare) {
+            grant.time = cx.env.time_for_peer();
+        }
         vote(&asked, Vote::Granted(grant), disks, cx);
     }
 

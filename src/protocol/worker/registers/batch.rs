@@ -155,9 +155,6 @@ impl Batch {
 
     pub fn on_vote(&mut self, from: NodeId, mut vote: Vote, cx: &mut Context) {
         let partition = self.round.route().partition;
-        if let Vote::Granted(grant) = &vote {
-            cx.env.on_peer_time(grant.time);
-        }
         if let (true, Vote::Granted(grant)) = (self.is_reading(), &vote) {
             let is_intact = |state: &Sealed| state.verify(partition, self.key.stored()).is_ok();
             if cx.is_below_drained(partition, grant.round)
@@ -210,7 +207,7 @@ impl Batch {
             Err(tally) => return tally,
         };
         let evaluation = evaluate(&self.requests, &base, self.round.route(), term, cx);
-        self.ttl_clock = Some(ttl_clock(&cx.env));
+        self.ttl_clock = Some(ClockBase::of(Now { wall: evaluation.time.latest, ..cx.env.now }));
         if evaluation.results.len() == self.requests.len() {
             return self.propose(&base, evaluation, term, cx);
         }

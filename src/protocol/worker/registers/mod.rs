@@ -128,6 +128,9 @@ impl Registers {
                 }
             }
             RegisterMessage::Vote(call, disk, vote) => {
+                if let Vote::Granted(grant) = &vote {
+                    cx.env.on_peer_time(grant.time);
+                }
                 accepts.on_vote(call, sender.from, &vote, cx);
                 proposer.disks.on_report(sender.from, disk);
                 proposer.on_vote(partition, call, sender, vote, cx);

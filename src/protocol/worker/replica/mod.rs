@@ -61,9 +61,10 @@ impl Replica {
             (!is_hint && cx.is_rebuilding(partition, &key)).then_some(ReadAnswer::Rebuilding)
         };
         let round = cx.gc.read_round(partition, is_hint);
-        let time = as_digest.then(|| cx.env.time_for_peer()).flatten();
+        let time = |cx: &Context| as_digest.then(|| cx.env.time_for_peer()).flatten();
         if let Some(answer) = refusal {
-            return reply(sender, partition, PeerMessage::ReadReply(call, round, answer, time), cx);
+            let answer = PeerMessage::ReadReply(call, round, answer, time(cx));
+            return reply(sender, partition, answer, cx);
         }
         if let Err(size) = allowance.check(cx.store.cache.size_hint(partition, &key)) {
             return reply(sender, partition, PeerMessage::Oversized(call, size), cx);
@@ -72,7 +73,7 @@ impl Replica {
         let id = RecordId { hint_for, partition, key };
         // A copy with the hash of the coordinator's verified one is intact too.
         if !is_hint && known.as_ref().is_some_and(|it| cx.store.cache.hash(&id) == Some(it.hash)) {
-            let answer = PeerMessage::ReadReply(call, round, ReadAnswer::Equal, time);
+            let answer = PeerMessage::ReadReply(call, round, ReadAnswer::Equal, time(cx));
             return reply(sender, partition, answer, cx);
         }
         let cached = if is_hint { None } else { cx.store.cache.get(&id) };
