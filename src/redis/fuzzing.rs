@@ -77,7 +77,7 @@ fn run(state: &mut State, args: Vec<Bytes>) -> Option<Bytes> {
     let (step, output) = INTERPRETER.0(&code, state, TIME, Effort::Full).unwrap();
     let replies = program::decode_output(output).unwrap().remove(0);
     let reply = replies.ok().map(|it| it.unwrap().remove(0));
-    if let Step::Store(value) = step {
+    if let Step::Store(value) | Step::StoreUntil(value) = step {
         assert!(reply.as_ref().is_some_and(|it| !it.starts_with(b"-")), "{reply:?}");
         if let Some(value) = &value {
             assert!(value.bytes.len() <= LIMITS.value_bytes);

@@ -28,7 +28,7 @@ impl Key {
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
         let (step, output) =
             INTERPRETER.0(&encode(self.limits, blocks), &self.state, time, Effort::Full).unwrap();
-        if let Step::Store(value) = step {
+        if let Step::Store(value) | Step::StoreUntil(value) = step {
             let stamp = Stamp(self.state.stamp.0 + 1);
             self.state = State { stamp, changed: stamp, value };
         }
@@ -393,4 +393,20 @@ fn a_refusal_undoes_its_transaction_and_only_a_commit_has_messages() {
     assert_eq!(*old, error_wire::NEEDS_UPGRADE);
     assert!(messages(&blocks[2], replies).eq([(1, Bytes::from("news"), Bytes::from("m"))]));
     key.play("GET k => $1 1");
+}
+
+#[test]
+fn an_uncertain_time_affects_only_positive_ttls() {
+    let mut key = Key::new();
+    key.play("SET k v => +OK");
+    let step = |command: &[&str]| {
+        let code = encode(key.limits, &[block(None, &[command])]);
+        let time = Time { earliest: Wall(NOW), latest: Wall(NOW + 5_000) };
+        INTERPRETER.0(&code, &key.state, time, Effort::Full).unwrap().0
+    };
+    let until = |ms| key.state.value.clone().map(|it| Value { expiry: Some(Wall(NOW + ms)), ..it });
+    assert_eq!(step(&["EXPIRE", "k", "0"]), Step::Store(None));
+    assert_eq!(step(&["EXPIRE", "k", "-1"]), Step::Store(None));
+    assert_eq!(step(&["EXPIRE", "k", "1"]), Step::Store(until(6_000)));
+    assert_eq!(step(&["SET", "k", "v", "EXAT", "1800000002"]), Step::StoreUntil(until(2_000)));
 }

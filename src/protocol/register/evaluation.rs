@@ -52,7 +52,7 @@ pub(crate) struct Evaluation {
     pub(crate) refuses_ttls: bool,
     /// Whether it is too uncertain to tell if a value has expired, or how long it has left.
     pub(crate) is_time_unknown: bool,
-    /// Whether an operation has set the expiry that `state` has.
+    /// Whether an operation has set the expiry that `state` has, as a TTL.
     pub(crate) has_new_expiry: bool,
 }
 
@@ -132,18 +132,18 @@ impl Evaluation {
             request.admit(size(self.state.value.as_ref()))?;
             let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;
             let Some((step, output)) = evaluated else { return Ok(None) };
+            let is_relative = matches!(step, Step::Store(_));
             let (status, changed) = match step {
                 Step::Keep => (Status::Unchanged, None),
                 Step::ConditionFailed => (Status::ConditionFailed, None),
-                Step::Store(Some(_)) if !self.has_room => {
-                    return Err(RegisterError::NotStarted(Refusal::DiskFull));
-                }
-                Step::Store(Some(Value { expiry: Some(at), .. }))
-                    if self.refuses_ttls && self.state.expiry() != Some(at) =>
-                {
-                    return Err(RegisterError::NotStarted(Refusal::UncertainClock));
-                }
-                Step::Store(value) => {
+                Step::Store(value) | Step::StoreUntil(value) => {
+                    let expiry = value.as_ref().and_then(|it| it.expiry);
+                    if value.is_some() && !self.has_room {
+                        return Err(RegisterError::NotStarted(Refusal::DiskFull));
+                    } else if self.refuses_ttls && expiry.is_some() && expiry != self.state.expiry()
+                    {
+                        return Err(RegisterError::NotStarted(Refusal::UncertainClock));
+                    }
                     request.admit(size(value.as_ref()))?;
                     let stamp = stamps.next();
                     (Status::Changed, Some(State { stamp, changed: stamp, value }))
@@ -154,7 +154,7 @@ impl Evaluation {
             request.allowance.check(answer.value.len())?;
             if let Some(changed) = changed {
                 if changed.expiry() != self.state.expiry() {
-                    self.has_new_expiry = changed.has_ttl();
+                    self.has_new_expiry = is_relative && changed.has_ttl();
                 }
                 self.state = changed;
             }

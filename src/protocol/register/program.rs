@@ -50,6 +50,8 @@ pub(crate) enum Step {
     Keep,
     ConditionFailed,
     Store(Option<Value>),
+    /// The same, with an expiry that the client gave as a point in time. It is never postponed.
+    StoreUntil(Option<Value>),
 }
 
 impl Effort {

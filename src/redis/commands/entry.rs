@@ -30,12 +30,14 @@ pub(in crate::redis) struct Entry {
     collection: Option<Arc<Collection>>,
     size_max: usize,
     is_changed: bool,
+    /// Whether the last new expiry was given as a point in time.
+    is_absolute: bool,
     time: Time,
 }
 
 impl Entry {
     pub(in crate::redis) fn new(value: Option<Value>, time: Time, size_max: usize) -> Self {
-        Self { value, collection: None, size_max, is_changed: false, time }
+        Self { value, collection: None, size_max, is_changed: false, is_absolute: false, time }
     }
 
     /// The stored size of the value.
@@ -53,7 +55,11 @@ impl Entry {
         if self.collection.as_deref().is_some_and(Collection::is_worth_caching) {
             LAST.set(stored.clone().zip(self.collection));
         }
-        if self.is_changed { Step::Store(stored) } else { Step::Keep }
+        match (self.is_changed, self.is_absolute) {
+            (false, _) => Step::Keep,
+            (true, false) => Step::Store(stored),
+            (true, true) => Step::StoreUntil(stored),
+        }
     }
 
     pub(in crate::redis) fn stored(&self) -> Option<Value> {
@@ -66,7 +72,11 @@ impl Entry {
 
     /// Replaces the type, the value and the expiry. `None` deletes the key.
     pub(in crate::redis) fn replace(&mut self, value: Option<Value>) {
-        *self = Self { is_changed: true, ..Self::new(value, self.time, self.size_max) };
+        *self = Self {
+            is_changed: true,
+            is_absolute: self.is_absolute,
+            ..Self::new(value, self.time, self.size_max)
+        };
     }
 
     /// Decodes a collection, unless that has been done.
@@ -115,10 +125,12 @@ impl Entry {
         Some(signed(value.expiry?.0.saturating_sub(value.margin_ms.into())))
     }
 
-    /// An expiry in the past deletes the key.
-    pub(super) fn set_expiry(&mut self, expiry: Option<i64>) {
+    /// An expiry in the past, or a TTL that is not positive, deletes the key.
+    pub(super) fn set_expiry(&mut self, expiry: Option<i64>, is_absolute: bool) {
+        self.is_absolute = is_absolute;
+        let now = if is_absolute { self.time.earliest } else { self.time.latest };
         let expiry = expiry.map(|at| Wall(u64::try_from(at).unwrap_or(0)));
-        if expiry.is_some_and(|at| at <= self.time.earliest) {
+        if expiry.is_some_and(|at| at <= now) {
             self.delete();
         } else if let Some(value) = &mut self.value {
             (value.expiry, value.margin_ms, self.is_changed) = (expiry, 0, true);

@@ -54,7 +54,7 @@ pub(in crate::redis) fn expire(entry: &mut Entry, args: &[Bytes], unit: Unit) ->
         None => xx || gt || !entry.exists(),
     };
     if !is_refused {
-        entry.set_expiry(Some(new));
+        entry.set_expiry(Some(new), !unit.is_relative());
     }
     Ok(Reply::count(!is_refused))
 }
@@ -71,7 +71,7 @@ pub(in crate::redis) fn ttl(entry: &Entry, unit: Unit) -> Reply {
 pub(in crate::redis) fn persist(entry: &mut Entry) -> Reply {
     let had_expiry = entry.expiry().is_some();
     if had_expiry {
-        entry.set_expiry(None);
+        entry.set_expiry(None, false);
     }
     Reply::count(had_expiry)
 }

@@ -90,6 +90,10 @@ impl<'a> Options<'a> {
         let expiry = unit.expiry(number, now).filter(|_| number > 0);
         expiry.map(Some).ok_or_else(|| invalid_expiry(args))
     }
+
+    fn is_absolute(&self) -> bool {
+        matches!(self.ttl, Some(Ttl::Set(unit, _)) if !unit.is_relative())
+    }
 }
 
 /// The value and TTL of a command that succeeds whatever the key holds, if this is one. The core can
@@ -154,7 +158,7 @@ pub(in crate::redis) fn get_and_expire(entry: &mut Entry, args: &[Bytes]) -> Out
     let options = Some(Options::parse(&args[2..])?).filter(|it| !it.reads()).ok_or(SYNTAX)?;
     let (expiry, old) = (options.expiry(args, entry.now())?, get(entry)?);
     if options.ttl.is_some() && expiry.or(entry.expiry()).is_some() {
-        entry.set_expiry(expiry);
+        entry.set_expiry(expiry, options.is_absolute());
     }
     Ok(old)
 }
@@ -226,7 +230,7 @@ fn store(entry: &mut Entry, args: &[Bytes], value: &Bytes, options: &Options<'_>
     }
     entry.set_string(value.clone())?;
     if !matches!(options.ttl, Some(Ttl::Keep)) {
-        entry.set_expiry(expiry);
+        entry.set_expiry(expiry, options.is_absolute());
     }
     Ok(old.unwrap_or(OK))
 }
