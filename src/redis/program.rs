@@ -318,7 +318,9 @@ impl Machine {
         let allowance = Allowance { may_write, time, room, payload_bytes, channels };
         let (outcome, took) = script::run(&mut self.entry, args, allowance);
         self.script_time_used = self.script_time_used.saturating_add(took);
-        if outcome.as_ref().is_err_and(|error| *error == error_wire::stopped(time)) {
+        // An abandoned script has used up all time, and must not run again.
+        if took != Duration::MAX && outcome.as_ref().is_err_and(|it| it.kind == ErrorKind::Stopped)
+        {
             self.effort.take_if(|effort| *effort == Effort::Quick);
         }
         outcome

@@ -15,6 +15,7 @@
 //! | `rebuild` | Restores damaged records and lost partitions from other replicas |
 //! | `rebalance` | Moves data during a ring change |
 //! | `tombstone_gc` | Removes deleted and expired records |
+//! | `slow_nodes` | Finds the peers that answer much later than the others |
 //! | `services` | What components borrow: time, the view, storage, calls, actor epochs |
 //! | `continuation` | What resumes after a timer, a call, a read or a commit |
 //!
