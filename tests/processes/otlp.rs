@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_server::{
     MetricsService, MetricsServiceServer,
@@ -73,7 +73,8 @@ pub struct Sent {
     pub samples: BTreeMap<String, f64>,
 }
 
-type Spans = Arc<Mutex<Vec<Told>>>;
+/// Each span with the time from which a wait sees it.
+type Spans = Arc<Mutex<Vec<(Instant, Told)>>>;
 /// By `service.instance.id`: how often they came, and the newest.
 type Metrics = Arc<Mutex<BTreeMap<String, (usize, Sent)>>>;
 
@@ -125,8 +126,10 @@ impl Collector {
         Self { at, spans, metrics, runtime: Some(runtime) }
     }
 
+    /// Every acknowledged span, without a simulated delay: use it to check that a span is absent,
+    /// or after its node has exited.
     pub fn spans(&self) -> Vec<Told> {
-        self.spans.lock().unwrap().clone()
+        self.spans.lock().unwrap().iter().map(|(_, span)| span.clone()).collect()
     }
 
     /// How often a node's metrics came, and the newest; none before the first.
@@ -148,7 +151,10 @@ impl Collector {
     /// Every span, once they are what is waited for.
     pub async fn when(&self, what: &str, holds: impl Fn(&[Told]) -> bool) -> Vec<Told> {
         eventually(SEEN_WITHIN, async || {
-            let spans = self.spans();
+            let all = self.spans.lock().unwrap();
+            let due = all.iter().filter(|(due, _)| *due <= Instant::now());
+            let spans: Vec<Told> = due.map(|(_, span)| span.clone()).collect();
+            drop(all);
             if holds(&spans) { Ok(spans) } else { Err(format!("no {what} among {spans:?}")) }
         })
         .await
@@ -163,13 +169,10 @@ impl Drop for Collector {
     }
 }
 
-/// Whether `.ci/flakes` runs the tests. Spans then arrive late, and in any order.
-fn is_delayed() -> bool {
-    std::env::var_os("FLAKES_PASS").is_some()
-}
-
-async fn random_delay(ms_max: u64) {
-    tokio::time::sleep(Duration::from_millis(rand::random_range(0..ms_max))).await;
+/// Zero unless `.ci/flakes` runs the tests. Spans then appear late, and in any order.
+fn random_delay(ms_max: u64) -> Duration {
+    let is_delayed = std::env::var_os("FLAKES_PASS").is_some();
+    Duration::from_millis(if is_delayed { rand::random_range(0..ms_max) } else { 0 })
 }
 
 #[tonic::async_trait]
@@ -183,17 +186,8 @@ impl TraceService for Service {
             let resource = texts(&of_resource.resource.unwrap().attributes);
             let spans = of_resource.scope_spans.into_iter().flat_map(|scope| scope.spans);
             let told = spans.map(|span| Told::of(span, &resource, &headers));
-            if !is_delayed() {
-                self.0.lock().unwrap().extend(told);
-                continue;
-            }
-            for span in told {
-                let all = self.0.clone();
-                tokio::spawn(async move {
-                    random_delay(SPAN_DELAY_MS_MAX).await;
-                    all.lock().unwrap().push(span);
-                });
-            }
+            let delayed = told.map(|span| (Instant::now() + random_delay(SPAN_DELAY_MS_MAX), span));
+            self.0.lock().unwrap().extend(delayed);
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
@@ -205,9 +199,7 @@ impl MetricsService for Counts {
         &self,
         request: Request<ExportMetricsServiceRequest>,
     ) -> Result<Response<ExportMetricsServiceResponse>, Status> {
-        if is_delayed() {
-            random_delay(METRICS_DELAY_MS_MAX).await;
-        }
+        tokio::time::sleep(random_delay(METRICS_DELAY_MS_MAX)).await;
         let headers = request.metadata().clone();
         for of_resource in request.into_inner().resource_metrics {
             let mut sent = Sent {
