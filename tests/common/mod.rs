@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use bytes::Bytes;
 use coterie::client::{Client, ScanOptions};
 use coterie::proto::{GetRequest, SetRequest};
@@ -13,10 +14,10 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls until the whole expectation holds, and returns what it found. Panics with its last error once
-/// `limit` has passed.
+/// `limit` has passed. Inside it, `ensure!` what must come to hold, and `assert!` what must always hold.
 pub async fn eventually<T>(
     limit: Duration,
-    mut expectation: impl AsyncFnMut() -> Result<T, String>,
+    mut expectation: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> T {
     let began = Instant::now();
     loop {
@@ -30,7 +31,8 @@ pub async fn eventually<T>(
 
 /// [`eventually`], for a plain condition.
 pub async fn wait_until(limit: Duration, failure: &str, mut holds: impl AsyncFnMut() -> bool) {
-    eventually(limit, async || holds().await.then_some(()).ok_or_else(|| failure.to_owned())).await;
+    eventually(limit, async || holds().await.then_some(()).ok_or_else(|| anyhow!("{failure}")))
+        .await;
 }
 
 #[track_caller]

@@ -1,14 +1,15 @@
 //! A write without a context replaces earlier acknowledged writes, through any node, and a late
 //! attempt of an earlier request does not undo it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::client::{Client, Consistency, ReadOptions, SetEntry, WriteOptions};
 use coterie::proto::SetRequest;
 use coterie::proto::kv_client::KvClient;
 
-use crate::cluster::{Cluster, LOOK_EVERY, Threads};
+use crate::cluster::{Cluster, Threads};
+use crate::common::wait_until;
 use crate::metrics::Scrape;
 use crate::process::Signal;
 
@@ -141,13 +142,12 @@ async fn a_write_to_a_sloppy_quorum_succeeds_and_is_reported_as_unchecked() {
     assert!(unchecked_writes(&cluster).await < 0.5);
 
     cluster.kill_at_once(&replicas[1..]);
-    let began = Instant::now();
     for node in entry_nodes {
         // Until then, a node may forward the write to a dead replica.
-        while cluster.answer(node).await.members.iter().filter(|m| !m.reachable).count() < 2 {
-            assert!(began.elapsed() < WITHIN, "node-{node} does not notice the failures");
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+        let has_noticed = async || {
+            cluster.answer(node).await.members.iter().filter(|m| !m.reachable).count() >= 2
+        };
+        wait_until(WITHIN, &format!("node-{node} does not notice the failures"), has_noticed).await;
         let unchecked = send(cluster.address(node), set()).await;
         assert_eq!(unchecked.as_deref(), Some("true"), "through node-{node}");
     }

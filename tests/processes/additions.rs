@@ -3,12 +3,14 @@
 //! acknowledged addition has lost it.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use anyhow::ensure;
 use coterie::client::{Client, Consistency, ReadOptions, WriteOptions};
 use coterie::harness::load::Operation;
 
-use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::cluster::Cluster;
+use crate::common::eventually;
 use crate::load::{Running, progress};
 
 const CLIENTS: usize = 40;
@@ -71,16 +73,13 @@ impl Told {
         let count = self.acknowledged.len();
         assert!(count >= 500, "the clients were hardly there: {count} additions");
         for node in cluster.running() {
-            let (client, began) = (cluster.client_of(node), Instant::now());
-            loop {
+            let client = cluster.client_of(node);
+            eventually(SHOWN_WITHIN, async || {
                 let lost = self.missing(&client).await;
-                if lost.is_empty() {
-                    break;
-                }
-                let late = began.elapsed() > SHOWN_WITHIN;
-                assert!(!late, "node-{node} lacks {} of {count} additions: {lost:?}", lost.len());
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
+                ensure!(lost.is_empty(), "of {count} additions, node-{node} lacks {lost:?}");
+                Ok(())
+            })
+            .await;
         }
     }
 

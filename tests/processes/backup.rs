@@ -170,13 +170,7 @@ async fn replace_disk(cluster: &mut Cluster, node: usize) {
     cluster.kill(node);
     std::fs::remove_dir_all(&cluster.place(node).data).unwrap();
     cluster.start_nodes([node]).await;
-    let is_rebuilt = async || {
-        let status = cluster.answer(node).await;
-        status.ready
-            && status.rebuilding.is_empty()
-            && status.counters.unwrap().partitions_lost == 0
-    };
-    wait_until(WITHIN, "the node was not rebuilt", is_rebuilt).await;
+    cluster.until_rebuilt(node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use coterie::client::{Client, Options};
 use coterie::harness::cluster::{self as launcher, Durability, Plan, temporary_dir};
 pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
@@ -70,7 +71,7 @@ pub async fn single_node() -> (Turn, TempDir, Place) {
 pub async fn until_ready(place: &Place, limit: Duration) {
     eventually(limit, async || {
         let answer = http_get(place.admin, "/readyz").await.filter(|answer| answer.0 == 200);
-        answer.ok_or_else(|| format!("the node is not ready: {}", place.log_text()))
+        answer.ok_or_else(|| anyhow!("the node is not ready: {}", place.log_text()))
     })
     .await;
 }
@@ -82,7 +83,7 @@ pub async fn until_logged(place: &Place, parts: &[&str]) -> String {
         let log = place.log_text();
         match parts.iter().find(|part| !log.contains(*part)) {
             None => Ok(log),
-            Some(part) => Err(format!("{} did not log `{part}`:\n{log}", place.name)),
+            Some(part) => Err(anyhow!("{} did not log `{part}`:\n{log}", place.name)),
         }
     })
     .await
@@ -268,6 +269,33 @@ impl Cluster {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         panic!("{} does not answer", self.place(node).name)
+    }
+
+    /// Waits until a node's status satisfies `holds`. No node may exit meanwhile.
+    pub async fn until(
+        &mut self,
+        node: usize,
+        what: &str,
+        holds: impl Fn(&StatusResponse) -> bool,
+    ) {
+        eventually(PATIENCE, async || {
+            let status = self.status(node).await;
+            if status.as_ref().is_some_and(&holds) {
+                return Ok(());
+            }
+            self.assert_running();
+            Err(anyhow!("node-{node} is not {what}: {status:#?}"))
+        })
+        .await;
+    }
+
+    /// Waits until a node is ready and has no partition left to rebuild.
+    pub async fn until_rebuilt(&mut self, node: usize) {
+        self.until(node, "rebuilt", |status| {
+            let left = status.counters.as_ref().map(|counters| counters.partitions_lost);
+            status.ready && left == Some(0) && status.rebuilding.is_empty()
+        })
+        .await;
     }
 
     /// Waits until every running node serves, and sees every running node.

@@ -4,11 +4,12 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use anyhow::{anyhow, ensure};
 use coterie::client::{Client, Options};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, LOOK_EVERY, Threads, http_get};
-use crate::common::eventually;
+use crate::cluster::{Cluster, Threads, http_get};
+use crate::common::{eventually, wait_until};
 use crate::process::{Said, coterie};
 #[cfg(target_os = "linux")]
 use crate::turn;
@@ -31,7 +32,7 @@ async fn status_until(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Valu
     eventually(WITHIN, async || {
         let said = run(cluster, "status -o json").await;
         let status = serde_json::from_str(&said.out).unwrap_or_default();
-        if holds(&status) { Ok(status) } else { Err(format!("{said:?}")) }
+        if holds(&status) { Ok(status) } else { Err(anyhow!("{said:?}")) }
     })
     .await
 }
@@ -142,12 +143,9 @@ async fn nodes_join_without_a_warning_and_depart_from_every_view() {
     status_until(&cluster, never_degraded(4)).await;
     assert!(cluster.take(4).end_within(WITHIN).await.is_some());
     cluster.kill(3);
-    let began = Instant::now();
     // The members refuse until they have not heard the node for a while.
-    while run(&cluster, "remove node-3 --force --wait").await.code != Some(0) {
-        assert!(began.elapsed() < WITHIN, "node-3 was not removed");
-        tokio::time::sleep(LOOK_EVERY * 10).await;
-    }
+    let is_removed = async || run(&cluster, "remove node-3 --force --wait").await.code == Some(0);
+    wait_until(WITHIN, "node-3 was not removed", is_removed).await;
     status_until(&cluster, |status| is_healthy(status, 3)).await;
     assert_departed(&cluster).await;
     client_learns(&client, 3).await;
@@ -159,13 +157,13 @@ async fn nodes_join_without_a_warning_and_depart_from_every_view() {
 }
 
 async fn client_learns(client: &Client, nodes: usize) {
-    let began = Instant::now();
-    while client.addresses().len() != nodes {
+    eventually(WITHIN, async || {
         // The client refreshes its list after a call, whatever the result.
         let _ = client.get("k").await;
-        assert!(began.elapsed() < WITHIN, "{:?}", client.addresses());
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+        ensure!(client.addresses().len() == nodes, "{:?}", client.addresses());
+        Ok(())
+    })
+    .await;
 }
 
 /// Checks for longer than the nodes take to exchange their member lists, which could revive a record.

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use anyhow::ensure;
 use coterie::protocol::record::Sealed;
 use coterie::store::{self, Space, Store as _, StoreOptions};
 use coterie::types::{Key, NodeName};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, LOOK_EVERY};
-use crate::common::{PATIENCE, wait_until};
+use crate::cluster::Cluster;
+use crate::common::{PATIENCE, eventually, wait_until};
 use crate::process::{Said, Signal, coterie};
 
 const KEY: &str = "cart/7";
@@ -74,14 +75,12 @@ fn on_disk(data: &Path, node: &str, hint_for: Option<&str>) -> Option<String> {
 
 /// What is explained once all homes agree: a third replica may be later than the OK.
 async fn agreed(cluster: &Cluster) -> Explained {
-    for _ in 0..100 {
+    eventually(PATIENCE, async || {
         let explained = explain(cluster, &[0, 1, 2]).await;
-        if explained.code == Some(0) {
-            return explained;
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-    panic!("the homes do not come to agree");
+        ensure!(explained.code == Some(0), "{}", explained.document);
+        Ok(explained)
+    })
+    .await
 }
 
 async fn set(cluster: &Cluster, node: usize, value: &str) {

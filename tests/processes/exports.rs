@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, LOOK_EVERY};
+use anyhow::ensure;
+
+use crate::cluster::Cluster;
+use crate::common::{eventually, wait_until};
 use crate::metrics::Scrape;
 use crate::otlp::{Collector, Sent};
 use crate::process::Signal;
@@ -33,21 +36,13 @@ async fn telling_cluster(collector: &Collector) -> Cluster {
     cluster.run().await
 }
 
-/// The newest metrics of each node, once every node's have come so often.
-async fn when_sent(cluster: &Cluster, collector: &Collector, often: usize) -> Vec<Sent> {
-    let mut newest = Vec::new();
+/// Waits until every node has exported its metrics this often.
+async fn when_sent(cluster: &Cluster, collector: &Collector, often: usize) {
     for node in 0..3 {
         let id = cluster.answer(node).await.node_id;
-        let began = Instant::now();
-        newest.push(loop {
-            match collector.metrics(&id) {
-                Some((times, sent)) if times >= often => break sent,
-                other => assert!(began.elapsed() < SEEN_WITHIN, "of node-{node}: {other:?}"),
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        });
+        let has_sent = async || collector.metrics(&id).is_some_and(|(times, _)| times >= often);
+        wait_until(SEEN_WITHIN, &format!("too few exports from node-{node}"), has_sent).await;
     }
-    newest
 }
 
 /// What is to be the same in both: every series, and the values of those that stand still while
@@ -81,18 +76,15 @@ async fn metrics_are_sent_as_they_are_scraped() {
     }
     client.get(vec![b'k'; 5000]).await.unwrap_err();
 
-    let began = Instant::now();
     let id = cluster.answer(0).await.node_id;
-    let (sent, scrape) = loop {
+    let (sent, scrape) = eventually(SEEN_WITHIN, async || {
         let sent = collector.metrics(&id).unwrap_or_default().1;
         let scrape = Scrape::of(&cluster, 0).await;
         let differ = differences(&sent, &scrape);
-        if differ.is_empty() {
-            break (sent, scrape);
-        }
-        assert!(began.elapsed() < SEEN_WITHIN, "{differ:#?}");
-        tokio::time::sleep(LOOK_EVERY).await;
-    };
+        ensure!(differ.is_empty(), "{differ:#?}");
+        Ok((sent, scrape))
+    })
+    .await;
     for (series, expected) in [("coterie_puts_total", 7.0), ("coterie_gets_total", 11.0)] {
         assert!((sent.samples[series] - expected).abs() < 0.5, "{series}");
     }
@@ -135,10 +127,11 @@ async fn a_collector_that_is_down_is_spoken_of_once_and_missed_by_no_request() {
     let said = |cluster: &Cluster, node: usize, what: &str| {
         cluster.place(node).log_text().lines().filter(|line| line.contains(what)).count()
     };
-    while began.elapsed() < DOWN_FOR || (0..3).any(|node| said(&cluster, node, LOST) == 0) {
-        assert!(began.elapsed() < SEEN_WITHIN, "nobody says that the collector is down");
+    wait_until(SEEN_WITHIN, "nobody says that the collector is down", async || {
         client.set("key", "value").await.unwrap();
-    }
+        began.elapsed() >= DOWN_FOR && (0..3).all(|node| said(&cluster, node, LOST) > 0)
+    })
+    .await;
     let collector = Collector::start_at(at).await;
     when_sent(&cluster, &collector, 2).await;
 

@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use coterie::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions};
 use coterie::harness::load::{self as generator, Operation, Sample, concurrently, latencies};
 use coterie::proto::Receipt;
 use futures_util::StreamExt as _;
 
 use crate::cluster::Cluster;
-use crate::common::wait_until;
+use crate::common::{eventually, wait_until};
 
 /// Writers at a time.
 const WRITERS: usize = 12;
@@ -297,14 +298,13 @@ impl History {
         assert!(lost.is_empty(), "of all replicas, none has {}: {lost:#?}", lost.len());
         for node in 0..cluster.size() {
             let client = cluster.client_of(node);
-            let began = Instant::now();
             let mut absent = keys.clone();
-            while !absent.is_empty() {
-                let lost = missing(&client, &absent, Consistency::One).await;
-                absent = lost.into_keys().collect();
-                let late = began.elapsed() > REPAIR_WITHIN;
-                assert!(!late || absent.is_empty(), "node-{node} itself lacks {absent:?}");
-            }
+            eventually(REPAIR_WITHIN, async || {
+                absent = missing(&client, &absent, Consistency::One).await.into_keys().collect();
+                ensure!(absent.is_empty(), "node-{node} itself lacks {absent:?}");
+                Ok(())
+            })
+            .await;
         }
     }
 }

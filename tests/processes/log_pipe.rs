@@ -2,12 +2,13 @@
 
 use std::io::{PipeReader, PipeWriter, Read as _, Write as _};
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::client::{Client, Options};
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::cluster::{Place, http_get, single_node, until_ready};
+use crate::common::wait_until;
 use crate::process::{Process, Signal};
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -46,13 +47,13 @@ async fn a_node_with_a_full_log_pipe_serves_counts_dropped_lines_and_stops() {
     let process = serve(&place, writer);
     until_ready(&place, WITHIN).await;
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
-    let start = Instant::now();
-    while dropped_lines(&place).await.is_none_or(|lines| lines == 0) {
-        assert!(start.elapsed() < WITHIN, "no line was dropped");
+    wait_until(WITHIN, "no line was dropped", async || {
         for _ in 0..50 {
             client.get("k").await.unwrap();
         }
-    }
+        dropped_lines(&place).await > Some(0)
+    })
+    .await;
     client.set("k", "v").await.unwrap();
     terminate(process).await;
 }

@@ -4,30 +4,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, LOOK_EVERY, Threads, until_logged};
+use crate::cluster::{Cluster, Threads, until_logged};
 use crate::impostors::stops;
 use crate::load::{History, Load};
 use crate::process::copy_folder;
-
-/// A disk is whole again within this.
-const REBUILT_WITHIN: Duration = Duration::from_secs(60);
-
-/// Waits until no partition of a node is rebuilt any more.
-async fn rebuilt(cluster: &mut Cluster, node: usize) {
-    let began = Instant::now();
-    loop {
-        let status = cluster.answer(node).await;
-        let left = status.counters.map(|counters| counters.partitions_lost);
-        if status.ready && left == Some(0) && status.rebuilding.is_empty() {
-            println!("node-{node} is whole after {:.1?}", began.elapsed());
-            return;
-        }
-        cluster.assert_running();
-        let said = (&status.not_ready_because, &status.rebuilding);
-        assert!(began.elapsed() < REBUILT_WITHIN, "it is not rebuilt: {left:?} {said:?}");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
 
 /// Kills a node under load, and starts it with an empty folder. Its old folder is at `kept`.
 async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> History {
@@ -42,7 +22,7 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
     load.progress(200).await;
     let new = cluster.answer(node).await.node_id;
     assert_ne!(old, new, "the id of the lost disk was used again");
-    rebuilt(cluster, node).await;
+    cluster.until_rebuilt(node).await;
     load.progress(100).await;
     let history = load.stop_without_failure(began).await;
     history.assert_on_disk(cluster, node, began).await;
@@ -101,15 +81,10 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     std::fs::remove_dir_all(&cluster.place(1).data).unwrap();
     copy_folder(&snapshot, &cluster.place(1).data);
     cluster.spawn(1);
-    let deadline = Instant::now();
-    while cluster.status(1).await.is_none_or(|status| status.node_id == old || !status.ready) {
-        assert!(deadline.elapsed() < REBUILT_WITHIN, "it does not go on as another disk");
-        cluster.assert_running();
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    cluster.until(1, "ready with a new ID", |status| status.ready && status.node_id != old).await;
     cluster.wait_ready().await;
     load.progress(100).await;
-    rebuilt(&mut cluster, 1).await;
+    cluster.until_rebuilt(1).await;
     let history = load.stop_without_failure(began).await;
     history.assert_on_disk(&cluster, 1, began).await;
     until_logged(cluster.place(1), &["has lost acknowledged writes"]).await;

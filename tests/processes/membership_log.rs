@@ -1,6 +1,6 @@
 //! The log names each change of membership once, and each limit that is reached.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::net::TcpStream;
 
@@ -21,12 +21,9 @@ async fn an_outage_a_join_and_a_departure_are_each_logged_once() {
     cluster.spawn(3);
     until_logged(cluster.place(0), &["node-3 joined"]).await;
     // The command is refused until the join is complete.
-    let start = Instant::now();
-    while coterie(&["decommission", "node-3", "--addr", &cluster.address(0)]).await.code != Some(0)
-    {
-        assert!(start.elapsed() < WITHIN, "node-3 cannot be decommissioned");
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    let words = ["decommission", "node-3", "--addr", &cluster.address(0)];
+    let is_accepted = async || coterie(&words).await.code == Some(0);
+    wait_until(WITHIN, "node-3 cannot be decommissioned", is_accepted).await;
     until_logged(cluster.place(0), &["node-3 left"]).await;
     cluster.signal(0, Signal::TERM);
     cluster.process(0).end_within(WITHIN).await.unwrap();

@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use coterie::client::ReadOptions;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{BatchGetRequest, BatchSetEntry, BatchSetRequest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, LOOK_EVERY, folder, http_get};
+use crate::cluster::{Cluster, folder, http_get};
+use crate::common::{eventually, wait_until};
 use crate::process::{PROGRAM, Signal};
 
 /// What is seen of a cluster's changes is seen within this.
@@ -185,15 +187,12 @@ impl Scrape {
 
     /// Scrapes a node until a series has a value.
     async fn until(cluster: &Cluster, node: usize, series: &str, expected: u32) {
-        let began = Instant::now();
-        loop {
+        eventually(SEEN_WITHIN, async || {
             let scrape = Self::of(cluster, node).await;
-            if scrape.is(series, expected) {
-                return;
-            }
-            assert!(began.elapsed() < SEEN_WITHIN, "{series} is {}", scrape.value(series));
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+            ensure!(scrape.is(series, expected), "{series} is {}", scrape.value(series));
+            Ok(())
+        })
+        .await;
     }
 
     fn cluster_info(&self) -> &str {
@@ -470,11 +469,8 @@ async fn a_second_and_shorter_stall_is_counted() {
         cluster.signal(0, Signal::STOP);
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         cluster.signal(0, Signal::CONT);
-        let began = Instant::now();
-        while stalls(&cluster).await <= before {
-            assert!(began.elapsed() < SEEN_WITHIN, "a pause of {pause_ms} ms is not counted");
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+        let failure = format!("a pause of {pause_ms} ms is not counted");
+        wait_until(SEEN_WITHIN, &failure, async || stalls(&cluster).await > before).await;
         assert!(stalls(&cluster).await - before < 1.5, "one pause is counted twice");
     }
 }
@@ -522,28 +518,18 @@ async fn a_node_without_a_quorum_stays_ready_and_tells_how_old_its_hints_are() {
     let began = Instant::now();
     client.set("key", "value").await.unwrap();
     let age = |scrape: &Scrape| scrape.value("coterie_hints_age_max_seconds");
-    loop {
+    wait_until(SEEN_WITHIN, "no hint has an age", async || {
         // Whoever holds the hint, one of the two that are left.
         let (one, other) = (Scrape::of(&cluster, 0).await, Scrape::of(&cluster, 1).await);
         let oldest = age(&one).max(age(&other));
-        if oldest > 0.0 {
-            assert!(oldest < began.elapsed().as_secs_f64() + 1.0, "{oldest} s");
-            break;
-        }
-        assert!(began.elapsed() < SEEN_WITHIN, "no hint has an age");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+        assert!(oldest < began.elapsed().as_secs_f64() + 1.0, "{oldest} s");
+        oldest > 0.0
+    })
+    .await;
 
     cluster.kill(1);
     client.set("key", "value").await.unwrap_err();
-    loop {
-        let scrape = Scrape::of(&cluster, 0).await;
-        if (scrape.value("coterie_members{state=\"alive\"}") - 1.0).abs() < 0.5 {
-            break;
-        }
-        assert!(began.elapsed() < 2 * SEEN_WITHIN, "two are dead, and still shown as alive");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    Scrape::until(&cluster, 0, "coterie_members{state=\"alive\"}", 1).await;
     for path in ["/readyz", "/healthz"] {
         let (code, text) = http_get(cluster.place(0).admin, path).await.unwrap();
         assert_eq!(code, 200, "{path}: {text}");
@@ -597,8 +583,7 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
 
     cluster.kill(2);
     let client = cluster.client_of(0);
-    let began = Instant::now();
-    loop {
+    wait_until(SEEN_WITHIN, "node-2 is dead, and still shown as alive", async || {
         client.set("key", "value").await.unwrap();
         let scrape = Scrape::of(&cluster, 0).await;
         let reached = |peer: &str| {
@@ -607,10 +592,7 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
             *found.unwrap_or_else(|| panic!("{peer} is not shown")).1 > 0.5
         };
         assert!(reached("node-1"));
-        if !reached("node-2") && scrape.value("coterie_members{state=\"alive\"}") < 2.5 {
-            break;
-        }
-        assert!(began.elapsed() < SEEN_WITHIN, "node-2 is dead, and still shown as alive");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+        !reached("node-2") && scrape.value("coterie_members{state=\"alive\"}") < 2.5
+    })
+    .await;
 }

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_server::{
     MetricsService, MetricsServiceServer,
 };
@@ -101,10 +102,7 @@ impl Collector {
 
     /// Starts one where another has been.
     pub async fn start_at(at: SocketAddr) -> Self {
-        eventually(SEEN_WITHIN, async || {
-            TcpListener::bind(at).map(Self::listen).map_err(|error| error.to_string())
-        })
-        .await
+        Self::listen(eventually(SEEN_WITHIN, async || Ok(TcpListener::bind(at)?)).await)
     }
 
     fn listen(listener: TcpListener) -> Self {
@@ -155,7 +153,8 @@ impl Collector {
             let due = all.iter().filter(|(due, _)| *due <= Instant::now());
             let spans: Vec<Told> = due.map(|(_, span)| span.clone()).collect();
             drop(all);
-            if holds(&spans) { Ok(spans) } else { Err(format!("no {what} among {spans:?}")) }
+            ensure!(holds(&spans), "no {what} among {spans:?}");
+            Ok(spans)
         })
         .await
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::anyhow;
 use coterie::client::{Consistency, WriteOptions};
 
 use crate::cluster::{Cluster, until_logged};
@@ -13,7 +14,7 @@ async fn summary_with(cluster: &Cluster, node: usize, text: &str) -> String {
     eventually(Duration::from_secs(60), async || {
         let said = coterie(&["status", "--addr", &cluster.address(node)]).await;
         let line = said.out.lines().next().filter(|line| line.contains(text));
-        line.map(str::to_owned).ok_or_else(|| format!("{said:?}"))
+        line.map(str::to_owned).ok_or_else(|| anyhow!("{said:?}"))
     })
     .await
 }

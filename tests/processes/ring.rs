@@ -7,8 +7,8 @@ use coterie::client::{Client, Options};
 use coterie::proto::StatusResponse;
 
 use crate::additions::Additions;
-use crate::cluster::{Cluster, LOOK_EVERY, Place, Threads, address, new_place, until_logged};
-use crate::common::assert_says;
+use crate::cluster::{Cluster, Place, Threads, address, new_place, until_logged};
+use crate::common::{assert_says, wait_until};
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Said, Signal, coterie};
 
@@ -38,33 +38,14 @@ fn members(status: &StatusResponse) -> Vec<&str> {
     homes.map(|member| member.name.as_str()).collect()
 }
 
-/// Waits until a node says something of itself and the ring.
-async fn until(
-    cluster: &mut Cluster,
-    node: usize,
-    what: &str,
-    holds: impl Fn(&StatusResponse) -> bool,
-) {
-    let began = Instant::now();
-    loop {
-        let status = cluster.status(node).await;
-        if status.as_ref().is_some_and(&holds) {
-            println!("{what} after {:.1?}", began.elapsed());
-            return;
-        }
-        cluster.assert_running();
-        assert!(began.elapsed() < CHANGED_WITHIN, "not {what}: {status:#?}");
-        tokio::time::sleep(LOOK_EVERY / 5).await;
-    }
-}
-
 /// Waits until one version is live, of so many members.
 async fn changed(cluster: &mut Cluster, members_wanted: usize) {
-    until(cluster, 0, "changed", |status| {
-        let live = status.change.as_ref().map_or(0, |change| change.live.len());
-        live == 1 && members(status).len() == members_wanted
-    })
-    .await;
+    cluster
+        .until(0, "changed", |status| {
+            let live = status.change.as_ref().map_or(0, |change| change.live.len());
+            live == 1 && members(status).len() == members_wanted
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,13 +56,14 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
     load.progress(200).await;
     let began = Instant::now();
     (3..6).for_each(|node| cluster.spawn(node));
-    until(&mut cluster, 1, "handing over", |status| {
-        let left = status.change.as_ref().and_then(|change| change.left);
-        left.is_some_and(|left| left.partitions > 0)
-    })
-    .await;
+    cluster
+        .until(1, "handing over", |status| {
+            let left = status.change.as_ref().and_then(|change| change.left);
+            left.is_some_and(|left| left.partitions > 0)
+        })
+        .await;
     cluster.kill(1);
-    until(&mut cluster, 0, "known to wait for node-1", |status| waits_for(status, "node-1")).await;
+    cluster.until(0, "known to wait for node-1", |status| waits_for(status, "node-1")).await;
     let said = type_at(&cluster, &[0, 2], "status").await;
     assert_eq!(said.code, Some(4), "the ring is changing, and a node is down");
     assert_says(&said.out, &["Ring change from version 1 to 2", "start node-1;", "unreachable"]);
@@ -94,7 +76,7 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
         type_at(&cluster, &[at], &format!("decommission node-{node}")).await.exits(0);
         cluster.kill(killed);
         let name = format!("node-{killed}");
-        until(&mut cluster, 0, "known to wait for it", |status| waits_for(status, &name)).await;
+        cluster.until(0, "known to wait for it", |status| waits_for(status, &name)).await;
         cluster.spawn(killed);
         has_left(&mut cluster, node).await;
         cluster.wait_ready().await;
@@ -192,11 +174,12 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     assert!(said.err.contains("coterie decommission node-3"), "{}", said.err);
     let old = cluster.answer(3).await.node_id;
     cluster.kill(3);
-    until(&mut cluster, 0, "known to be away", |status| {
-        let away = |name: &str| status.members.iter().any(|m| m.name == name && !m.reachable);
-        away("node-3")
-    })
-    .await;
+    cluster
+        .until(0, "known to be away", |status| {
+            let away = |name: &str| status.members.iter().any(|m| m.name == name && !m.reachable);
+            away("node-3")
+        })
+        .await;
     let said = type_at(&cluster, &[0, 1, 2], "decommission node-3").await;
     assert_eq!(said.code, Some(1), "it cannot hand over: {}", said.err);
     let line = "remove node-3 --force --wait --timeout 60s";
@@ -206,10 +189,11 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     history.assert_nothing_lost(&cluster).await;
 
     cluster.spawn(3);
-    until(&mut cluster, 3, "back with another disk", |status| {
-        status.ready && status.node_id != old && members(status).contains(&"node-3")
-    })
-    .await;
+    cluster
+        .until(3, "back with another disk", |status| {
+            status.ready && status.node_id != old && members(status).contains(&"node-3")
+        })
+        .await;
     changed(&mut cluster, 4).await;
     let parts = [&old, "of node-3 was removed from the cluster", "joins as a new member"];
     until_logged(cluster.place(3), &parts).await;
@@ -225,10 +209,11 @@ async fn a_dead_node_for_which_a_lost_disk_waits_is_given_up_only_with_consent()
     cluster.kill(1);
     std::fs::remove_dir_all(&cluster.place(1).data).unwrap();
     cluster.spawn(1);
-    until(&mut cluster, 1, "waiting for node-4 only", |status| {
-        status.repair.as_ref().is_some_and(|repair| repair.waits_for == ["node-4"])
-    })
-    .await;
+    cluster
+        .until(1, "waiting for node-4 only", |status| {
+            status.repair.as_ref().is_some_and(|repair| repair.waits_for == ["node-4"])
+        })
+        .await;
     let line = "remove node-4 --force";
     let said = type_at(&cluster, &[0, 2, 3], line).await.exits(1);
     assert_says(&said.err, &["node-1 is rebuilding and needs data from node-4", "--accept-loss"]);
@@ -243,15 +228,12 @@ async fn nodes_are_restarted_one_after_the_other_when_they_may_be_and_nobody_is_
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "rolling");
     let began = Instant::now();
     for node in 0..3 {
-        let asked = Instant::now();
         let line = format!("can-restart node-{node}");
-        let mut may = type_at(&cluster, &[0, 1, 2], &line).await;
-        while may.code != Some(0) {
-            assert!(asked.elapsed() < CHANGED_WITHIN, "it may never be restarted: {}", may.out);
+        wait_until(CHANGED_WITHIN, "it may never be restarted", async || {
             cluster.assert_running();
-            tokio::time::sleep(LOOK_EVERY).await;
-            may = type_at(&cluster, &[0, 1, 2], &line).await;
-        }
+            type_at(&cluster, &[0, 1, 2], &line).await.code == Some(0)
+        })
+        .await;
         let mut process = cluster.take(node);
         process.signal(Signal::TERM).unwrap();
         let ended = process.end_within(CHANGED_WITHIN).await.expect("it ends when it is told to");

@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
+use anyhow::ensure;
 use coterie::client::{Client, Options};
 
-use crate::cluster::{Cluster, LOOK_EVERY, http_get};
-use crate::common::{PATIENCE, wait_until};
+use crate::cluster::{Cluster, http_get};
+use crate::common::{PATIENCE, eventually, wait_until};
 use crate::load::Load;
 use crate::process::Signal;
 
@@ -49,14 +50,13 @@ async fn a_node_that_stops_is_unready_at_once_and_ends_what_is_under_way() {
     wait_until(PATIENCE, "the write has not begun", has_begun).await;
     let mut process = cluster.take(0);
     process.signal(Signal::TERM).unwrap();
-    let body = loop {
+    let body = eventually(PATIENCE, async || {
         let (code, body) = http_get(admin, "/readyz").await.expect("the admin port still answers");
-        if code == 503 {
-            break body;
-        }
-        assert!(!write.is_finished(), "still ready: {body}");
-        tokio::time::sleep(LOOK_EVERY).await;
-    };
+        assert!(code == 503 || !write.is_finished(), "still ready: {body}");
+        ensure!(code == 503, "still ready: {body}");
+        Ok(body)
+    })
+    .await;
     assert!(body.contains("the node is shutting down"), "it says why: {body}");
     assert_eq!(http_get(admin, "/servingz").await.unwrap(), (503, body));
     assert_eq!(http_get(admin, "/healthz").await.unwrap().0, 200, "it is not stuck");

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
-use crate::common::{PATIENCE, assert_says};
+use crate::common::{PATIENCE, assert_says, wait_until};
 use crate::fake::{FOREVER, Fake, Server, kv, not_reached, settings, until_begun};
 
 fn entry(key: impl Into<Bytes>, value: impl Into<Bytes>) -> BatchSetEntry {
@@ -221,12 +221,12 @@ async fn a_large_write_takes_several_places_alone_or_in_a_batch() {
 
     // One that would take more than there are is served once nothing else is under way.
     eight_places.abort();
-    let began = std::time::Instant::now();
-    while let Err(status) = kv.set(write(1 << 20)).await {
+    wait_until(PATIENCE, "the places are not given back", async || {
+        let Err(status) = kv.set(write(1 << 20)).await else { return true };
         assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
-        assert!(began.elapsed() < Duration::from_secs(30), "the places are not given back");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+        false
+    })
+    .await;
 }
 
 #[tokio::test]

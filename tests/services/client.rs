@@ -211,13 +211,10 @@ async fn a_missing_quorum_is_awaited_beyond_the_number_of_attempts() {
     let server = node.serve().await;
     let client = client(&[&server.address], Options { attempts: 2, ..Options::default() });
     let recover = async {
-        while node.request_ids().len() < 4 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_until(PATIENCE, "too few attempts", async || node.request_ids().len() >= 4).await;
         node.state().fails_with = None;
     };
-    let (set, many, _) =
-        tokio::join!(client.set("k", "v"), client.get_many(["k"]), timeout(PATIENCE, recover));
+    let (set, many, ()) = tokio::join!(client.set("k", "v"), client.get_many(["k"]), recover);
     assert!(set.is_ok() && many[0].is_ok(), "{set:?} {many:?}");
 }
 

@@ -1,7 +1,7 @@
 //! Addresses that pass to other nodes. These nodes report no cluster fingerprint, like those of
 //! older releases, and all clusters here have the same cluster ID.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::client::{Client, ErrorKind, Options, ScanOptions, SetEntry};
@@ -10,7 +10,7 @@ use coterie::proto::{SetRequest, StatusRequest};
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
-use crate::common::PATIENCE;
+use crate::common::{PATIENCE, wait_until};
 use crate::fake::{Fake, Server, kv, serve_many, settings};
 use crate::ports::until_spawned;
 
@@ -62,12 +62,12 @@ fn requests((fake, _): &Node) -> usize {
 
 /// Writes until the node has served a request. No write may fail.
 async fn write_until_used(client: &Client, node: &Node) {
-    let (began, before) = (Instant::now(), requests(node));
-    while requests(node) == before {
-        assert!(began.elapsed() < PATIENCE, "the node is not used");
+    let before = requests(node);
+    wait_until(PATIENCE, "the node is not used", async || {
         client.set("k", "v").await.unwrap();
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+        requests(node) > before
+    })
+    .await;
 }
 
 fn expecting<M>(id: &str, message: M) -> Request<M> {

@@ -9,7 +9,7 @@ use coterie::protocol::op::{Failure, Reason};
 use coterie::types::Key;
 use tonic::Code;
 
-use crate::common::scan_keys;
+use crate::common::{PATIENCE, scan_keys, wait_until};
 use crate::fake::{Fake, PARTITIONS};
 
 fn filled() -> Fake {
@@ -134,15 +134,13 @@ async fn a_client_that_goes_away_ends_its_walk() {
     pages.message().await.unwrap().unwrap();
     drop((pages, kv));
     let scans = || node.state().scans;
-    for _ in 0..100 {
+    wait_until(PATIENCE, "the walk goes on", async || {
         let before = scans();
         tokio::time::sleep(Duration::from_millis(50)).await;
-        if scans() == before {
-            assert!(before < 2000, "the walk was carried to its end for nobody");
-            return;
-        }
-    }
-    panic!("the walk goes on");
+        scans() == before
+    })
+    .await;
+    assert!(scans() < 2000, "the walk was carried to its end for nobody");
 }
 
 #[tokio::test]

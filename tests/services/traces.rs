@@ -1,8 +1,9 @@
 //! Which spans requests leave: those that are turned away, cancelled, or walks, too.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use anyhow::ensure;
 use coterie::api::Settings;
 use coterie::client::{Client, Options};
 use coterie::proto::kv_client::KvClient;
@@ -20,10 +21,8 @@ use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
+use crate::common::{PATIENCE, eventually};
 use crate::fake::{Fake, Server, kv, not_reached, settings, until_begun};
-
-const SEEN_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Keeps the spans that have ended.
 #[derive(Clone, Debug, Default)]
@@ -43,16 +42,13 @@ impl Kept {
 
     /// All of them, once there are so many.
     async fn when(&self, count: usize) -> Vec<SpanData> {
-        let began = Instant::now();
-        loop {
+        eventually(PATIENCE, async || {
             let spans = self.0.lock().unwrap().clone();
-            if spans.len() >= count {
-                assert_eq!(spans.len(), count, "{spans:#?}");
-                return spans;
-            }
-            assert!(began.elapsed() < SEEN_WITHIN, "fewer than {count}: {spans:#?}");
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+            ensure!(spans.len() >= count, "fewer than {count}: {spans:#?}");
+            assert_eq!(spans.len(), count, "{spans:#?}");
+            Ok(spans)
+        })
+        .await
     }
 }
 

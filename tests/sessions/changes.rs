@@ -10,7 +10,7 @@ const BY_HAND: &str = "[membership]\nauto_join = false\n";
 const FOUNDERS: usize = 3;
 const NODES: u16 = 7;
 /// No change is under way.
-const SETTLED: &str = "until coterie status > /dev/null; do sleep 0.1; done";
+const SETTLED: &str = "coterie status";
 
 /// Founders that are ready, and others that are no members.
 async fn with_guests() -> Cluster {
@@ -23,23 +23,16 @@ async fn with_guests() -> Cluster {
     cluster
 }
 
-/// Waits until the first nodes cannot reach one that was killed.
-async fn away(session: &Session, name: &str) {
-    let line = format!("until coterie members | grep -q '{name} .* NO '; do sleep 0.1; done");
-    session.unrecorded(&line).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_leave_and_are_given_up() {
     let mut cluster = with_guests().await;
     let mut session = Session::of(&cluster);
     session.only(&cluster, 0);
-    let heard = "until test $(coterie members | grep -c ' alive *yes ') = 7; do sleep 0.1; done";
-    session.unrecorded(heard).await;
+    session.until("test $(coterie members | grep -c ' alive *yes ') = 7").await;
     // Each has to have heard of each, and of the ring, before nothing else is said of any.
-    let calm = "until test $(coterie status | grep -c 'apply --join. *$') = 4 && \
-                test $(coterie status | grep -c ' ok  ') = 7; do sleep 0.1; done";
-    session.unrecorded(calm).await;
+    let calm = "test $(coterie status | grep -c 'apply --join. *$') = 4 && \
+                test $(coterie status | grep -c ' ok  ') = 7";
+    session.until(calm).await;
     for line in [
         "coterie status",
         "coterie apply",
@@ -74,16 +67,16 @@ async fn nodes_join_leave_and_are_given_up() {
     }
     cluster.kill(4);
     session.note("node-4 is killed");
-    away(&session, "node-4").await;
+    session.until("coterie members | grep -q 'node-4 .* NO '").await;
     for line in ["coterie decommission node-4", "coterie remove node-4 --force --wait 2> /dev/null"]
     {
         session.run(line).await;
     }
     cluster.kill(3);
     session.note("node-3 is killed");
-    away(&session, "node-3").await;
+    session.until("coterie members | grep -q 'node-3 .* NO '").await;
     session.run("coterie remove node-3 --force -o json").await;
-    session.unrecorded(SETTLED).await;
+    session.until(SETTLED).await;
     for line in ["coterie remove node-3 --force", "coterie decommission node-2", "coterie ring"] {
         session.run(line).await;
     }
@@ -98,10 +91,9 @@ async fn a_change_that_is_held_up_says_by_whom_and_what_to_do() {
     session.only(&cluster, 0);
     cluster.kill(3);
     session.note("node-3 is killed");
-    session.unrecorded("until coterie members | grep -q 'node-3 *down'; do sleep 0.1; done").await;
+    session.until("coterie members | grep -q 'node-3 *down'").await;
     session.run("coterie apply --weight node-1=200").await;
-    let acked = "until coterie status | grep -q '3 have acknowledged'; do sleep 0.1; done";
-    session.unrecorded(acked).await;
+    session.until("coterie status | grep -q '3 have acknowledged'").await;
     for line in [
         "coterie status",
         "coterie status -o json | sed -n '/\"change\"/,/^  }/p'",
@@ -116,7 +108,7 @@ async fn a_change_that_is_held_up_says_by_whom_and_what_to_do() {
     cluster.spawn(3);
     session.note("node-3 is started");
     cluster.wait_ready().await;
-    session.unrecorded(SETTLED).await;
+    session.until(SETTLED).await;
     session.run("coterie status").await;
     session.is("held_up");
     cluster.assert_running();

@@ -7,9 +7,9 @@ use crate::process::Signal;
 use crate::session::{Session, free_port};
 
 /// A third replica may have a write a little later than the OK.
-const SETTLED: &str = "until coterie explain greeting > /dev/null; do sleep 0.1; done";
+const SETTLED: &str = "coterie explain greeting";
 /// So may the hint for a replica that is down.
-const HINTED: &str = "until coterie explain greeting | grep -q 'holds a hint'; do sleep 0.1; done";
+const HINTED: &str = "coterie explain greeting | grep -q 'holds a hint'";
 /// A replica that is merely slow gets no hint, which would show in the output.
 const NO_EARLY_HINTS: &str = "[timeouts]\nreplica = \"5s\"\n";
 
@@ -37,7 +37,7 @@ async fn who_owns_what_and_who_holds_what() {
     let mut cluster = Cluster::start_with(3, NO_EARLY_HINTS).await;
     let mut session = Session::of(&cluster);
     session.run("coterie set greeting hello").await;
-    session.unrecorded(SETTLED).await;
+    session.until(SETTLED).await;
     for line in [
         "coterie ring",
         "coterie ring -o json",
@@ -86,7 +86,7 @@ async fn what_a_change_would_come_to() {
     }
     cluster.kill(2);
     session.note("node-2 is killed");
-    session.unrecorded("until coterie members | grep -q 'node-2 *down'; do sleep 0.1; done").await;
+    session.until("coterie members | grep -q 'node-2 *down'").await;
     for line in [
         "coterie can-restart node-1",
         "coterie can-restart node-1 -o json",
@@ -108,14 +108,14 @@ async fn a_node_that_is_away_is_told_by_every_command() {
     // One coordinator: a hint's size tells how many there were.
     session.only(&cluster, 0);
     session.run("coterie set greeting hello").await;
-    session.unrecorded(SETTLED).await;
-    session.unrecorded("until test -e node-2/CLUSTER; do sleep 0.1; done").await;
+    session.until(SETTLED).await;
+    session.until("test -e node-2/CLUSTER").await;
     cluster.kill(2);
     session.note("node-2 is killed");
     // Gossip takes longer to call it down than others take to find it unreachable.
-    session.unrecorded("until coterie members | grep -q 'node-2 *down'; do sleep 0.1; done").await;
+    session.until("coterie members | grep -q 'node-2 *down'").await;
     session.run("coterie set greeting 'hello again'").await;
-    session.unrecorded(HINTED).await;
+    session.until(HINTED).await;
     for line in [
         "coterie status",
         "coterie status --exit-when-healthy --timeout 1s",
@@ -148,11 +148,11 @@ async fn a_node_that_hangs_costs_a_moment_and_is_named() {
     let mut cluster = Cluster::start(3).await;
     let mut session = Session::of(&cluster);
     session.run("coterie set greeting hello").await;
-    session.unrecorded(SETTLED).await;
+    session.until(SETTLED).await;
     cluster.signal(0, Signal::STOP);
     session.note("node-0, which is asked first, is frozen");
     // Until then the others may still wait for it.
-    session.unrecorded("until coterie members | grep -q 'node-0 *down'; do sleep 0.1; done").await;
+    session.until("coterie members | grep -q 'node-0 *down'").await;
     let began = Instant::now();
     for line in [
         "coterie hints",

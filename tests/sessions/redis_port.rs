@@ -3,18 +3,17 @@
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::cluster::folder;
-use crate::common::{is_free, wait_until};
+use crate::common::{PATIENCE, eventually, is_free, wait_until};
 use crate::process::{PROGRAM, Signal};
 use crate::session::{Session, free_port};
 use crate::turn;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const VARIABLE: &str = "COTERIE__LISTEN__REDIS";
 
 /// A command that runs until it is dropped, with all of its output in a file.
@@ -37,26 +36,21 @@ impl Background {
 
     /// Waits until `port` accepts connections, and returns the output so far.
     async fn listens(&mut self, port: u16) -> String {
-        let began = Instant::now();
-        while !is_open(port).await {
-            self.keep_waiting(began).await;
-        }
-        self.text()
+        self.until(async |_: &Self| is_open(port).await).await
     }
 
     /// Waits until `local` is ready, and returns its output.
     async fn ready(&mut self) -> String {
-        let began = Instant::now();
-        while !self.text().contains("ready after") {
-            self.keep_waiting(began).await;
-        }
-        self.text()
+        self.until(async |it: &Self| it.text().contains("ready after")).await
     }
 
-    async fn keep_waiting(&mut self, began: Instant) {
-        let is_running = self.child.try_wait().unwrap().is_none();
-        assert!(is_running && began.elapsed() < PATIENCE, "{}", self.text());
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    async fn until(&mut self, holds: impl AsyncFn(&Self) -> bool) -> String {
+        eventually(PATIENCE, async || {
+            assert!(self.child.try_wait().unwrap().is_none(), "{}", self.text());
+            ensure!(holds(self).await, "{}", self.text());
+            Ok(self.text())
+        })
+        .await
     }
 
     fn text(&self) -> String {

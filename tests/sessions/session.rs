@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 
+use anyhow::ensure;
+
 use crate::cluster::Cluster;
-use crate::common::is_free;
+use crate::common::{PATIENCE, eventually, is_free};
 use crate::process::{PROGRAM, Said, run};
 
 /// What differs from one run to the next, and what stands for it. In this order.
@@ -115,6 +117,16 @@ impl Session {
         let said = said.await;
         assert!(!said.err.contains("panicked"), "`{line}`: {}", said.err);
         said
+    }
+
+    /// Repeats an unrecorded line until it succeeds.
+    pub async fn until(&self, line: &str) {
+        eventually(PATIENCE, async || {
+            let said = self.unrecorded(line).await;
+            ensure!(said.code == Some(0), "`{line}`: {said:?}");
+            Ok(())
+        })
+        .await;
     }
 
     /// Holds the session against the one that was kept under this name.

@@ -5,18 +5,17 @@
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use tokio::process::{Child, Command};
 
 use crate::cluster::folder;
-use crate::common::PATIENCE;
+use crate::common::{PATIENCE, eventually};
 use crate::process::PROGRAM;
 use crate::session::{Session, free_port};
 use crate::turn;
 
 const PAGE: &str = include_str!("../../docs/tutorial.md");
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[tokio::test]
 async fn the_tutorial_prints_what_it_shows() {
@@ -34,7 +33,13 @@ async fn the_tutorial_prints_what_it_shows() {
             let said = session.unrecorded(command).await;
             assert_eq!(said.code, Some(0), "`{command}`: {}", said.err);
         } else {
-            wait_for_output(&session, command, shown).await;
+            eventually(PATIENCE, async || {
+                let said = session.unrecorded(command).await;
+                let is_shown = |pattern: &str| said.out.lines().any(|line| fits(pattern, line));
+                ensure!(shown.lines().all(is_shown), "`{command}` must print:\n{shown}\n{said:?}");
+                Ok(())
+            })
+            .await;
         }
     }
 
@@ -60,18 +65,6 @@ fn spawn(dir: &Path, command: &str) -> Child {
     shell.arg("-c").arg(format!("exec {command}")).current_dir(dir).stdin(Stdio::null());
     shell.env_clear().env("PATH", Path::new(PROGRAM).parent().unwrap());
     shell.kill_on_drop(true).spawn().unwrap()
-}
-
-async fn wait_for_output(session: &Session, command: &str, shown: &str) {
-    let began = Instant::now();
-    loop {
-        let said = session.unrecorded(command).await;
-        if shown.lines().all(|pattern| said.out.lines().any(|line| fits(pattern, line))) {
-            return;
-        }
-        assert!(began.elapsed() < PATIENCE, "`{command}` should print:\n{shown}\n{said:?}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Compares two lines, ignoring column widths. One `...` in the pattern stands for any text.

@@ -20,8 +20,7 @@ async fn a_write_without_a_majority_of_replicas_succeeds_with_a_warning() {
     assert_eq!((healthy.code, healthy.err.as_str()), (Some(0), ""));
 
     cluster.kill_at_once(&replicas[1..]);
-    let noticed = "until test $(coterie members | grep -c ' NO ') = 2; do sleep 0.1; done";
-    session.unrecorded(noticed).await;
+    session.until("test $(coterie members | grep -c ' NO ') = 2").await;
     for line in ["coterie set key second --pinned -o json", "coterie delete key --pinned -o json"] {
         let said = session.unrecorded(line).await;
         assert_eq!(said.code, Some(0), "{}", said.err);

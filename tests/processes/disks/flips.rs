@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::ensure;
 use bytes::Bytes;
 use coterie::client::{Client, Consistency, ReadOptions};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::cluster::{Cluster, LOOK_EVERY, address, folder, new_place};
-use crate::common::{assert_says, wait_until};
+use crate::cluster::{Cluster, address, folder, new_place};
+use crate::common::{assert_says, eventually, wait_until};
 use crate::process::{copy_folder, coterie, files_of};
 use crate::turn;
 
@@ -162,28 +163,20 @@ async fn decides(cluster: &mut Cluster) -> Option<String> {
     // The engine's own assertions are caught, but print a line of their own.
     std::fs::write(&cluster.place(0).log, "").unwrap();
     cluster.spawn(0);
-    let began = std::time::Instant::now();
-    loop {
+    eventually(DECIDES_WITHIN, async || {
         // The log is complete only once the process has ended.
         let ended = cluster.process(0).ended();
         let said = cluster.place(0).log_text();
         if let Some(status) = ended {
             assert_eq!(status.code(), Some(1), "{said}");
             drop(cluster.take(0));
-            return Some(said);
+            return Ok(Some(said));
         }
-        if cluster.status(0).await.is_some_and(|status| status.ready) {
-            return None;
-        }
-        assert!(began.elapsed() < DECIDES_WITHIN, "neither refused nor ready: {said}");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-/// The cluster's name is noted beside the data up to a second after the founding, and no request waits for that.
-async fn wait_for_note(data: &Path) {
-    let noted = async || data.join("CLUSTER").exists();
-    wait_until(DECIDES_WITHIN, "the cluster's name was never noted", noted).await;
+        let is_ready = cluster.status(0).await.is_some_and(|status| status.ready);
+        ensure!(is_ready, "neither refused nor ready: {said}");
+        Ok(None)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,7 +191,8 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_lo
     keys.extend((0..SMALL_KEYS).map(|number| format!("small/{number}")));
     write(&client, &keys).await;
     let data = cluster.place(0).data.clone();
-    wait_for_note(&data).await;
+    // The node writes this file up to a second after the bootstrap, and no request waits for that.
+    wait_until(DECIDES_WITHIN, "no CLUSTER file", async || data.join("CLUSTER").exists()).await;
     cluster.kill(0);
     let whole = cluster.dir().join("whole");
     let mut rng = StdRng::seed_from_u64(1);

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use opentelemetry::trace::{FutureExt, TraceFlags};
 
 use super::{Caller, SET};
-use crate::cluster::{Cluster, LOOK_EVERY};
-use crate::common::wait_until;
+use crate::cluster::{Cluster, LOOK_EVERY, until_logged};
+use crate::common::eventually;
 use crate::otlp::{Collector, Sent, Told, value_of};
 use crate::process::Signal;
 use crate::turn;
@@ -30,11 +31,8 @@ fn url(collector: &Collector) -> String {
 
 async fn metrics(cluster: &Cluster, collector: &Collector) -> Sent {
     let id = cluster.answer(0).await.node_id;
-    wait_until(SEEN_WITHIN, "timed out waiting for metrics", async || {
-        collector.metrics(&id).is_some()
-    })
-    .await;
-    collector.metrics(&id).unwrap().1
+    let newest = async || collector.metrics(&id).ok_or_else(|| anyhow!("no metrics arrived"));
+    eventually(SEEN_WITHIN, newest).await.1
 }
 
 async fn traced_write(cluster: &Cluster, collector: &Collector) -> Told {
@@ -167,10 +165,7 @@ async fn a_failing_span_export_is_logged_once_and_so_is_its_recovery() {
         client.set("key", "value").await.unwrap();
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    wait_until(SEEN_WITHIN, "timed out waiting for the warning", async || {
-        cluster.place(0).log_text().contains(lost)
-    })
-    .await;
+    until_logged(cluster.place(0), &[lost]).await;
     let collector = Collector::start_at(at).await;
     traced_write(&cluster, &collector).await;
     let log = stop(&mut cluster).await;
