@@ -4,8 +4,10 @@ use std::fs::{create_dir, read_dir, remove_dir_all, remove_file, rename};
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::ensure;
+
 use crate::cluster::{Cluster, http_get};
-use crate::common::{assert_says, wait_until};
+use crate::common::{eventually, wait_until};
 use crate::impostors::stops;
 use crate::process::coterie;
 
@@ -58,14 +60,14 @@ async fn a_node_whose_reads_hang_fails_its_probes_and_status_says_why() {
     cluster.start_nodes([0]).await;
 
     let read = tokio::spawn(async move { client.get("key-0").await });
-    let is_stuck = async || {
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        http_get(admin, "/healthz").await.is_some_and(|(code, _)| code == 503)
-    };
-    wait_until(Duration::from_secs(30), "/healthz still succeeds", is_stuck).await;
     let cause = "a disk read has made no progress for";
-    assert_says(&http_get(admin, "/healthz").await.unwrap().1, &[cause]);
-    let status = coterie(&["status", "--addr", &cluster.place(0).client.to_string()]).await;
-    assert_says(&status.out, &["UNAVAILABLE", cause]);
+    eventually(Duration::from_secs(30), async || {
+        let (code, why) = http_get(admin, "/healthz").await.unwrap_or_default();
+        ensure!(code == 503 && why.contains(cause), "/healthz: {code} {why}");
+        let status = coterie(&["status", "--addr", &cluster.address(0)]).await.out;
+        ensure!(status.contains("UNAVAILABLE") && status.contains(cause), "{status}");
+        Ok(())
+    })
+    .await;
     read.abort();
 }

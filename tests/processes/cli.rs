@@ -69,6 +69,7 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
     let all = cluster.addresses().join(",");
     let run = async |words: &[&str]| coterie(&[words, &["--addr", &first]].concat()).await;
     run(&["set", "key", "value"]).await.exits(0);
+    run(&["status", "--exit-when-healthy"]).await.exits(0);
     let said = coterie(&["status", "--addr", &all]).await.exits(0);
     assert_says(
         &said.out,

@@ -37,6 +37,17 @@ async fn status_until(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Valu
     .await
 }
 
+/// Like [`status_until`], for the view that another node serves on its admin port.
+async fn served_until(cluster: &Cluster, node: usize, holds: impl Fn(&Value) -> bool) {
+    eventually(WITHIN, async || {
+        let served: Value =
+            serde_json::from_str(&page(cluster, node, "/cluster/status").await).unwrap();
+        ensure!(holds(&served), "{served}");
+        Ok(())
+    })
+    .await;
+}
+
 fn is_healthy(status: &Value, nodes: usize) -> bool {
     status["fine"] == true && status["members"].as_array().is_some_and(|all| all.len() == nodes)
 }
@@ -61,9 +72,11 @@ async fn every_command_works_through_one_address() {
     succeeds(&cluster, "can-restart node-1").await;
     assert!(succeeds(&cluster, "repair").await.contains("repaired: 0 records"));
 
-    let served: Value = serde_json::from_str(&page(&cluster, 1, "/cluster/status").await).unwrap();
-    assert_eq!(served["summary"], "OK: all 3 nodes are healthy");
-    assert_eq!(served["members"][2]["build"]["feature_level"], served["feature_level"]);
+    served_until(&cluster, 1, |served| {
+        served["summary"] == "OK: all 3 nodes are healthy"
+            && served["members"][2]["build"]["feature_level"] == served["feature_level"]
+    })
+    .await;
 
     cluster.spawn(3);
     status_until(&cluster, |status| is_healthy(status, 4)).await;
@@ -77,11 +90,11 @@ async fn a_full_disk_counts_before_any_write_is_refused() {
     cluster.kill(2);
     cluster.place_mut(2).more.push_str("[storage]\nmin_free = \"1000TiB\"\n");
     cluster.start_nodes([2]).await;
-    let status = status_until(&cluster, |status| {
-        status["members"][0]["troubles"]
-            == serde_json::json!(["has a full disk (storage.min_free)"])
-    });
-    assert_eq!(status.await["under_replicated_partitions"], 64);
+    let full = serde_json::json!(["has a full disk (storage.min_free)"]);
+    status_until(&cluster, |status| {
+        status["members"][0]["troubles"] == full && status["under_replicated_partitions"] == 64
+    })
+    .await;
     assert!(run(&cluster, "can-restart node-1").await.exits(4).out.contains("has a full disk"));
 
     cluster.kill(1);
@@ -89,13 +102,13 @@ async fn a_full_disk_counts_before_any_write_is_refused() {
     let said = run(&cluster, "status").await.exits(4).out;
     assert!(said.starts_with("UNAVAILABLE: 0 under-replicated and 64 unavailable"), "{said}");
     assert_ne!(run(&cluster, "set k v --strict").await.code, Some(0));
-    let served: Value = serde_json::from_str(&page(&cluster, 2, "/cluster/status").await).unwrap();
-    assert_eq!(served["unavailable_partitions"], 64);
+    served_until(&cluster, 2, |served| served["unavailable_partitions"] == 64).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_at_the_address_of_a_dead_node_does_not_answer_for_it() {
     let mut cluster = Cluster::start(3).await;
+    status_until(&cluster, |status| is_healthy(status, 3)).await;
     succeeds(&cluster, "can-restart node-0").await;
     cluster.kill(2);
     // It has the same cluster name, node name and client address, as if from the same manifests.
@@ -210,9 +223,18 @@ async fn status_names_the_node_whose_clock_is_wrong() {
     // The node with the wrong clock is the one that is asked.
     let is_named = |status: &Value| status["summary"] == "DEGRADED: warnings on node-0";
     let answered = |status: &Value| status["members"][2]["says"]["ready"] == true;
-    let status = status_until(&cluster, |status| is_named(status) && answered(status)).await;
-    let skew = |row: usize| status["members"][row]["clock_skew_ms"].as_i64().unwrap();
-    assert!((skew(0) - 7_200_000).abs() < 3000 && skew(1).abs() < 3000, "{status}");
-    let said = coterie(&["status", "--addr", &cluster.address(1)]).await;
-    assert!(said.code == Some(4) && said.out.contains("ahead of the cluster's"), "{said:?}");
+    status_until(&cluster, |status| {
+        let has_skew = |row: usize, ms: i64| {
+            let skew = status["members"][row]["clock_skew_ms"].as_i64();
+            skew.is_some_and(|skew| (skew - ms).abs() < 3000)
+        };
+        is_named(status) && answered(status) && has_skew(0, 7_200_000) && has_skew(1, 0)
+    })
+    .await;
+    eventually(WITHIN, async || {
+        let said = coterie(&["status", "--addr", &cluster.address(1)]).await;
+        ensure!(said.code == Some(4) && said.out.contains("ahead of the cluster's"), "{said:?}");
+        Ok(())
+    })
+    .await;
 }

@@ -77,7 +77,8 @@ fn on_disk(data: &Path, node: &str, hint_for: Option<&str>) -> Option<String> {
 async fn agreed(cluster: &Cluster) -> Explained {
     eventually(PATIENCE, async || {
         let explained = explain(cluster, &[0, 1, 2]).await;
-        ensure!(explained.code == Some(0), "{}", explained.document);
+        let found = (explained.code, explained.verdict());
+        ensure!(found == (Some(0), "all 3 replicas agree"), "{}", explained.document);
         Ok(explained)
     })
     .await
@@ -96,7 +97,8 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
 
     set(&cluster, 0, "first").await;
     let first = agreed(&cluster).await;
-    assert_eq!(first.verdict(), "all 3 replicas agree");
+    // A hint left by a slow replica would be mistaken for that of the next write.
+    cluster.wait_without_hints().await;
 
     // Killed: nobody knows what it holds, and another keeps the write for it.
     cluster.kill(2);
@@ -142,7 +144,6 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     cluster.start_nodes([keeper]).await;
     cluster.wait_without_hints().await;
     let whole = agreed(&cluster).await;
-    assert_eq!(whole.verdict(), "all 3 replicas agree");
     cluster.kill_at_once(&[0, 1, 2]);
     for node in 0..3 {
         let place = cluster.place(node);

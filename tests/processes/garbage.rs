@@ -11,6 +11,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use bytes::{BufMut, BytesMut};
 use coterie::harness::load::Operation;
 use coterie::peers::frame::{self, PREAMBLE};
@@ -19,8 +20,8 @@ use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::cluster::{Cluster, http_get, until_logged};
-use crate::common::{PATIENCE, is_free, wait_until};
+use crate::cluster::{Cluster, http_get};
+use crate::common::{PATIENCE, eventually, is_free, wait_until};
 use crate::load::{Load, Running};
 use crate::process::memory_mib;
 
@@ -291,10 +292,14 @@ async fn a_node_under_garbage_on_every_port_stays_up_and_serves() {
     assert!(report["strangers_refused"].as_u64().unwrap() > 0, "strangers are counted: {report}");
     assert!(report["strangers"].as_array().unwrap().len() <= 64, "and bounded: {report}");
     let troubles = ["cannot decode a message from a peer", "closed the connection to a peer"];
-    let said = until_logged(&node, &troubles).await;
-    assert!(said.len() < 1 << 20, "garbage floods the log: {} bytes", said.len());
-    for trouble in troubles {
-        let mut lines = said.lines().filter(|line| line.contains(trouble));
-        assert!(lines.any(|line| line.contains("node-1")), "not told of node-1: {trouble}\n{said}");
-    }
+    eventually(PATIENCE, async || {
+        let said = node.log_text();
+        assert!(said.len() < 1 << 20, "garbage floods the log: {} bytes", said.len());
+        for trouble in troubles {
+            let is_it = |line: &str| line.contains(trouble) && line.contains("node-1");
+            ensure!(said.lines().any(is_it), "not told of node-1: {trouble}\n{said}");
+        }
+        Ok(())
+    })
+    .await;
 }

@@ -1,10 +1,11 @@
 //! Hints for a node that is dead through many writes to fewer keys: as many as there are keys,
 //! handed over once it is back. And their bound, on real disks.
 
+use anyhow::ensure;
 use coterie::client::{Client, Consistency, Options, SetEntry};
 
 use crate::cluster::{Cluster, http_get};
-use crate::common::{PATIENCE, assert_says, wait_until};
+use crate::common::{PATIENCE, assert_says, eventually, wait_until};
 use crate::process::coterie;
 
 /// Keys, and how often each is written while a home of all of them is dead.
@@ -92,10 +93,15 @@ async fn hints_beyond_their_bound_are_refused_and_the_bound_outlives_a_restart()
 
 /// A node's hints are within their bound, and close to it, by all that it says.
 async fn assert_full(cluster: &Cluster, node: usize) {
-    let counters = cluster.answer(node).await.counters.unwrap();
-    let (bytes, most) = (counters.hint_bytes, counters.hint_bytes_max);
-    assert_eq!(most, 2 << 10);
-    assert!(bytes <= most && bytes > most / 10 * 9, "{bytes} bytes of hints");
-    let (_, page) = http_get(cluster.place(node).admin, "/metrics").await.unwrap();
-    assert_says(&page, &["coterie_hints_max_bytes 2048", &format!("_held_bytes {bytes}")]);
+    eventually(PATIENCE, async || {
+        let counters = cluster.answer(node).await.counters.unwrap();
+        let (bytes, most) = (counters.hint_bytes, counters.hint_bytes_max);
+        assert!(most == 2 << 10 && bytes <= most, "{bytes} of {most} bytes of hints");
+        ensure!(bytes > most / 10 * 9, "{bytes} bytes of hints");
+        let (_, page) = http_get(cluster.place(node).admin, "/metrics").await.unwrap();
+        assert_says(&page, &["coterie_hints_max_bytes 2048"]);
+        ensure!(page.contains(&format!("_held_bytes {bytes}")), "not {bytes} bytes: {page}");
+        Ok(())
+    })
+    .await;
 }

@@ -68,7 +68,7 @@ async fn a_node_survives_a_closed_log_pipe_and_sighup() {
     until_ready(&place, WITHIN).await;
     process.signal(Signal::HUP).unwrap();
     assert_eq!(process.end_within(Duration::from_millis(500)).await, None);
-    assert!(dropped_lines(&place).await.unwrap() > 0);
+    wait_until(WITHIN, "no line was dropped", async || dropped_lines(&place).await > Some(0)).await;
     terminate(process).await;
 }
 

@@ -405,9 +405,14 @@ async fn counters_move_by_exactly_what_was_done() {
     exactly("failures", counter("coterie_failures_total"), 0.0);
     exactly("hints", counter("coterie_hints_written_total"), 0.0);
     // One node of three: each key's home, so each write is one commit here at least.
-    assert!(counter("coterie_commit_duration_seconds_count") >= 1.0);
-    assert!(counter("coterie_commit_changes_sum") >= 8.0);
-    assert!(counter("coterie_commit_synced_number") >= 1.0);
+    wait_until(SEEN_WITHIN, "the commits are not counted", async || {
+        let now = Scrape::of(&cluster, 0).await;
+        let counter = |name: &str| now.value(name) - before.value(name);
+        counter("coterie_commit_duration_seconds_count") >= 1.0
+            && counter("coterie_commit_changes_sum") >= 8.0
+            && counter("coterie_commit_synced_number") >= 1.0
+    })
+    .await;
     for direction in ["in", "out"] {
         for what in ["messages", "bytes"] {
             let series = format!("coterie_stream_{what}_total{{direction=\"{direction}\"}}");
@@ -568,7 +573,8 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
         #[cfg(target_os = "linux")]
         ("process_cpu_seconds_total", 0.0),
     ] {
-        assert!(scrape.value(series) >= least, "{series} is {}", scrape.value(series));
+        let is_reached = async || Scrape::of(&cluster, 0).await.value(series) >= least;
+        wait_until(SEEN_WITHIN, &format!("{series} is below {least}"), is_reached).await;
     }
     assert!(scrape.value("coterie_stuck").abs() < 0.5);
     assert!((scrape.value("coterie_members{state=\"alive\"}") - 3.0).abs() < 0.5);

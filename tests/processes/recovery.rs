@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::ensure;
 use coterie::client::{Consistency, WriteOptions};
 
 use crate::cluster::{Cluster, until_logged};
-use crate::common::{assert_says, eventually};
+use crate::common::eventually;
 use crate::process::{Signal, copy_folder, coterie};
 
-/// Waits until the first line of `status` has this text, and returns that line.
-async fn summary_with(cluster: &Cluster, node: usize, text: &str) -> String {
+/// Waits until the first line of `status` has all of `parts`.
+async fn summary_with(cluster: &Cluster, node: usize, parts: &[&str]) {
     eventually(Duration::from_secs(60), async || {
         let said = coterie(&["status", "--addr", &cluster.address(node)]).await;
-        let line = said.out.lines().next().filter(|line| line.contains(text));
-        line.map(str::to_owned).ok_or_else(|| anyhow!("{said:?}"))
+        let line = said.out.lines().next().unwrap_or_default();
+        ensure!(parts.iter().all(|part| line.contains(part)), "expected {parts:?}: {said:?}");
+        Ok(())
     })
-    .await
+    .await;
 }
 
 async fn write_keys(cluster: &Cluster, prefix: &str) {
@@ -44,8 +45,8 @@ async fn a_start_on_an_unmounted_volume_does_not_fence_the_only_copy() {
     std::fs::rename(&data, &volume).unwrap();
     cluster.spawn(1);
     let way_out = format!("recovery.accept_loss={old}");
-    let summary = summary_with(&cluster, 0, &way_out).await;
-    assert_says(&summary, &["UNAVAILABLE", "node-1", "Mount the original volume"]);
+    let parts = ["UNAVAILABLE", "node-1", "Mount the original volume", &way_out];
+    summary_with(&cluster, 0, &parts).await;
     until_logged(cluster.place(1), &[&way_out]).await;
 
     cluster.kill(1);
@@ -58,7 +59,7 @@ async fn a_start_on_an_unmounted_volume_does_not_fence_the_only_copy() {
     std::fs::remove_dir_all(&data).unwrap();
     cluster.place_mut(1).more = format!("partitions = 64\n[recovery]\naccept_loss = [\"{old}\"]\n");
     cluster.spawn(1);
-    summary_with(&cluster, 0, "OK").await;
+    summary_with(&cluster, 0, &["OK"]).await;
     assert!((1..30).contains(&count_keys(&cluster).await));
 }
 
@@ -83,15 +84,16 @@ async fn a_cluster_restored_from_snapshots_of_different_times_resumes_with_conse
         cluster.spawn(node);
     }
     // Until the restarted nodes have connected, each knows only of itself.
-    let summary = summary_with(&cluster, 2, "rolled back or empty: node-0, node-1").await;
-    assert_says(&summary, &["UNAVAILABLE", "was rolled back", "recovery.accept_rollback=true"]);
+    let both = "rolled back or empty: node-0, node-1";
+    let parts = ["UNAVAILABLE", both, "was rolled back", "recovery.accept_rollback=true"];
+    summary_with(&cluster, 2, &parts).await;
 
     for node in 0..3 {
         cluster.kill(node);
         cluster.place_mut(node).more.push_str("[recovery]\naccept_rollback = true\n");
         cluster.spawn(node);
     }
-    summary_with(&cluster, 2, "OK").await;
+    summary_with(&cluster, 2, &["OK"]).await;
     assert_eq!(count_keys(&cluster).await, 90);
     write_keys(&cluster, "after-").await;
 }

@@ -63,7 +63,9 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
         })
         .await;
     cluster.kill(1);
-    cluster.until(0, "known to wait for node-1", |status| waits_for(status, "node-1")).await;
+    for node in [0, 2] {
+        cluster.until(node, "waiting for node-1", |status| waits_for(status, "node-1")).await;
+    }
     let said = type_at(&cluster, &[0, 2], "status").await;
     assert_eq!(said.code, Some(4), "the ring is changing, and a node is down");
     assert_says(&said.out, &["Ring change from version 1 to 2", "start node-1;", "unreachable"]);
@@ -174,12 +176,11 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     assert!(said.err.contains("coterie decommission node-3"), "{}", said.err);
     let old = cluster.answer(3).await.node_id;
     cluster.kill(3);
-    cluster
-        .until(0, "known to be away", |status| {
-            let away = |name: &str| status.members.iter().any(|m| m.name == name && !m.reachable);
-            away("node-3")
-        })
-        .await;
+    let is_away =
+        |status: &StatusResponse| status.members.iter().any(|m| m.name == "node-3" && !m.reachable);
+    for node in 0..3 {
+        cluster.until(node, "aware that node-3 is away", is_away).await;
+    }
     let said = type_at(&cluster, &[0, 1, 2], "decommission node-3").await;
     assert_eq!(said.code, Some(1), "it cannot hand over: {}", said.err);
     let line = "remove node-3 --force --wait --timeout 60s";

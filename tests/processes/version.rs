@@ -1,8 +1,10 @@
 //! Every place that names a build shows the same version and commit.
 
+use anyhow::ensure;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, http_get};
+use crate::common::{PATIENCE, eventually};
 use crate::process::coterie;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -17,12 +19,15 @@ async fn the_flag_status_and_the_console_show_the_version_and_the_commit() {
 
     let cluster = Cluster::start(3).await;
     let status = ["status", "--exit-when-healthy", "--addr", &cluster.addresses()[0]];
-    let text = coterie(&status).await.exits(0).out;
-    assert_eq!(text.matches(&label).count(), 3, "{text}");
-
     let admin = cluster.place(1).admin;
-    let (_, console) = http_get(admin, "/ui/api/state").await.unwrap();
-    assert_eq!(console.matches(&label).count(), 3, "{console}");
+    eventually(PATIENCE, async || {
+        let (_, console) = http_get(admin, "/ui/api/state").await.unwrap();
+        for text in [console, coterie(&status).await.exits(0).out] {
+            ensure!(text.matches(&label).count() == 3, "{text}");
+        }
+        Ok(())
+    })
+    .await;
 
     let (_, served) = http_get(admin, "/cluster/status").await.unwrap();
     for json in [served, coterie(&[&status[..], &["-o", "json"]].concat()).await.out] {

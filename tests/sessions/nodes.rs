@@ -17,6 +17,7 @@ const NO_EARLY_HINTS: &str = "[timeouts]\nreplica = \"5s\"\n";
 async fn a_whole_cluster_is_fine() {
     let mut cluster = Cluster::start(3).await;
     let mut session = Session::of(&cluster);
+    session.until("coterie status").await;
     for line in [
         "coterie status",
         "coterie status -o json",
@@ -66,6 +67,7 @@ async fn who_owns_what_and_who_holds_what() {
 async fn what_a_change_would_come_to() {
     let mut cluster = Cluster::start(3).await;
     let mut session = Session::of(&cluster);
+    session.until("coterie status").await;
     for line in [
         "coterie plan --join node-3",
         "coterie plan --join node-3 -o json",

@@ -1,8 +1,10 @@
 //! The Redis port during restarts, with a full disk, and without a majority.
 
+use anyhow::ensure;
+
 use super::{CLOSED, LONG, address, connect, open_port, start};
 use crate::cluster::{Cluster, http_get, until_logged};
-use crate::common::wait_until;
+use crate::common::{eventually, wait_until};
 use crate::process::Signal;
 use crate::turn;
 
@@ -103,9 +105,15 @@ async fn a_pod_outlives_sigterm_during_a_rebuild_and_the_last_one_drops_its_clie
     cluster.kill(0);
     std::fs::remove_dir_all(&cluster.place(0).data).unwrap();
     cluster.start_nodes([0]).await;
-    let (code, why) = http_get(cluster.place(0).admin, "/servingz?strict").await.unwrap();
-    assert!(code == 503 && why.contains("being rebuilt"), "{code} {why}");
-    assert_eq!(http_get(cluster.place(0).admin, "/servingz").await.unwrap().0, 200);
+    let admin = cluster.place(0).admin;
+    eventually(LONG, async || {
+        let (code, why) = http_get(admin, "/servingz?strict").await.unwrap();
+        assert_eq!(code, 503, "{why}");
+        let serving = http_get(admin, "/servingz").await.unwrap();
+        ensure!(why.contains("being rebuilt") && serving.0 == 200, "{why} {serving:?}");
+        Ok(())
+    })
+    .await;
 
     cluster.signal(2, Signal::TERM);
     until_logged(cluster.place(2), &["until node-0 is rebuilt"]).await;
