@@ -127,11 +127,11 @@ async fn a_collector_that_is_down_is_spoken_of_once_and_missed_by_no_request() {
     let said = |cluster: &Cluster, node: usize, what: &str| {
         cluster.place(node).log_text().lines().filter(|line| line.contains(what)).count()
     };
-    wait_until(SEEN_WITHIN, "nobody says that the collector is down", async || {
+    while began.elapsed() < DOWN_FOR {
         client.set("key", "value").await.unwrap();
-        began.elapsed() >= DOWN_FOR && (0..3).all(|node| said(&cluster, node, LOST) > 0)
-    })
-    .await;
+    }
+    let have_logged = async || (0..3).all(|node| said(&cluster, node, LOST) > 0);
+    wait_until(SEEN_WITHIN, "nobody says that the collector is down", have_logged).await;
     let collector = Collector::start_at(at).await;
     when_sent(&cluster, &collector, 2).await;
 

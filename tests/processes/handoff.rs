@@ -97,7 +97,7 @@ async fn assert_full(cluster: &Cluster, node: usize) {
         let counters = cluster.answer(node).await.counters.unwrap();
         let (bytes, most) = (counters.hint_bytes, counters.hint_bytes_max);
         assert!(most == 2 << 10 && bytes <= most, "{bytes} of {most} bytes of hints");
-        ensure!(bytes > most / 10 * 9, "{bytes} bytes of hints");
+        assert!(bytes > most / 10 * 9, "{bytes} bytes of hints");
         let (_, page) = http_get(cluster.place(node).admin, "/metrics").await.unwrap();
         assert_says(&page, &["coterie_hints_max_bytes 2048"]);
         ensure!(page.contains(&format!("_held_bytes {bytes}")), "not {bytes} bytes: {page}");

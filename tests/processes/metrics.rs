@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::cluster::{Cluster, folder, http_get};
-use crate::common::{eventually, wait_until};
+use crate::common::{PATIENCE, eventually, wait_until};
 use crate::process::{PROGRAM, Signal};
 
 /// What is seen of a cluster's changes is seen within this.
@@ -187,7 +187,7 @@ impl Scrape {
 
     /// Scrapes a node until a series has a value.
     async fn until(cluster: &Cluster, node: usize, series: &str, expected: u32) {
-        eventually(SEEN_WITHIN, async || {
+        eventually(PATIENCE, async || {
             let scrape = Self::of(cluster, node).await;
             ensure!(scrape.is(series, expected), "{series} is {}", scrape.value(series));
             Ok(())
