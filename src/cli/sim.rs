@@ -77,7 +77,7 @@ pub struct SimArgs {
     #[arg(long, group = "preset")]
     keys: bool,
     /// Check the verdicts of `status` and `can-restart` in settled states with faults
-    #[arg(long, group = "preset", conflicts_with = "story")]
+    #[arg(long, group = "preset", conflicts_with_all = ["story", "ops"])]
     verdict: bool,
     /// Run only clients of registers, and check that their histories are linearizable
     #[arg(long, group = "preset", conflicts_with = "story")]
@@ -127,6 +127,7 @@ struct WithTotals<T> {
 struct PresetDocument {
     seeds: u64,
     covered: Counters,
+    sequential: sim::Judged,
     #[serde(flatten)]
     registers: Counters,
     faults: Counters,
@@ -300,9 +301,9 @@ impl PresetDocument {
             failures.insert(seed, format!("{violation} ({})", report.plan));
             shrunk.insert(seed, format!("coterie sim {flag}{story} --seed {seed}{limits} --trace"));
         }
-        let (Totals { covered, registers, .. }, faults) =
+        let (Totals { covered, sequential, registers, .. }, faults) =
             (totals, CountsDocument::of(stats).faults);
-        Self { seeds, covered, registers, faults, failures, shrunk, trace }
+        Self { seeds, covered, sequential, registers, faults, failures, shrunk, trace }
     }
 
     fn print(&self, args: &SimArgs) -> anyhow::Result<()> {
@@ -316,6 +317,8 @@ impl PresetDocument {
         }
         if args.registers {
             term::line(calls(&self.registers))?;
+        } else if args.keys {
+            term::line(self.sequential)?;
         }
         for (seed, failure) in &self.failures {
             term::line(format_args!("seed {seed}: {failure}\n  {}", self.shrunk[seed]))?;

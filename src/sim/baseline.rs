@@ -6,8 +6,9 @@ use super::presets::run;
 use super::{Preset, RunConfig, Story};
 
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/trace-hashes.txt");
-const RUNS: [(Preset, Option<Story>, u64); 7] = [
-    (Preset::Mixed, None, 24),
+const RUNS: [(Preset, Option<Story>, u64); 8] = [
+    (Preset::Keys, None, 4),
+    (Preset::Mixed, None, 20),
     (Preset::Mixed, Some(Story::RingChanges), 6),
     (Preset::Mixed, Some(Story::Riak1754), 1),
     (Preset::Registers, None, 6),

@@ -75,8 +75,7 @@ impl Search<'_> {
         for nodes in NODES_MIN..all {
             if self.fails(Limits { nodes: Some(nodes), ..self.best.limits.clone() }) {
                 // N may need more of them.
-                let left = self.best.size.nodes;
-                self.best.limits.nodes = Some(left).filter(|left| *left < all);
+                self.best.limits.nodes = Some(nodes).filter(|_| self.best.size.nodes < all);
                 return;
             }
         }

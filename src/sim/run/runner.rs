@@ -5,7 +5,7 @@
 //!            until everybody is tired      late    bounded        bounded        bounded
 //! ```
 //!
-//! If the run has register clients, their recovery is checked first, right after the healing.
+//! Registers must recover before the replicas agree.
 //! All times below are the nodes' own; in most worlds they live at twenty times the world's
 //! pace, so that a run of six hundred of their seconds takes thirty of the world's.
 
@@ -92,10 +92,13 @@ impl Script for Runner {
             self.world.kill(0);
         }
         self.world.heal();
-        self.workload.stopped = true;
+        let has_keys = !std::mem::replace(&mut self.workload.stopped, true);
         let late = self.world.network.last_arrival().max(self.world.time);
+        // Each wait gives the next one more time, so the run's main workload goes first.
+        let drained = has_keys.then(|| self.drain(late));
         let recovered = self.recover_registers();
-        self.recover_keys(late);
+        let drained = drained.unwrap_or_else(|| self.drain(late));
+        self.recover_keys(drained, options);
         if !self.exhausted {
             self.judge(totals);
         }
@@ -174,18 +177,21 @@ impl Runner {
         Err("registers are still reported as lagging after healing".to_owned())
     }
 
-    /// `late` is when the last message from before the healing arrives.
-    fn recover_keys(&mut self, late: Time) {
+    /// Whether hints, rebuilds and ring changes end in time. The last delayed message arrives at `late`.
+    fn drain(&mut self, late: Time) -> bool {
         self.until(late + self.world.paced(LATE), |_| false);
-        let drained = self.until(late + self.world.paced(DRAIN_MAX), |runner| {
+        self.until(late + self.world.paced(DRAIN_MAX), |runner| {
             let world = &runner.world;
             world.hints_left() == 0 && world.partitions_lost() == 0 && world.is_ring_still()
-        });
+        })
+    }
+
+    fn recover_keys(&mut self, drained: bool, options: &RunConfig) {
         if self.exhausted {
             return;
         }
         if drained {
-            self.agree();
+            self.agree(options);
         } else {
             self.violate_hints("after healing");
         }
@@ -197,7 +203,7 @@ impl Runner {
     }
 
     /// Homes come to agree without a reader's help; in some worlds, the next round is seen to find nothing to do.
-    fn agree(&mut self) {
+    fn agree(&mut self, options: &RunConfig) {
         let until = self.world.time + self.world.paced(AGREE_MAX);
         let divergent = |runner: &Self| runner.world.divergent(&runner.workload.keys);
         if !self.until(until, |runner| divergent(runner).is_none()) {
@@ -206,8 +212,9 @@ impl Runner {
             return self.world.observer.violate(Check::C6, self.world.time, what);
         }
         // The count of exchanged records includes registers, which have not been compared here.
-        if !self.world.config.seed.is_multiple_of(IDLE_ROUND_EVERY)
-            || !self.world.history.registers.is_empty()
+        // Few mixed runs have none.
+        let every = if options.preset == Preset::Mixed { 1 } else { IDLE_ROUND_EVERY };
+        if !self.world.config.seed.is_multiple_of(every) || !self.world.history.registers.is_empty()
         {
             return;
         }
