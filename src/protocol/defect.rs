@@ -154,6 +154,10 @@ seeded_defects! {
     FreeByLocalClock,
     /// A node uses its own wall clock instead of the cluster time, in both key spaces.
     TrustLocalClock,
+    /// Members that have not been heard hardly count, so a minority that starts first confirms the time.
+    MinorityConfirmsTime,
+    /// A coordinator or proposer ignores the time in its replicas' answers.
+    IgnorePeerTime,
     /// A vote still counts after its replica has reported a loss.
     LossNoticeIgnored,
     /// A node that is known to be slow is used like any other.

@@ -27,6 +27,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::FoundWithoutAll | SeededDefect::RetireEarly | SeededDefect::BareTrackers => {
             &[M]
         }
+        SeededDefect::MinorityConfirmsTime | SeededDefect::IgnorePeerTime => &[C1],
         SeededDefect::LagRecent => &[C4, C8, R, D4],
         SeededDefect::DeleteChangedHint
         | SeededDefect::DropHintBeforeAck
@@ -92,7 +93,10 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 9] = [
 fn hunt(defect: SeededDefect) -> Option<(u64, Vec<Check>)> {
     // What a transfer leaves behind is healed by reads and comparisons before many of the random clients miss it.
     let story = (defect == SeededDefect::SyncEarly).then_some(Story::Riak1754);
-    let options = RunConfig { story, ..RunConfig::of(Preset::Keys, Some(defect)) };
+    let needs_ttls =
+        matches!(defect, SeededDefect::MinorityConfirmsTime | SeededDefect::IgnorePeerTime);
+    let preset = if needs_ttls { Preset::Mixed } else { Preset::Keys };
+    let options = RunConfig { story, ..RunConfig::of(preset, Some(defect)) };
     let first = KNOWN_SEEDS.iter().find(|known| known.0 == defect).map_or(0, |known| known.1);
     (first..BUDGET).chain(0..first).find_map(|seed| {
         let violations = run(seed, &options).0.violations;

@@ -17,6 +17,7 @@ use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
+use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::expiry::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::quorum::majority;
@@ -79,6 +80,7 @@ struct Poll {
 
 pub(crate) struct Clocks {
     pub(crate) probes: Probes,
+    pub(crate) defects: Defects,
     skew_ms_max: u64,
     published: ExpiryClock,
     verdict: Verdict,
@@ -101,6 +103,7 @@ impl Clocks {
     pub(crate) fn new(skew_ms_max: u64) -> Self {
         Self {
             probes: Probes::default(),
+            defects: Defects::default(),
             skew_ms_max,
             published: ExpiryClock::Unverified,
             verdict: Verdict::Agrees,
@@ -153,7 +156,10 @@ impl Clocks {
         peers: &Peers,
         cluster: &Cluster,
     ) -> Option<ExpiryClock> {
-        let (members, before) = (Members::collect(env, peers, cluster), self.published);
+        let (mut members, before) = (Members::collect(env, peers, cluster), self.published);
+        if self.defects.has(SeededDefect::MinorityConfirmsTime) {
+            members.count = members.count.min(members.heard.len() + 2);
+        }
         let clock = self.compare(env.now, &members);
         if self.wants_probe
             && members.connected().next().is_some()

@@ -94,6 +94,7 @@ impl Control {
     pub(crate) fn seed_defect(&mut self, defect: crate::protocol::defect::SeededDefect) {
         self.bootstrap.seed_defect(defect);
         self.topology.seed_defect(defect);
+        self.clocks.defects.insert(defect);
     }
 
     fn restore(&mut self, durable: Vec<(Bytes, Bytes)>) -> Result<(), ControlError> {

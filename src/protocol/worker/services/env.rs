@@ -197,7 +197,7 @@ impl Env {
 
     /// Notes the time in a replica's answer.
     pub fn on_peer_time(&mut self, time: Option<Wall>) {
-        if let Some(time) = time {
+        if let Some(time) = time.filter(|_| !self.has(SeededDefect::IgnorePeerTime)) {
             self.peer_time.on_answer(time, self.now);
         }
     }
