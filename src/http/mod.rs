@@ -76,8 +76,8 @@ pub(crate) async fn serve_to<B: NodeApi>(
         shutdown.await;
         drop(stopping);
     };
-    let router = routes(backend).layer(middleware::from_fn_with_state(hosts, hosts::check));
-    let service = router.into_make_service_with_connect_info::<Origin>();
+    let checked = routes(backend).layer(middleware::from_fn_with_state(hosts, hosts::check));
+    let service = checked.into_make_service_with_connect_info::<Origin>();
     let server = axum::serve(incoming, service).with_graceful_shutdown(signal);
     let give_up = async {
         // It ends when `stopping` is dropped: nothing is ever sent.

@@ -76,7 +76,9 @@ fn every_defect_is_hunted_or_has_a_schedule() {
 
 /// Where the search for a rare defect starts, to save time. It wraps around, so a stale seed cannot
 /// fail the test. Run the test with `--nocapture` to see the current ones.
-const KNOWN_SEEDS: [(SeededDefect, u64); 9] = [
+const KNOWN_SEEDS: [(SeededDefect, u64); 11] = [
+    (SeededDefect::IgnorePeerTime, 65),
+    (SeededDefect::MinorityConfirmsTime, 173),
     (SeededDefect::BareTrackers, 29),
     (SeededDefect::CountRebuilding, 213),
     (SeededDefect::KeepActorAfterLoss, 36),

@@ -233,7 +233,7 @@ fn an_old_build_that_joins_afterwards_is_refused_and_both_sides_log_why() {
     assert!(world.control(joiner).not_ready().is_some());
     assert!(world.nodes[joiner].view.is_none());
     for index in [joiner, 0] {
-        assert!(world.has_logged(index, "requires feature level 4"), "node {index}");
+        assert!(world.has_logged(index, "requires feature level 5"), "node {index}");
     }
     assert_eq!(world.report(0).members.len(), 3);
     restart_as(&mut world, joiner, Build::Current);
@@ -248,7 +248,7 @@ fn an_old_build_that_replaces_a_disk_afterwards_is_refused() {
     restart_as(&mut world, 2, Build::First);
     world.run_ms(SETTLE_MS);
     assert!(world.control(2).not_ready().is_some());
-    assert!(world.has_logged(2, "requires feature level 4"), "{:?}", world.nodes[2].log);
+    assert!(world.has_logged(2, "requires feature level 5"), "{:?}", world.nodes[2].log);
     assert!(world.report(0).admissions.is_empty());
     restart_as(&mut world, 2, Build::Current);
     assert_reaches(&mut world, &[NEWEST; 3]);
@@ -342,14 +342,14 @@ fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
     assert_eq!(levels(&world), [NEWEST + 1; 3]);
     let joiner = join(&mut world, Build::Current);
     world.run_ms(SETTLE_MS);
-    let why = "the cluster is at feature level 5, but this build supports only levels up to 4";
+    let why = "the cluster is at feature level 6, but this build supports only levels up to 5";
     assert!(world.control(joiner).not_ready().unwrap().contains(why));
     assert_eq!(world.nodes[joiner].log.iter().filter(|line| line.contains(why)).count(), 1);
     assert_eq!(stored_steps(&world.nodes[joiner].disk), None);
 
     restart_as(&mut world, 2, Build::Current);
     let error = world.nodes[2].error.as_ref().unwrap().to_string();
-    assert!(error.contains("the data directory is at feature level 5"), "{error}");
+    assert!(error.contains("the data directory is at feature level 6"), "{error}");
 }
 
 #[test]
