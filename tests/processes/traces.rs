@@ -71,6 +71,11 @@ async fn prompt_cluster(collector: &Collector, nodes: u16, more: &str) -> Cluste
     cluster.run().await
 }
 
+/// A busy machine can make peers look distant. A smaller value would then be offered, with other spans.
+fn never_offered() -> String {
+    "v".repeat(65 << 10)
+}
+
 fn node_name(span: &Told) -> &str {
     value_of(&span.resource, "coterie.node.name").unwrap()
 }
@@ -102,7 +107,7 @@ async fn a_write_is_one_tree_of_spans_over_all_nodes() {
     let client = cluster.client_of(0);
     client.set("untraced", "value").await.unwrap();
     let caller = Caller::sampled(7 << 64 | 1);
-    client.set(KEY, "value").with_context(caller.context()).await.unwrap();
+    client.set(KEY, never_offered()).with_context(caller.context()).await.unwrap();
 
     let mut ids = BTreeSet::new();
     for node in 0..3 {
@@ -247,7 +252,7 @@ async fn a_replayed_hint_is_linked_to_its_write() {
     let client = cluster.client_of(0);
     cluster.kill(2);
     let caller = Caller::sampled(7 << 64 | 3);
-    client.set(KEY, "value").with_context(caller.context()).await.unwrap();
+    client.set(KEY, never_offered()).with_context(caller.context()).await.unwrap();
     cluster.spawn(2);
     cluster.wait_without_hints().await;
 
@@ -289,7 +294,7 @@ async fn a_frozen_replicas_span_ends_at_the_requests_timeout() {
     client.set("connect", "value").await.unwrap();
     cluster.signal(2, Signal::STOP);
     let caller = Caller::sampled(7 << 64 | 5);
-    client.set(KEY, "value").with_context(caller.context()).await.unwrap();
+    client.set(KEY, never_offered()).with_context(caller.context()).await.unwrap();
 
     collector
         .expect(|spans| {
@@ -317,7 +322,7 @@ async fn a_killed_replicas_span_ends_when_its_stream_breaks() {
     // Frozen first, so that the write is certainly unanswered when the node dies.
     cluster.signal(2, Signal::STOP);
     let caller = Caller::sampled(7 << 64 | 6);
-    client.set(KEY, "value").with_context(caller.context()).await.unwrap();
+    client.set(KEY, never_offered()).with_context(caller.context()).await.unwrap();
     cluster.kill(2);
 
     let ended = |spans: &[Told]| write_to_node_2(&caller.of(spans)).is_some();
