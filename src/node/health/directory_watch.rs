@@ -129,9 +129,9 @@ fn report(lost: &Lost, ending: &Ending) {
          other replicas"
     );
     if ending.has_failed() {
-        tracing::error!(target: LOG_TARGET, "{reason}")
+        tracing::error!(target: LOG_TARGET, "{reason}");
     } else {
-        ending.fail(reason)
+        ending.fail(reason);
     }
 }
 

@@ -6,6 +6,7 @@ use crate::types::NodeId;
 const LOG_TARGET: &str = "coterie::node::events";
 
 /// Logs one event. `name_of` gives the name of a peer.
+#[expect(clippy::too_many_lines, reason = "one arm for each event")]
 pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
     match event {
         WorkerEvent::RecordLost(partition, key) => {

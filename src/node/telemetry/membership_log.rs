@@ -156,11 +156,11 @@ fn log(name: &NodeName, change: Change) {
     let peer = name.as_str();
     match change {
         Change::Joined => {
-            tracing::info!(target: LOG_TARGET, peer, "member {peer} joined the cluster")
+            tracing::info!(target: LOG_TARGET, peer, "member {peer} joined the cluster");
         }
         Change::Left => tracing::info!(target: LOG_TARGET, peer, "member {peer} left the cluster"),
         Change::Replaced => {
-            tracing::info!(target: LOG_TARGET, peer, "member {peer} has a new node ID")
+            tracing::info!(target: LOG_TARGET, peer, "member {peer} has a new node ID");
         }
         Change::Down => tracing::warn!(target: LOG_TARGET, peer, "member {peer} is down"),
         Change::Back => tracing::info!(target: LOG_TARGET, peer, "member {peer} is back up"),

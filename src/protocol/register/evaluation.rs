@@ -41,6 +41,7 @@ pub struct Stamps {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Evaluation {
     /// The state after the operations that have a result.
     pub(crate) state: State,

@@ -130,7 +130,7 @@ impl PutRequest {
         let mut known = Known::default();
         match &mut self.stage {
             Stage::Loading(Next::Apply(it)) if it.known.offer.is_some() => {
-                known = mem::take(&mut it.known)
+                known = mem::take(&mut it.known);
             }
             _ => self.round = cx.gc.own_round(self.route.partition),
         }
