@@ -5,8 +5,8 @@ use bytes::Bytes;
 use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::message::{
     Body, CallId, Header, OpenSession, Packet, Pass, PassAnswer, PeerMessage, PlacementTag,
-    ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest, RoundMessage, ScanAnswer, ScanRequest,
-    Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
+    ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest, RegisterMessage, RoundMessage, ScanAnswer,
+    ScanRequest, Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
 use crate::protocol::scan::ScanFilter;
 use crate::types::{CommitNumber, NodeId, Partition, RoundNumber, TraceContext};
@@ -125,6 +125,7 @@ impl DataMessage {
             ],
             PeerMessage::ReadReply(a, b, c, _) => Self::ReadReply(a, b, c),
             PeerMessage::Pass(pass) => Self::Pass(*pass),
+            PeerMessage::Register(RegisterMessage::Session(session, _)) => Self::Session(session),
             PeerMessage::Limited(_, message) => return Self::of(*message),
             PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |

@@ -12,7 +12,7 @@
 use super::fields::{
     decode_key, decode_sealed, encode_sealed, list, option, tag_with_time, time_if,
 };
-use super::{CallId, PlacementTag};
+use super::{CallId, PlacementTag, Session};
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Sealed;
@@ -21,7 +21,7 @@ use crate::protocol::register::{
     RegisterResult, Request, Status,
 };
 use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Mono, NodeId, RoundNumber, Stamp, Wall};
+use crate::types::{Boot, Mono, NodeId, RoundNumber, Stamp, Wall};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
@@ -30,11 +30,15 @@ const LIMITED_FORWARD: u8 = 17;
 const OVERSIZED: u8 = 18;
 const CONFIRMING_FORWARD: u8 = 19;
 const IN_USE: u8 = 20;
+/// This is sent from feature level 5.
+const SESSION: u8 = 21;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterMessage {
     Forward(Forward),
     Reply(CallId, RegisterResult),
+    /// Replaces `PeerMessage::Session`, and adds the sender's cluster time.
+    Session(Session, Wall),
     /// The sender takes no requests in this lane now. The receiver must open a new session.
     SessionClosed,
     /// The sender does not know the session of a forward. It has run for this many microseconds.
@@ -216,6 +220,12 @@ impl RegisterMessage {
                 out.put_u8(FIRST_TAG + IN_USE);
                 out.bool(*wants_echo);
             }
+            Self::Session(it, time) => {
+                out.put_u8(FIRST_TAG + SESSION);
+                [it.boot.0, it.nonce, it.now.0, time.0]
+                    .into_iter()
+                    .for_each(|it| out.put_u64_le(it));
+            }
             Self::SessionClosed => out.put_u8(FIRST_TAG + 5),
             Self::UnknownSession(call, uptime) => {
                 begin(6, call);
@@ -236,6 +246,10 @@ impl RegisterMessage {
                 forward.confirmation = Some(Box::new(Confirmation { promise, placement }));
                 Self::Forward(forward)
             }
+            SESSION => Self::Session(
+                Session { boot: Boot(r.u64()?), nonce: r.u64()?, now: Mono(r.u64()?) },
+                Wall(r.u64()?),
+            ),
             IN_USE => Self::InUse { wants_echo: r.bool()? },
             OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
             1 => {
@@ -539,6 +553,10 @@ mod tests {
             .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
             .chain(votes.map(|it| RegisterMessage::Vote(call, Disk::Faulty, it)))
             .chain(results.map(|it| RegisterMessage::Reply(call, it)))
+            .chain([RegisterMessage::Session(
+                Session { boot: Boot(1), nonce: 2, now: Mono(3) },
+                Wall(4),
+            )])
             .chain([RegisterMessage::InUse { wants_echo: true }])
             .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])
             .collect()

@@ -373,3 +373,27 @@ fn a_paused_machine_shortens_no_ttl_on_any_path_of_a_write() {
         assert!((27_900..29_000).contains(&ttl_ms), "{path}: {ttl_ms} ms");
     }
 }
+
+#[test]
+fn a_paused_proposer_starts_no_write_that_was_settled_meanwhile() {
+    for (paused, via) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let mut s = Scenario::new(3);
+        let names = ["{t}a", "{t}b", "{t}c"];
+        assert_eq!(lock(&mut s, via, "{t}", 1), Some(true));
+        s.run(10);
+        s.pause(paused);
+        s.world.nodes[paused].clock.freeze(s.world.time);
+        for name in names {
+            let request = Request::new(
+                RegisterKey::new(name.as_bytes()).unwrap(),
+                Operation::Write(Write::Delete, None),
+            );
+            s.world.call_register(via, request, 5 * SECOND);
+        }
+        s.run(10_000);
+        assert_eq!(names.map(|name| lock(&mut s, via, name, HOUR_MS)), [Some(true); 3]);
+        s.resume(paused);
+        s.run(NOTICE_MS);
+        assert_eq!(names.map(|name| lock(&mut s, via, name, 1)), [Some(false); 3], "node {paused}");
+    }
+}

@@ -44,6 +44,11 @@ fn one_sick_node_hurts_no_more_than_a_dead_one() {
 }
 
 #[test]
+fn a_forwarded_write_does_not_outlast_its_deadline_in_a_paused_machine() {
+    assert_hold(2141..2142, Preset::Sick);
+}
+
+#[test]
 fn a_slow_node_that_keeps_its_work_is_caught() {
     assert_caught(0..20, Preset::Sick, SeededDefect::SlowNodeKeepsWork, "with the node dead");
 }

@@ -94,6 +94,8 @@ fn part(message: &RegisterMessage) -> Part {
             Part::Answer(*call, matches!(vote, Vote::Granted(_) | Vote::Deferred(_)))
         }
         RegisterMessage::UnknownSession(call, _) => Part::Answer(*call, false),
-        RegisterMessage::SessionClosed | RegisterMessage::InUse { .. } => Part::Other,
+        RegisterMessage::Session(..)
+        | RegisterMessage::SessionClosed
+        | RegisterMessage::InUse { .. } => Part::Other,
     }
 }

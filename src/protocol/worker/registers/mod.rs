@@ -15,6 +15,7 @@ mod accepts;
 mod batch;
 mod contact;
 mod disks;
+mod lost_time;
 mod proposer;
 mod reads;
 mod round;
@@ -97,6 +98,11 @@ impl Registers {
             RegisterMessage::UnknownSession(call, uptime) => {
                 router.on_unknown_session(sender, call, uptime, proposer, cx);
             }
+            RegisterMessage::Session(session, time) => {
+                cx.env.on_peer_time(Some(time));
+                router.check_lost_time(proposer, cx);
+                router.on_session(sender.from, partition.lane(), session, proposer, cx);
+            }
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
             }
@@ -128,8 +134,9 @@ impl Registers {
                 }
             }
             RegisterMessage::Vote(call, disk, vote) => {
-                if let Vote::Granted(grant) = &vote {
-                    cx.env.on_peer_time(grant.time);
+                if let Vote::Granted(Grant { time: time @ Some(_), .. }) = &vote {
+                    cx.env.on_peer_time(*time);
+                    router.check_lost_time(proposer, cx);
                 }
                 accepts.on_vote(call, sender.from, &vote, cx);
                 proposer.disks.on_report(sender.from, disk);
@@ -147,10 +154,16 @@ impl Registers {
         open: OpenSession,
         cx: &mut Context,
     ) {
-        match self.router.issue_session(from, partition, open, cx) {
-            Some(session) => cx.env.send(from, partition, None, PeerMessage::Session(session)),
-            None => cx.env.send_register(from, partition, None, RegisterMessage::SessionClosed),
-        }
+        self.router.check_lost_time(&mut self.proposer, cx);
+        let session = self.router.issue_session(from, partition, open, cx);
+        let answer = match (session, cx.env.time_for_peer()) {
+            (Some(session), Some(time)) => {
+                PeerMessage::Register(RegisterMessage::Session(session, time))
+            }
+            (Some(session), None) => PeerMessage::Session(session),
+            (None, _) => PeerMessage::Register(RegisterMessage::SessionClosed),
+        };
+        cx.env.send(from, partition, None, answer);
     }
 
     pub fn on_session(

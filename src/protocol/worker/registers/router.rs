@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 
 use super::acceptor::Acceptor;
 use super::batch::Queued;
+use super::lost_time::LostTime;
 use super::proposer::Proposer;
 use super::round::{is_majority, is_quorum};
 use super::takeover::rank;
@@ -53,6 +54,7 @@ pub struct Router {
     calls: FxHashMap<CallId, OpId>,
     inbound: InboundSessions,
     pub outbound: OutboundSessions,
+    lost_time: LostTime,
     last_op: u64,
     watches: usize,
     unknown_outcomes: u64,
@@ -125,6 +127,7 @@ impl Default for Router {
             calls: FxHashMap::default(),
             inbound: InboundSessions::default(),
             outbound: OutboundSessions::allowing_for_drift(),
+            lost_time: LostTime::default(),
             last_op: 0,
             watches: 0,
             unknown_outcomes: 0,
@@ -193,7 +196,10 @@ impl Router {
         let Sender { from, trace, .. } = sender;
         let Forward { call, session, sequence, start_by, timeout, may_relay, request, .. } =
             forward;
-        let now = cx.env.now.mono;
+        if request.operation.is_write() {
+            self.check_lost_time(proposer, cx);
+        }
+        let (now, start_by) = (cx.env.now.mono, self.lost_time.subtract_from(start_by));
         let refusal = match self.inbound.receive((from, partition.lane()), session, sequence) {
             // The first delivery was or will be answered.
             Delivery::Duplicate => return,
@@ -223,6 +229,26 @@ impl Router {
         };
         let reply = RegisterMessage::Reply(call, Err(RegisterError::NotStarted(refusal)));
         cx.env.send_register(from, partition, trace, reply);
+    }
+
+    /// If this node has just turned out to be behind, refuses the forwarded requests that have not started.
+    pub fn check_lost_time(&mut self, proposer: &mut Proposer, cx: &mut Context) {
+        if !self.lost_time.update(&cx.env) {
+            return;
+        }
+        let forwarded =
+            self.requests.iter().filter(|it| matches!(it.1.origin, Origin::Peer { .. }));
+        let mut ops: Vec<OpId> = forwarded.map(|(op, _)| *op).collect();
+        ops.sort_unstable();
+        for op in ops {
+            let Some(it) = self.requests.get_mut(&op) else { continue };
+            it.last_start = Mono::default();
+            if it.attempt == Attempt::Local
+                && proposer.cancel(it.partition, &it.request.key, op, &mut cx.env)
+            {
+                self.finish(op, Err(RegisterError::NotStarted(Refusal::Stale)), &mut cx.env);
+            }
+        }
     }
 
     /// The local proposer has a result.
@@ -300,7 +326,7 @@ impl Router {
     ) -> Option<Session> {
         (!cx.env.conditions.draining).then(|| {
             let nonce = self.inbound.issue((from, partition.lane()), open.boot, || cx.env.random());
-            Session { boot: open.boot, nonce, now: cx.env.now.mono }
+            Session { boot: open.boot, nonce, now: self.lost_time.add_to(cx.env.now.mono) }
         })
     }
 
