@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn a_failing_seed_shrinks_to_a_smaller_one_that_fails_in_the_same_way() {
         assert_shrinks(Preset::Keys, SeededDefect::AckBeforeFsync);
-        assert_shrinks(Preset::Registers, SeededDefect::TrustColdCopy);
+        assert_shrinks(Preset::Registers, SeededDefect::ResendUnknown);
     }
 
     fn assert_shrinks(preset: Preset, defect: SeededDefect) {

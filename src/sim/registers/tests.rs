@@ -14,7 +14,10 @@ fn histories_are_linearizable_under_random_faults() {
 
 #[test]
 fn random_runs_catch_a_proposer_that_trusts_its_old_copy() {
-    for preset in [Preset::Registers, Preset::Mixed] {
-        assert_caught(0..40, preset, SeededDefect::TrustColdCopy, "no order explains");
-    }
+    assert_caught(0..40, Preset::Registers, SeededDefect::TrustColdCopy, "no order explains");
+}
+
+#[test]
+fn mixed_runs_catch_a_write_that_runs_twice() {
+    assert_caught(0..40, Preset::Mixed, SeededDefect::ResendUnknown, "no order explains");
 }
