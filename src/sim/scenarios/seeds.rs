@@ -50,6 +50,11 @@ fn attempts_on_two_isolated_nodes_revive_no_older_value() {
 }
 
 #[test]
+fn a_node_whose_clock_is_ahead_and_disputed_still_notices_its_pause() {
+    assert_eq!(run(4_002_261, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");

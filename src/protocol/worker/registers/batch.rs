@@ -430,7 +430,7 @@ pub fn time(env: &Env) -> Time {
     Time { earliest: env.expiry_clock().earliest(env.now), latest: env.ttl_start() }
 }
 
-pub fn ttl_clock(env: &Env) -> ClockBase {
+fn ttl_clock(env: &Env) -> ClockBase {
     ClockBase::of(Now { wall: env.ttl_start(), ..env.now })
 }
 

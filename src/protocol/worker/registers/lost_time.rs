@@ -4,10 +4,9 @@
 //! deadline therefore runs on the monotonic clock plus the lost time. Every forward jump of the
 //! cluster time counts as lost. A jump with another cause only makes senders try again.
 
-use super::batch::ttl_clock;
 use crate::protocol::expiry::{ClockBase, TOLERANCE_MS};
 use crate::protocol::worker::services::Env;
-use crate::types::Mono;
+use crate::types::{Mono, Now};
 
 /// This outlasts every deadline, and keeps the sum from overflowing.
 const JUMP_MS_MAX: u64 = 3_600_000;
@@ -21,7 +20,7 @@ pub struct LostTime {
 impl LostTime {
     /// Returns whether time was lost since the last call.
     pub fn update(&mut self, env: &Env) -> bool {
-        let now = ttl_clock(env);
+        let now = ClockBase::of(Now { wall: env.passed_time(), ..env.now });
         let before = self.clock.replace(now).filter(|it| now > it.plus(TOLERANCE_MS));
         self.micros += before.map_or(0, |it| now.distance_ms(it).min(JUMP_MS_MAX) * 1000);
         before.is_some()

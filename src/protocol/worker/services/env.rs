@@ -198,8 +198,14 @@ impl Env {
     /// Notes the time in a replica's answer.
     pub fn on_peer_time(&mut self, time: Option<Wall>) {
         if let Some(time) = time.filter(|_| !self.has(SeededDefect::IgnorePeerTime)) {
-            self.peer_time.on_answer(time, self.now);
+            let own = Now { wall: self.expiry_clock().earliest(self.now), ..self.now };
+            self.peer_time.on_answer(time, own);
         }
+    }
+
+    /// The latest time that this node or a recent answer knows to have passed.
+    pub fn passed_time(&self) -> Wall {
+        self.expiry_clock().earliest(self.now).max(self.peer_time.read(self.now))
     }
 
     /// Whether the time is too uncertain for a new TTL. A key's only replica waits for no majority.
