@@ -188,6 +188,7 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
 #[test]
 #[ignore = "soak: takes over 25 s"]
 fn registers_stay_linearizable_through_a_pause_a_kill_and_a_wipe() {
+    let _alone = alone();
     let run = Run::new();
     // Other tests share the machine, so this one does not limit failed calls.
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 8\nclients = 4\nrate = 40\n\
@@ -283,6 +284,7 @@ fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
 #[test]
 #[ignore = "soak: takes over 25 s"]
 fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
+    let _alone = alone();
     let run = Run::new();
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
                  [[nemesis]]\nfault = 'backup'\nfor = '0s'\npause = '0s'\n";
@@ -309,6 +311,7 @@ fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
 #[test]
 #[ignore = "soak: fills three volumes of 900 MiB"]
 fn a_cluster_whose_volumes_fill_up_restarts_and_recovers_by_itself() {
+    let _alone = alone();
     let scenario = include_str!("../scenarios/full-volumes.toml");
     let output = Run::new().scenario(scenario, &coterie(), &[]);
     let text = said(&output);
@@ -321,6 +324,7 @@ fn a_cluster_whose_volumes_fill_up_restarts_and_recovers_by_itself() {
 #[test]
 #[ignore = "soak: takes over 25 s"]
 fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
+    let _alone = alone();
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
                  [[nemesis]]\nfault = 'backup'\nfor = '0s'\npause = '0s'\n";
     let output = Run::new().scenario(short, &coterie(), &["--secure"]);
@@ -335,6 +339,7 @@ fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
 #[test]
 #[ignore = "soak: takes over 25 s"]
 fn enabling_security_and_rotating_every_secret_fails_no_request() {
+    let _alone = alone();
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 6\nclients = 10\nrate = 150\n\
                  limits = { failed_percent = 0.0 }\n\
                  [registers]\nredis_keys = true\n\
@@ -463,4 +468,10 @@ fn what_cannot_be_run_is_refused_with_the_reason() {
         assert_eq!(output.status.code(), Some(2));
         assert!(said(&output).contains(why), "{}", said(&output));
     }
+}
+
+/// Soak runs have availability limits, so they must not compete for the cores of a small machine.
+fn alone() -> std::sync::MutexGuard<'static, ()> {
+    static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
