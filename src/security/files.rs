@@ -1,8 +1,9 @@
 //! Reads secret files, and writes them atomically for their owner only.
 
-use std::fs::{self, DirBuilder, File};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use super::error::{Error, Result};
@@ -38,7 +39,7 @@ pub(super) fn text(bytes: &[u8]) -> Result<&str> {
 }
 
 pub(super) fn create_directory(path: &Path) -> Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))
+    Visibility::Owner.create_dir_all(path).map_err(failed("create", path))
 }
 
 pub(super) fn failed<'a>(verb: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
@@ -66,12 +67,12 @@ impl Batch {
             staged.push((file, path));
         }
         // No sync comes between the renames, because a key is of no use without its certificate.
-        let mut renamed = Vec::new();
+        let mut by_directory = BTreeMap::new();
         for (file, path) in staged {
             file.rename(&path).map_err(failed("write", &path))?;
-            renamed.push(path);
+            by_directory.insert(parent(&path).to_owned(), path);
         }
-        renamed.iter().try_for_each(|path| sync_name(path))
+        by_directory.values().try_for_each(|path| sync_name(path))
     }
 }
 
