@@ -15,10 +15,11 @@ mod accepts;
 mod batch;
 mod contact;
 mod disks;
-mod lost_time;
+mod inbound;
 mod proposer;
 mod reads;
 mod round;
+mod routed;
 mod router;
 mod settlement;
 mod shared;
@@ -155,7 +156,7 @@ impl Registers {
         cx: &mut Context,
     ) {
         self.router.check_lost_time(&mut self.proposer, cx);
-        let session = self.router.issue_session(from, partition, open, cx);
+        let session = self.router.inbound.issue((from, partition.lane()), open, &mut cx.env);
         let answer = match (session, cx.env.time_for_peer()) {
             (Some(session), Some(time)) => {
                 PeerMessage::Register(RegisterMessage::Session(session, time))
@@ -273,7 +274,7 @@ impl Registers {
     /// The node's conditions have changed. `drains` says that it has just begun to shut down.
     pub fn on_conditions(&mut self, drains: bool, cx: &mut Context) {
         if drains {
-            self.router.close_sessions(cx);
+            self.router.inbound.close_all(&mut cx.env);
         }
         self.proposer.review(cx);
         self.settle(cx);

@@ -14,36 +14,30 @@ use smallvec::SmallVec;
 
 use super::acceptor::Acceptor;
 use super::batch::Queued;
-use super::lost_time::LostTime;
+use super::inbound::Inbound;
 use super::proposer::Proposer;
-use super::round::{is_majority, is_quorum};
+use super::round::is_quorum;
+use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
-    CallId, Confirmation, Forward, OpenSession, PeerMessage, PlacementTag, RegisterMessage, Session,
+    CallId, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
 };
-use crate::protocol::register::{
-    Ballot, Operation, Refusal, RegisterError, RegisterResult, Request,
-};
+use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::{Reach, Ticket};
-use crate::protocol::timers::TimerKey;
-use crate::protocol::worker::continuation::{OpId, RegisterTimer, Signal, Timer};
+use crate::protocol::worker::continuation::{OpId, Signal};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{
-    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Sender, zones,
+    Context, Delivery, Env, OutboundSessions, Permit, Sender, zones,
 };
 use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Mono, NodeId, Partition, TraceContext};
 
-/// The replica timeouts from an attempt to its start deadline. A silent node is awaited as long.
-const START_TIMEOUTS: u64 = 3;
 /// The last start deadline leaves this part of the time, so that a refusal still arrives.
 const RESERVE_DIVISOR: u64 = 10;
 /// The pause after all replicas have refused starts at this and doubles, in microseconds.
 const PAUSE_MIN: u64 = 5_000;
-/// A refusal by reachable replicas is final after this many passes. By then a better replica has taken over.
-const PASSES_MIN: u32 = 4;
 /// Slow replicas are left out of this many passes, because the others refuse briefly during a takeover.
 const PASSES_WITHOUT_SLOW: u32 = 2;
 
@@ -52,72 +46,11 @@ pub struct Router {
     requests: FxHashMap<OpId, Routed>,
     /// The request of each forward that awaits its reply.
     calls: FxHashMap<CallId, OpId>,
-    inbound: InboundSessions,
+    pub inbound: Inbound,
     pub outbound: OutboundSessions,
-    lost_time: LostTime,
     last_op: u64,
     watches: usize,
     unknown_outcomes: u64,
-}
-
-#[derive(Debug)]
-struct Routed {
-    origin: Origin,
-    request: Request,
-    votes: Votes,
-    partition: Partition,
-    trace: Option<TraceContext>,
-    deadline: Mono,
-    /// No attempt has a later start deadline.
-    last_start: Mono,
-    /// Until when a watch may wait, over all attempts.
-    hold_until: Mono,
-    /// The replicas that are left to try in this pass, the next one last.
-    candidates: SmallVec<[NodeId; 3]>,
-    passes: u32,
-    /// The best reason that any replica has given.
-    refusal: Refusal,
-    /// Whether this pass tries every replica, and all that have answered lack a quorum of votes or clocks.
-    all_lack_quorum: bool,
-    /// If the proposer cannot be told `min_zones`: the placement version in which any majority meets it.
-    zones_checked: Option<PlacementTag>,
-    attempt: Attempt,
-    timer: Option<TimerKey>,
-}
-
-/// The votes that a read has collected on its way. They count for no other request.
-#[derive(Clone, Copy, Debug)]
-struct Votes {
-    /// This node's, which goes with every forward.
-    own: Option<Confirmation>,
-    /// The ballot that this node and the sender confirm, if they are a quorum.
-    confirmed: Option<Ballot>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Origin {
-    Client(Ticket),
-    Peer { from: NodeId, call: CallId, may_relay: bool },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Attempt {
-    /// It waits for the next pass.
-    Paused,
-    Local,
-    /// It waits for a session with this node.
-    Opening(NodeId),
-    Sent(Sent),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Sent {
-    to: NodeId,
-    call: CallId,
-    at: Mono,
-    start_by: Mono,
-    /// Whether the connection has broken since, so that no reply can be expected.
-    is_cut_off: bool,
 }
 
 impl Default for Router {
@@ -125,9 +58,8 @@ impl Default for Router {
         Self {
             requests: FxHashMap::default(),
             calls: FxHashMap::default(),
-            inbound: InboundSessions::default(),
+            inbound: Inbound::default(),
             outbound: OutboundSessions::allowing_for_drift(),
-            lost_time: LostTime::default(),
             last_op: 0,
             watches: 0,
             unknown_outcomes: 0,
@@ -199,7 +131,7 @@ impl Router {
         if request.operation.is_write() {
             self.check_lost_time(proposer, cx);
         }
-        let (now, start_by) = (cx.env.now.mono, self.lost_time.subtract_from(start_by));
+        let (now, start_by) = (cx.env.now.mono, self.inbound.local_deadline(start_by));
         let refusal = match self.inbound.receive((from, partition.lane()), session, sequence) {
             // The first delivery was or will be answered.
             Delivery::Duplicate => return,
@@ -233,7 +165,7 @@ impl Router {
 
     /// If this node has just turned out to be behind, refuses the forwarded requests that have not started.
     pub fn check_lost_time(&mut self, proposer: &mut Proposer, cx: &mut Context) {
-        if !self.lost_time.update(&cx.env) {
+        if !self.inbound.notice_lost_time(&cx.env) {
             return;
         }
         let forwarded =
@@ -314,28 +246,6 @@ impl Router {
             RegisterError::NotStarted(Refusal::Stale)
         };
         self.on_reply(sender, call, Err(error), proposer, cx);
-    }
-
-    /// Returns `None` if this node takes no requests now.
-    pub fn issue_session(
-        &mut self,
-        from: NodeId,
-        partition: Partition,
-        open: OpenSession,
-        cx: &mut Context,
-    ) -> Option<Session> {
-        (!cx.env.conditions.draining).then(|| {
-            let nonce = self.inbound.issue((from, partition.lane()), open.boot, || cx.env.random());
-            Session { boot: open.boot, nonce, now: self.lost_time.add_to(cx.env.now.mono) }
-        })
-    }
-
-    /// Tells peers to forward nothing more. A write that arrives as this node exits would get no reply.
-    pub fn close_sessions(&mut self, cx: &mut Context) {
-        for (node, lane) in self.inbound.links() {
-            let partition = Partition(lane).registers();
-            cx.env.send_register(node, partition, None, RegisterMessage::SessionClosed);
-        }
     }
 
     pub fn on_session(
@@ -648,83 +558,6 @@ impl Router {
 fn is_quorum_with(peer: NodeId, partition: Partition, env: &mut Env) -> bool {
     let Some(route) = env.route(partition) else { return false };
     is_quorum(&route, |node| node == peer || node == route.view.me, env)
-}
-
-impl Routed {
-    fn start_deadline(&self, env: &Env) -> Mono {
-        let micros = START_TIMEOUTS * env.config.tuning.replica_timeout;
-        env.now.mono.after_micros(micros).min(self.last_start)
-    }
-
-    /// Whether the pass that has just failed shows that waiting is useless: a majority is down, or the
-    /// replicas that are up keep finding no quorum.
-    fn has_no_quorum(&self, cx: &mut Context) -> bool {
-        let route = cx.env.route(self.partition).filter(|_| self.all_lack_quorum);
-        route.is_some_and(|route| {
-            let is_up = |node| cx.rpc.peers.should_wait(node, &cx.env);
-            let is_known = |node| !cx.rpc.peers.may_return(node, &cx.env);
-            !is_majority(&route, is_up, &cx.env)
-                || self.passes >= PASSES_MIN && route.others().flatten().all(is_known)
-        })
-    }
-
-    /// Whether to stop waiting for the reply to a forward.
-    fn is_hopeless(&self, sent: Sent, cx: &Context) -> bool {
-        let (now, peers) = (cx.env.now.mono, &cx.rpc.peers);
-        let patience = START_TIMEOUTS * cx.env.config.tuning.replica_timeout;
-        let operation = &self.request.operation;
-        // The message may have been lost. Each pass waits longer, in case the proposer is only slow.
-        let is_overdue = !operation.is_write()
-            && now.micros_since(sent.start_by)
-                > operation.hold() + patience * u64::from(self.passes);
-        let silence = now.micros_since(sent.at.max(peers.last_heard(sent.to)));
-        let is_gone = sent.is_cut_off || !peers.should_ask(sent.to) && silence >= patience;
-        now >= sent.start_by && (is_gone || is_overdue || now >= self.deadline)
-    }
-
-    /// The timer never fires after the deadline, unless the request cannot end by then.
-    fn arm(&mut self, op: OpId, due: Mono, env: &mut Env) {
-        let due = if env.now.mono < self.deadline { due.min(self.deadline) } else { due };
-        let timer = env.timers.set(due, Timer::Register(RegisterTimer::Request(op)));
-        self.timer.replace(timer).into_iter().for_each(|old| env.timers.cancel(old));
-    }
-
-    /// Applies this node's `replication.min_zones` to the next attempt of a client's write.
-    fn set_min_zones(&mut self, env: &mut Env) -> Result<(), Refusal> {
-        let is_client = matches!(self.origin, Origin::Client(_));
-        if env.min_zones == MinZones::One || !is_client || !self.request.operation.is_write() {
-            return Ok(());
-        }
-        let route = env.route(self.partition).ok_or(Refusal::NotBootstrapped)?;
-        if !zones::span_two(&route, |_| true) {
-            return Err(Refusal::Zones(ZoneShortage::Layout));
-        }
-        if env.has_level(FeatureLevel::RESILIENCE) {
-            (self.request.min_zones, self.zones_checked) = (MinZones::Two, None);
-        } else if zones::one_has_majority(&route) {
-            return Err(Refusal::ZonesNeedUpgrade);
-        } else {
-            self.zones_checked = Some(route.view.newest().tag());
-        }
-        Ok(())
-    }
-
-    /// Withholds an acknowledgement unless any majority spans two zones, in every placement version
-    /// since the attempt began. `theirs` is the newest version of the peer that has answered.
-    fn check_zones(
-        &self,
-        result: RegisterResult,
-        theirs: Option<PlacementTag>,
-        env: &mut Env,
-    ) -> RegisterResult {
-        let Some(checked) = self.zones_checked.filter(|_| result.is_ok()) else { return result };
-        let holds = env.route(self.partition).is_some_and(|route| {
-            route.view.live().iter().any(|version| version.tag() == checked)
-                && theirs.is_none_or(|tag| !route.view.newest().tag().lacks(tag))
-                && !zones::one_has_majority(&route)
-        });
-        if holds { result } else { Err(RegisterError::Unknown) }
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,156 @@
+//! A request on its way through the router: its attempts, its deadlines and its zone requirement.
+
+use smallvec::SmallVec;
+
+use super::round::is_majority;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{CallId, Confirmation, PlacementTag};
+use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterResult, Request};
+use crate::protocol::step::Ticket;
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
+use crate::protocol::worker::services::{Context, Env, zones};
+use crate::protocol::zones::{MinZones, ZoneShortage};
+use crate::types::{Mono, NodeId, Partition, TraceContext};
+
+/// The replica timeouts from an attempt to its start deadline. A silent node is awaited as long.
+const START_TIMEOUTS: u64 = 3;
+/// A refusal by reachable replicas is final after this many passes. By then a better replica has taken over.
+pub const PASSES_MIN: u32 = 4;
+
+#[derive(Debug)]
+pub struct Routed {
+    pub origin: Origin,
+    pub request: Request,
+    pub votes: Votes,
+    pub partition: Partition,
+    pub trace: Option<TraceContext>,
+    pub deadline: Mono,
+    /// No attempt has a later start deadline.
+    pub last_start: Mono,
+    /// Until when a watch may wait, over all attempts.
+    pub hold_until: Mono,
+    /// The replicas that are left to try in this pass, the next one last.
+    pub candidates: SmallVec<[NodeId; 3]>,
+    pub passes: u32,
+    /// The best reason that any replica has given.
+    pub refusal: Refusal,
+    /// Whether this pass tries every replica, and all that have answered lack a quorum of votes or clocks.
+    pub all_lack_quorum: bool,
+    /// If the proposer cannot be told `min_zones`: the placement version in which any majority meets it.
+    pub zones_checked: Option<PlacementTag>,
+    pub attempt: Attempt,
+    pub timer: Option<TimerKey>,
+}
+
+/// The votes that a read has collected on its way. They count for no other request.
+#[derive(Clone, Copy, Debug)]
+pub struct Votes {
+    /// This node's, which goes with every forward.
+    pub own: Option<Confirmation>,
+    /// The ballot that this node and the sender confirm, if they are a quorum.
+    pub confirmed: Option<Ballot>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Origin {
+    Client(Ticket),
+    Peer { from: NodeId, call: CallId, may_relay: bool },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    /// It waits for the next pass.
+    Paused,
+    Local,
+    /// It waits for a session with this node.
+    Opening(NodeId),
+    Sent(Sent),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sent {
+    pub to: NodeId,
+    pub call: CallId,
+    pub at: Mono,
+    pub start_by: Mono,
+    /// Whether the connection has broken since, so that no reply can be expected.
+    pub is_cut_off: bool,
+}
+
+impl Routed {
+    pub fn start_deadline(&self, env: &Env) -> Mono {
+        let micros = START_TIMEOUTS * env.config.tuning.replica_timeout;
+        env.now.mono.after_micros(micros).min(self.last_start)
+    }
+
+    /// Whether the pass that has just failed shows that waiting is useless: a majority is down, or the
+    /// replicas that are up keep finding no quorum.
+    pub fn has_no_quorum(&self, cx: &mut Context) -> bool {
+        let route = cx.env.route(self.partition).filter(|_| self.all_lack_quorum);
+        route.is_some_and(|route| {
+            let is_up = |node| cx.rpc.peers.should_wait(node, &cx.env);
+            let is_known = |node| !cx.rpc.peers.may_return(node, &cx.env);
+            !is_majority(&route, is_up, &cx.env)
+                || self.passes >= PASSES_MIN && route.others().flatten().all(is_known)
+        })
+    }
+
+    /// Whether to stop waiting for the reply to a forward.
+    pub fn is_hopeless(&self, sent: Sent, cx: &Context) -> bool {
+        let (now, peers) = (cx.env.now.mono, &cx.rpc.peers);
+        let patience = START_TIMEOUTS * cx.env.config.tuning.replica_timeout;
+        let operation = &self.request.operation;
+        // The message may have been lost. Each pass waits longer, in case the proposer is only slow.
+        let is_overdue = !operation.is_write()
+            && now.micros_since(sent.start_by)
+                > operation.hold() + patience * u64::from(self.passes);
+        let silence = now.micros_since(sent.at.max(peers.last_heard(sent.to)));
+        let is_gone = sent.is_cut_off || !peers.should_ask(sent.to) && silence >= patience;
+        now >= sent.start_by && (is_gone || is_overdue || now >= self.deadline)
+    }
+
+    /// The timer never fires after the deadline, unless the request cannot end by then.
+    pub fn arm(&mut self, op: OpId, due: Mono, env: &mut Env) {
+        let due = if env.now.mono < self.deadline { due.min(self.deadline) } else { due };
+        let timer = env.timers.set(due, Timer::Register(RegisterTimer::Request(op)));
+        self.timer.replace(timer).into_iter().for_each(|old| env.timers.cancel(old));
+    }
+
+    /// Applies this node's `replication.min_zones` to the next attempt of a client's write.
+    pub fn set_min_zones(&mut self, env: &mut Env) -> Result<(), Refusal> {
+        let is_client = matches!(self.origin, Origin::Client(_));
+        if env.min_zones == MinZones::One || !is_client || !self.request.operation.is_write() {
+            return Ok(());
+        }
+        let route = env.route(self.partition).ok_or(Refusal::NotBootstrapped)?;
+        if !zones::span_two(&route, |_| true) {
+            return Err(Refusal::Zones(ZoneShortage::Layout));
+        }
+        if env.has_level(FeatureLevel::RESILIENCE) {
+            (self.request.min_zones, self.zones_checked) = (MinZones::Two, None);
+        } else if zones::one_has_majority(&route) {
+            return Err(Refusal::ZonesNeedUpgrade);
+        } else {
+            self.zones_checked = Some(route.view.newest().tag());
+        }
+        Ok(())
+    }
+
+    /// Withholds an acknowledgement unless any majority spans two zones, in every placement version
+    /// since the attempt began. `theirs` is the newest version of the peer that has answered.
+    pub fn check_zones(
+        &self,
+        result: RegisterResult,
+        theirs: Option<PlacementTag>,
+        env: &mut Env,
+    ) -> RegisterResult {
+        let Some(checked) = self.zones_checked.filter(|_| result.is_ok()) else { return result };
+        let holds = env.route(self.partition).is_some_and(|route| {
+            route.view.live().iter().any(|version| version.tag() == checked)
+                && theirs.is_none_or(|tag| !route.view.newest().tag().lacks(tag))
+                && !zones::one_has_majority(&route)
+        });
+        if holds { result } else { Err(RegisterError::Unknown) }
+    }
+}
