@@ -58,6 +58,14 @@ pub enum ClockFault {
     Disputed,
 }
 
+/// A node's cluster time, as it sends it with an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeRange {
+    pub(crate) earliest: Wall,
+    /// How much later a new TTL starts there.
+    pub(crate) width_ms: u32,
+}
+
 /// The latest time in a replica's recent answer, if it was ahead of this node's. Only a peer can show
 /// that both local clocks have stood still, as in a paused virtual machine.
 #[derive(Debug, Default)]
@@ -103,6 +111,16 @@ impl ExpiryClock {
     /// The latest that it can be. Without a comparison, the local clock is all there is.
     pub(crate) fn latest(&self, now: Now) -> Wall {
         self.comparison().map_or(now.wall, |it| it.read(it.latest, now))
+    }
+
+    /// The range for a peer. While this node refuses TTLs, its latest time must lengthen none elsewhere.
+    pub(crate) fn range(&self, now: Now) -> TimeRange {
+        let serving = self.comparison().filter(|it| it.fault.is_none());
+        let width_ms = serving.map_or(0, |it| it.earliest.distance_ms(it.latest));
+        TimeRange {
+            earliest: self.earliest(now),
+            width_ms: width_ms.try_into().unwrap_or(u32::MAX),
+        }
     }
 
     /// Replaces the wall clock's reading with the nearest time that may be right.
@@ -172,6 +190,12 @@ impl Comparison {
 
     fn read(&self, end: ClockBase, now: Now) -> Wall {
         if self.local == Some(end) && !self.is_stepped(now) { now.wall } else { end.read(now) }
+    }
+}
+
+impl TimeRange {
+    pub(crate) fn latest(self) -> Wall {
+        Wall(self.earliest.0.saturating_add(self.width_ms.into()))
     }
 }
 

@@ -90,6 +90,8 @@ pub(crate) struct Clocks {
     ahead: Option<ClockBase>,
     /// Whether an even number of members have all answered. No further answer can break their tie.
     may_be_tied: bool,
+    /// Whether the earliest end of `time` comes from a running member, and the latest from the local clock.
+    is_inherited: bool,
     /// When the time was called into question, until the members have answered.
     doubted: Option<Mono>,
     /// [`Poll::dissenters`] in the last comparison.
@@ -110,6 +112,7 @@ impl Clocks {
             time: None,
             ahead: None,
             may_be_tied: false,
+            is_inherited: false,
             doubted: None,
             dissenters: 0,
             wants_probe: false,
@@ -125,11 +128,11 @@ impl Clocks {
         self.verdict == Verdict::Suspect
     }
 
-    /// The cluster time, if this node is sure of it.
+    /// The cluster time, if this node is sure of it or has inherited it.
     pub(crate) fn cluster_time(&self, now: Now) -> Option<Wall> {
         let Comparison { earliest, latest, .. } = *self.published.comparison()?;
-        (earliest.distance_ms(latest) <= TOLERANCE_MS && !self.published.awaits_check(now))
-            .then(|| self.published.earliest(now))
+        let is_known = self.is_inherited || earliest.distance_ms(latest) <= TOLERANCE_MS;
+        (is_known && !self.published.awaits_check(now)).then(|| self.published.earliest(now))
     }
 
     /// Notices a step of the local clock. It must run before each input.
@@ -183,8 +186,9 @@ impl Clocks {
         {
             self.time = Some(Interval::at(local));
         } else if !is_blip {
-            self.time = poll.confirm(self.time, local).or(self.time);
+            self.confirm(&poll, local);
         }
+        self.is_inherited &= self.time.is_some_and(|it| it.width_ms() > TOLERANCE_MS);
         // A step forward may be the end of a suspension, which must not shorten new TTLs.
         let ahead = if is_blip { Some(local) } else { poll.told.map(|it| it.low).or(self.ahead) };
         self.ahead = ahead
@@ -206,6 +210,27 @@ impl Clocks {
         self.publish(now, range, members, &poll)
     }
 
+    /// Moves the time within the bounds of the median clock, if a majority has answered.
+    fn confirm(&mut self, poll: &Poll, local: ClockBase) {
+        let Some(median) = poll.median else { return };
+        let kept = self.time.filter(|it| it.gap_ms(median) <= TOLERANCE_MS);
+        self.is_inherited &= kept.is_some();
+        let mut time = kept.unwrap_or(median);
+        // Where the wall clocks leave a choice, a node that cannot rely on its own goes by its peers.
+        let is_local = [time.low, time.high].iter().all(|it| it.distance_ms(local) <= TOLERANCE_MS);
+        if let Some(told) =
+            poll.vouched.filter(|it| !is_local && it.gap_ms(time) <= ORDINARY_MS_MAX)
+        {
+            let own = local.min(time.high);
+            time = time.within(told);
+            // The peer may have been paused, so it rules out only a clock beyond `clock.max_skew`.
+            if own > time.high && own <= time.low.plus(self.skew_ms_max) {
+                (time.high, self.is_inherited) = (own, true);
+            }
+        }
+        self.time = Some(time.within(median));
+    }
+
     /// The times that may be right. `None` until a member has been heard.
     fn range(&self, local: ClockBase, members: &Members) -> Option<Interval> {
         let Interval { low, high } = self.time.or_else(|| {
@@ -223,7 +248,8 @@ impl Clocks {
         members: &Members,
         poll: &Poll,
     ) -> ExpiryClock {
-        let width_ms_max = if self.may_be_tied { self.skew_ms_max } else { ORDINARY_MS_MAX };
+        let is_tie = self.may_be_tied || self.is_inherited;
+        let width_ms_max = if is_tie { self.skew_ms_max } else { ORDINARY_MS_MAX };
         let fault = match self.time {
             None => Some(ClockFault::Unconfirmed),
             Some(_) if range.width_ms() <= width_ms_max => None,
@@ -315,16 +341,6 @@ impl Poll {
             vouched: told(Some(FeatureLevel::SCALE)),
             is_complete: answers().all(|(_, answer)| answer.is_some()),
         }
-    }
-
-    /// What becomes of `time`. `None` without a majority.
-    fn confirm(&self, time: Option<Interval>, local: ClockBase) -> Option<Interval> {
-        let median = self.median?;
-        let time = time.filter(|it| it.gap_ms(median) <= TOLERANCE_MS).unwrap_or(median);
-        // Where the wall clocks leave a choice, a node whose own is of no use goes by its peers.
-        let is_local = [time.low, time.high].iter().all(|it| it.distance_ms(local) <= TOLERANCE_MS);
-        let told = self.vouched.filter(|it| !is_local && it.gap_ms(time) <= ORDINARY_MS_MAX);
-        Some(told.map_or(time, |told| time.within(told)).within(median))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Encodings of the fields that several messages share.
 
 use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::expiry::TimeRange;
 use crate::protocol::record::Sealed;
 use crate::types::{Key, Wall};
 
@@ -45,17 +46,30 @@ pub(super) fn decode_records(r: &mut Reader) -> Result<Vec<(Key, Sealed)>, Decod
 }
 
 /// Writes the first tag, or the second one and the time if there is one.
-pub(super) fn tag_with_time([plain, timed]: [u8; 2], time: Option<Wall>, out: &mut impl Write) {
+pub(super) fn tag_with_time(
+    [plain, timed]: [u8; 2],
+    time: Option<TimeRange>,
+    out: &mut impl Write,
+) {
     match time {
         None => out.put_u8(plain),
         Some(time) => {
             out.put_u8(timed);
-            out.put_u64_le(time.0);
+            encode_time(time, out);
         }
     }
 }
 
 /// Reads the time that follows a tag, if the tag announces one.
-pub(super) fn time_if(is_timed: bool, r: &mut Reader) -> Result<Option<Wall>, DecodeError> {
-    is_timed.then(|| r.u64().map(Wall)).transpose()
+pub(super) fn time_if(is_timed: bool, r: &mut Reader) -> Result<Option<TimeRange>, DecodeError> {
+    is_timed.then(|| decode_time(r)).transpose()
+}
+
+pub(super) fn encode_time(time: TimeRange, out: &mut impl Write) {
+    out.put_u64_le(time.earliest.0);
+    out.put_u32_le(time.width_ms);
+}
+
+pub(super) fn decode_time(r: &mut Reader) -> Result<TimeRange, DecodeError> {
+    Ok(TimeRange { earliest: Wall(r.u64()?), width_ms: r.u32()? })
 }

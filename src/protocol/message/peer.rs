@@ -7,6 +7,7 @@ use super::{
     RoundMessage, ScanAnswer, ScanRequest, Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
 use crate::protocol::allowance::{Allowance, Oversized};
+use crate::protocol::expiry::TimeRange;
 use crate::protocol::op::Failure;
 use crate::protocol::record::Sealed;
 use crate::protocol::scan::ScanFilter;
@@ -22,7 +23,7 @@ pub enum PeerMessage {
     ReadDigest(ReadRequest),
     /// Carries the GC round in which the record was read. From feature level 5, the answer to a
     /// `ReadDigest` also carries the sender's cluster time.
-    ReadReply(CallId, RoundNumber, ReadAnswer, Option<Wall>),
+    ReadReply(CallId, RoundNumber, ReadAnswer, Option<TimeRange>),
     Write(WriteRequest),
     /// Sent after the commit.
     WriteReply(CallId, WriteAnswer),

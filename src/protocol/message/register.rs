@@ -10,18 +10,20 @@
 //! ```
 
 use super::fields::{
-    decode_key, decode_sealed, encode_sealed, list, option, tag_with_time, time_if,
+    decode_key, decode_sealed, decode_time, encode_sealed, encode_time, list, option,
+    tag_with_time, time_if,
 };
 use super::{CallId, PlacementTag, Session};
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::expiry::TimeRange;
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
     self, Answer, Ballot, Condition, Operation, Program, Refusal, RegisterError, RegisterKey,
     RegisterResult, Request, Status,
 };
 use crate::protocol::zones::{MinZones, ZoneShortage};
-use crate::types::{Boot, Mono, NodeId, RoundNumber, Stamp, Wall};
+use crate::types::{Boot, Mono, NodeId, RoundNumber, Stamp};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
@@ -38,7 +40,7 @@ pub enum RegisterMessage {
     Forward(Forward),
     Reply(CallId, RegisterResult),
     /// Replaces `PeerMessage::Session`, and adds the sender's cluster time.
-    Session(Session, Wall),
+    Session(Session, TimeRange),
     /// The sender takes no requests in this lane now. The receiver must open a new session.
     SessionClosed,
     /// The sender does not know the session of a forward. It has run for this many microseconds.
@@ -125,7 +127,7 @@ pub struct Grant {
     /// In a handover, whether the voter could be the proposer itself.
     pub(crate) may_propose: bool,
     /// The voter's cluster time, for a Prepare or an Accept with a TTL. Sent from feature level 5.
-    pub(crate) time: Option<Wall>,
+    pub(crate) time: Option<TimeRange>,
 }
 
 /// The state of a replica's disk, best first.
@@ -222,9 +224,8 @@ impl RegisterMessage {
             }
             Self::Session(it, time) => {
                 out.put_u8(FIRST_TAG + SESSION);
-                [it.boot.0, it.nonce, it.now.0, time.0]
-                    .into_iter()
-                    .for_each(|it| out.put_u64_le(it));
+                [it.boot.0, it.nonce, it.now.0].into_iter().for_each(|it| out.put_u64_le(it));
+                encode_time(*time, out);
             }
             Self::SessionClosed => out.put_u8(FIRST_TAG + 5),
             Self::UnknownSession(call, uptime) => {
@@ -248,7 +249,7 @@ impl RegisterMessage {
             }
             SESSION => Self::Session(
                 Session { boot: Boot(r.u64()?), nonce: r.u64()?, now: Mono(r.u64()?) },
-                Wall(r.u64()?),
+                decode_time(r)?,
             ),
             IN_USE => Self::InUse { wants_echo: r.bool()? },
             OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
@@ -535,7 +536,7 @@ mod tests {
         ];
         let votes = [
             Vote::Granted(Grant {
-                time: Some(Wall(7)),
+                time: Some(TimeRange { earliest: crate::types::Wall(7), width_ms: 3 }),
                 stamp: Stamp(8),
                 state: Some(state),
                 round: RoundNumber(2),
@@ -555,7 +556,7 @@ mod tests {
             .chain(results.map(|it| RegisterMessage::Reply(call, it)))
             .chain([RegisterMessage::Session(
                 Session { boot: Boot(1), nonce: 2, now: Mono(3) },
-                Wall(4),
+                TimeRange { earliest: crate::types::Wall(4), width_ms: 0 },
             )])
             .chain([RegisterMessage::InUse { wants_echo: true }])
             .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])

@@ -20,7 +20,9 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Sibling, VersionVector};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::zones::ZoneShortage;
-use crate::types::{Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp};
+use crate::types::{
+    Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp, Wall,
+};
 
 pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
     match message {
@@ -136,7 +138,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             decode_failure(r)?,
         ),
         47 | 50 => PeerMessage::Offer(Box::new(Offer {
-            ttl_start: time_if(tag == 50, r)?,
+            ttl_start: (tag == 50).then(|| r.u64().map(Wall)).transpose()?,
             write: decode_write(r)?,
             base: decode_sealed(r)?,
         })),
@@ -219,7 +221,8 @@ fn decode_write(r: &mut Reader) -> Result<WriteRequest, DecodeError> {
 }
 
 fn encode_offer(offer: &Offer, out: &mut impl Write) {
-    tag_with_time([47, 50], offer.ttl_start, out);
+    out.put_u8(if offer.ttl_start.is_some() { 50 } else { 47 });
+    offer.ttl_start.iter().for_each(|start| out.put_u64_le(start.0));
     encode_write(&offer.write, out);
     encode_sealed(&offer.base, out);
 }

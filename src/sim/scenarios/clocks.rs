@@ -375,6 +375,33 @@ fn a_paused_machine_shortens_no_ttl_on_any_path_of_a_write() {
 }
 
 #[test]
+fn a_node_that_starts_beside_a_paused_machine_shortens_no_ttl() {
+    for via in 0..2 {
+        let mut s = cluster(3);
+        (1..3).for_each(|node| s.kill(node));
+        pause_machine(&mut s, 0, 30_000);
+        s.start(1);
+        s.run(NOTICE_MS);
+        let names = ["a", "b", "c", "d", "e", "f"];
+        for name in names {
+            set(&mut s, via, name, 28_000);
+            assert_eq!(lock(&mut s, via, name, 28_000), Some(true), "{name} via {via}");
+        }
+        s.start(2);
+        s.run(25_000);
+        for name in names {
+            assert!(is_live(&mut s, 2, name), "{name} via {via}");
+            assert_eq!(lock(&mut s, 2, name, 1), Some(false), "{name} via {via}");
+        }
+        s.run(4_000);
+        for name in names {
+            assert!(!is_live(&mut s, 2, name), "{name} via {via}");
+            assert_eq!(lock(&mut s, 2, name, 1), Some(true), "{name} via {via}");
+        }
+    }
+}
+
+#[test]
 fn a_paused_proposer_starts_no_write_that_was_settled_meanwhile() {
     for (paused, via) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         let mut s = Scenario::new(3);

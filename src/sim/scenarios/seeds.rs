@@ -55,6 +55,11 @@ fn a_node_whose_clock_is_ahead_and_disputed_still_notices_its_pause() {
 }
 
 #[test]
+fn nodes_that_restart_beside_a_paused_member_shorten_no_ttl() {
+    assert_eq!(run(5_001_071, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");

@@ -71,7 +71,8 @@ fn draw_step(
     let size: i64 = rng.random_range(1 << bits..2 << bits);
     let set = |offset| Fault::WallClock(sick, offset, FaultKind::ClockJump);
     let from = if rng.random_ratio(1, 6) { 0 } else { at };
-    faults.push((from, set(if rng.random() { size } else { -size })));
+    let is_fast = rng.random();
+    faults.push((from, set(if is_fast { size } else { -size })));
     if rng.random() {
         faults.push((at + rng.random_range(1_000..5 * SECOND), set(0)));
     }
@@ -83,7 +84,8 @@ fn draw_step(
         let node = (sick + rng.random_range(0..2)) % nodes;
         faults.extend([(at, Fault::Kill(node)), (at + SECOND, Fault::Start(node))]);
         // The restarted node may be unable to decide between close clocks, and then waits for both.
-        if is_one_down && size <= 1_000 {
+        // Nor can it tell its own fast clock from a pause of the other node, up to `clock.max_skew`.
+        if is_one_down && (size <= 1_000 || is_fast && node == sick && size <= 60_000) {
             late = size.unsigned_abs() * 1000;
         }
     }
@@ -110,11 +112,16 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_corrected_while_a_restarted_node_disputes_it_changes_no_ttl() {
+    fn a_clock_that_is_corrected_while_a_restarted_node_disputes_it_shortens_no_ttl() {
         let set = |offset| Fault::WallClock(0, offset, FaultKind::ClockJump);
-        for (seed, restarted, offset) in
-            [(1, 0, 9_000), (2, 1, 9_000), (3, 0, -9_000), (4, 1, -9_000)]
-        {
+        // The first case looks the same as a pause of node 1, so its values live 9 s longer.
+        for (seed, restarted, offset, late) in [
+            (1, 0, 9_000, 9 * SECOND),
+            (1, 0, 90_000, 0),
+            (2, 1, 9_000, 0),
+            (3, 0, -9_000, 0),
+            (4, 1, -9_000, 0),
+        ] {
             let faults = [
                 Fault::Kill(2),
                 set(offset),
@@ -125,7 +132,7 @@ mod tests {
             let reads = checked_reads(seed, |setup| {
                 setup.plan.faults = (10..).map(|second| second * SECOND).zip(faults).collect();
                 setup.clients.ttls = Some(Ttls::new(seed, SPAN, 400));
-                setup.clients.slack = Some(Slack { drift_ppm: 0, late: Some(0) });
+                setup.clients.slack = Some(Slack { drift_ppm: 0, late: Some(late) });
             });
             assert!(reads > 0);
         }

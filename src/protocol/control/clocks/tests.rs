@@ -193,6 +193,17 @@ fn a_starting_node_takes_a_peers_cluster_time_unless_an_older_build_tells_it() {
 }
 
 #[test]
+fn a_starting_node_keeps_its_own_clock_as_the_latest_time_within_max_skew() {
+    let start = |local| {
+        let mut node = Node { are_peers_sure: true, ..Node::starting(3) };
+        let ranges = [node.range(0, local, &[0]), node.range(5, local, &[0])];
+        (ranges, node.clocks.expiry_clock().fault(), node.range(6, local, &[0, 0]))
+    };
+    assert_eq!(start(30), ([(0, 30); 2], None, (0, 0)));
+    assert_eq!([start(-30), start(900)], [([(0, 0); 2], None, (0, 0)); 2]);
+}
+
+#[test]
 fn a_clock_that_creeps_forward_without_a_majority_does_not_take_the_time_along() {
     let mut clocks = Node::running(3).clocks;
     let members = Members { count: 3, includes_me: true, heard: Vec::new() };

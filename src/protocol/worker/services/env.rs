@@ -13,7 +13,7 @@ use super::route::Route;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::clock::Clock;
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::expiry::{ClockFault, ExpiryClock, PeerTime};
+use crate::protocol::expiry::{ClockFault, ExpiryClock, PeerTime, TimeRange};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, RegisterMessage};
 use crate::protocol::meta::partition_of;
@@ -58,7 +58,8 @@ pub struct Env {
     pub timers: Timers<Timer>,
     rng: ChaCha8Rng,
     hasher: Seeded,
-    peer_time: PeerTime,
+    peer_earliest: PeerTime,
+    peer_latest: PeerTime,
     view: Option<Arc<View>>,
     view_epoch: u64,
     /// Routes computed from the current view.
@@ -84,7 +85,8 @@ impl Env {
             timers: Timers::default(),
             hasher: Seeded::new(rng.next_u64()),
             rng,
-            peer_time: PeerTime::default(),
+            peer_earliest: PeerTime::default(),
+            peer_latest: PeerTime::default(),
             view: None,
             view_epoch: 0,
             routes: FxHashMap::default(),
@@ -187,25 +189,26 @@ impl Env {
         // The last timestamp survives a restart, so it exposes a clock that was set back meanwhile.
         let is_unconfirmed = clock.fault() == Some(ClockFault::Unconfirmed);
         let stored = if is_unconfirmed { self.clock.last().wall() } else { Wall(0) };
-        clock.latest(self.now).max(stored).max(self.peer_time.read(self.now))
+        clock.latest(self.now).max(stored).max(self.peer_latest.read(self.now))
     }
 
     /// The time for an answer to a coordinator. Older nodes understand none.
-    pub fn time_for_peer(&self) -> Option<Wall> {
-        self.has_level(FeatureLevel::SCALE).then(|| self.expiry_clock().earliest(self.now))
+    pub fn time_for_peer(&self) -> Option<TimeRange> {
+        self.has_level(FeatureLevel::SCALE).then(|| self.expiry_clock().range(self.now))
     }
 
     /// Notes the time in a replica's answer.
-    pub fn on_peer_time(&mut self, time: Option<Wall>) {
+    pub fn on_peer_time(&mut self, time: Option<TimeRange>) {
         if let Some(time) = time.filter(|_| !self.has(SeededDefect::IgnorePeerTime)) {
             let own = Now { wall: self.expiry_clock().earliest(self.now), ..self.now };
-            self.peer_time.on_answer(time, own);
+            self.peer_earliest.on_answer(time.earliest, own);
+            self.peer_latest.on_answer(time.latest(), own);
         }
     }
 
     /// The latest time that this node or a recent answer knows to have passed.
     pub fn passed_time(&self) -> Wall {
-        self.expiry_clock().earliest(self.now).max(self.peer_time.read(self.now))
+        self.expiry_clock().earliest(self.now).max(self.peer_earliest.read(self.now))
     }
 
     /// Whether the time is too uncertain for a new TTL. A key's only replica waits for no majority.
