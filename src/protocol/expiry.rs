@@ -11,7 +11,7 @@ use crate::types::{Mono, Now, Wall};
 
 /// Clocks this close to each other count as equal. Time synchronization does much better.
 pub(crate) const TOLERANCE_MS: u64 = 100;
-/// How long a replica's time is used. By then the control core has asked the members itself.
+/// How long a replica's time is used. Each checked write renews it.
 const PEER_TIME_LIFE_MS: u64 = 3_000;
 
 /// A wall clock, as its reading in milliseconds when the local monotonic clock was zero. It stays
@@ -62,8 +62,8 @@ pub enum ClockFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeRange {
     pub(crate) earliest: Wall,
-    /// How much later a new TTL starts there.
-    pub(crate) width_ms: u32,
+    /// Without a confirmed time, this is the fastest clock that the node knows.
+    pub(crate) latest: Wall,
 }
 
 /// The latest time in a replica's recent answer, if it was ahead of this node's. Only a peer can show
@@ -113,14 +113,11 @@ impl ExpiryClock {
         self.comparison().map_or(now.wall, |it| it.read(it.latest, now))
     }
 
-    /// The range for a peer. While this node refuses TTLs, its latest time must lengthen none elsewhere.
+    /// The range for a peer. A doubt that the members are about to settle must lengthen no TTL there.
     pub(crate) fn range(&self, now: Now) -> TimeRange {
-        let serving = self.comparison().filter(|it| it.fault.is_none());
-        let width_ms = serving.map_or(0, |it| it.earliest.distance_ms(it.latest));
-        TimeRange {
-            earliest: self.earliest(now),
-            width_ms: width_ms.try_into().unwrap_or(u32::MAX),
-        }
+        let earliest = self.earliest(now);
+        let is_settled = self.comparison().is_some() && !self.awaits_check(now);
+        TimeRange { earliest, latest: if is_settled { self.latest(now) } else { earliest } }
     }
 
     /// Replaces the wall clock's reading with the nearest time that may be right.
@@ -190,12 +187,6 @@ impl Comparison {
 
     fn read(&self, end: ClockBase, now: Now) -> Wall {
         if self.local == Some(end) && !self.is_stepped(now) { now.wall } else { end.read(now) }
-    }
-}
-
-impl TimeRange {
-    pub(crate) fn latest(self) -> Wall {
-        Wall(self.earliest.0.saturating_add(self.width_ms.into()))
     }
 }
 

@@ -224,7 +224,7 @@ impl Clocks {
             let own = local.min(time.high);
             time = time.within(told);
             // The peer may have been paused, so it rules out only a clock beyond `clock.max_skew`.
-            if own > time.high && own <= time.low.plus(self.skew_ms_max) {
+            if own > time.high && local <= time.low.plus(self.skew_ms_max) {
                 (time.high, self.is_inherited) = (own, true);
             }
         }

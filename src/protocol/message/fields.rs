@@ -67,9 +67,9 @@ pub(super) fn time_if(is_timed: bool, r: &mut Reader) -> Result<Option<TimeRange
 
 pub(super) fn encode_time(time: TimeRange, out: &mut impl Write) {
     out.put_u64_le(time.earliest.0);
-    out.put_u32_le(time.width_ms);
+    out.put_u64_le(time.latest.0);
 }
 
 pub(super) fn decode_time(r: &mut Reader) -> Result<TimeRange, DecodeError> {
-    Ok(TimeRange { earliest: Wall(r.u64()?), width_ms: r.u32()? })
+    Ok(TimeRange { earliest: Wall(r.u64()?), latest: Wall(r.u64()?) })
 }

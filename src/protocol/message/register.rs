@@ -502,6 +502,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::types::Wall;
 
     fn samples() -> Vec<RegisterMessage> {
         let (call, key) = (CallId(7), RegisterKey::new(b"k").unwrap());
@@ -536,7 +537,7 @@ mod tests {
         ];
         let votes = [
             Vote::Granted(Grant {
-                time: Some(TimeRange { earliest: crate::types::Wall(7), width_ms: 3 }),
+                time: Some(TimeRange { earliest: Wall(7), latest: Wall(9) }),
                 stamp: Stamp(8),
                 state: Some(state),
                 round: RoundNumber(2),
@@ -556,7 +557,7 @@ mod tests {
             .chain(results.map(|it| RegisterMessage::Reply(call, it)))
             .chain([RegisterMessage::Session(
                 Session { boot: Boot(1), nonce: 2, now: Mono(3) },
-                TimeRange { earliest: crate::types::Wall(4), width_ms: 0 },
+                TimeRange { earliest: Wall(4), latest: Wall(4) },
             )])
             .chain([RegisterMessage::InUse { wants_echo: true }])
             .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])

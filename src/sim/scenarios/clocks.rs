@@ -402,6 +402,20 @@ fn a_node_that_starts_beside_a_paused_machine_shortens_no_ttl() {
 }
 
 #[test]
+fn a_replica_without_a_confirmed_time_still_shows_that_its_coordinator_was_paused() {
+    let mut s = cluster(5);
+    let [paused, started, ..] = s.homes("k")[..] else { unreachable!() };
+    (0..5).filter(|&node| node != paused).for_each(|node| s.kill(node));
+    pause_machine(&mut s, paused, 30_000);
+    s.start(started);
+    s.run(NOTICE_MS);
+    set(&mut s, paused, "k", 28_000);
+    (0..5).for_each(|node| s.start(node));
+    s.run(25_000);
+    assert!(is_live(&mut s, started, "k"));
+}
+
+#[test]
 fn a_paused_proposer_starts_no_write_that_was_settled_meanwhile() {
     for (paused, via) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         let mut s = Scenario::new(3);

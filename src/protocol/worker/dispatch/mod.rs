@@ -104,7 +104,8 @@ impl Worker {
         self.cx.env.swap_effects(out);
     }
 
-    /// The components see only the cluster time, so a wrong local clock reaches no timestamp.
+    /// The components see only the cluster time, so a clock that a majority has ruled out reaches no
+    /// timestamp.
     fn read_clock(&mut self, now: Now) {
         let (clock, has_view) = (self.cx.env.expiry_clock(), self.cx.env.view().is_some());
         let is_raw = self.cx.env.has(SeededDefect::FreeByLocalClock);

@@ -202,7 +202,10 @@ impl Env {
         if let Some(time) = time.filter(|_| !self.has(SeededDefect::IgnorePeerTime)) {
             let own = Now { wall: self.expiry_clock().earliest(self.now), ..self.now };
             self.peer_earliest.on_answer(time.earliest, own);
-            self.peer_latest.on_answer(time.latest(), own);
+            let passed = time.earliest.max(own.wall).0;
+            let is_plausible =
+                time.latest.0.saturating_sub(passed) <= self.config.tuning.skew_ms_max;
+            self.peer_latest.on_answer(if is_plausible { time.latest } else { time.earliest }, own);
         }
     }
 
