@@ -9,6 +9,11 @@ use crate::protocol::step::Tuning;
 use crate::store::Durability;
 
 impl Config {
+    /// The memory for recently changed keys, for all workers together.
+    pub(crate) fn recent_keys_bytes(&self) -> usize {
+        usize::try_from(Budget::of(self).memory.recent_keys).unwrap_or(usize::MAX)
+    }
+
     /// What a worker is told, one of `workers` that share the node's limits.
     #[must_use]
     pub fn tuning(&self, workers: usize) -> Tuning {

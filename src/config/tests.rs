@@ -21,7 +21,7 @@ const NAMED: &str = "[node]\nname = \"node-1\"\n";
 fn the_defaults_are_complete_and_agree_with_the_code() {
     // The automatic budget depends on the machine.
     let settings = settings(&format!("memory.budget = \"512MiB\"\n{NAMED}"));
-    let tuning = Tuning { recent_bytes_max: 80 << 20, ..Tuning::default() };
+    let tuning = Tuning { recent_bytes_max: 66 << 20, ..Tuning::default() };
     let ours = settings.tuning(1);
     assert_eq!(format!("{ours:?}"), format!("{tuning:?}"));
     assert_eq!(settings.timeouts.request, Duration::from_secs(5));
@@ -58,7 +58,7 @@ fn every_default_is_documented_and_written_as_the_writer_writes_it() {
 fn caches_follow_the_memory_budget_unless_they_are_given() {
     let with = |text: &str| format!("{text}\n{NAMED}");
     let derived = settings(&with("memory.budget = \"288MiB\""));
-    assert_eq!((derived.storage.cache, derived.storage.record_cache), (18 << 20, 75 << 19));
+    assert_eq!((derived.storage.cache, derived.storage.record_cache), (18 << 20, 61 << 19));
     assert_eq!(derived.tuning(1).commit_bytes_max, 36 << 20);
     assert!(!derived.to_toml("").contains("cache"));
     let given = settings(&with("memory.budget = \"288MiB\"\nstorage.record_cache = 0"));

@@ -180,6 +180,10 @@ seeded_defects! {
     CoveredOfferMatches,
     /// The record that is built after an offer does not supersede it.
     OfferNotSuperseded,
+    /// A restart trusts a saved Merkle tree without replaying the change log.
+    StaleTree,
+    /// A restart replays a log entry that builds on a refused commit.
+    ReplayAfterRefusal,
 }
 
 impl SeededDefect {

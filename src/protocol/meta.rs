@@ -4,6 +4,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::Partition;
 
+/// The prefix of the due index.
+pub(crate) const DUE_PREFIX: &[u8] = b"due/";
+
 /// The key for a partition under a prefix.
 pub(crate) fn partition_key(prefix: &[u8], partition: Partition) -> Bytes {
     let mut out = BytesMut::with_capacity(prefix.len() + 2);
@@ -13,7 +16,7 @@ pub(crate) fn partition_key(prefix: &[u8], partition: Partition) -> Bytes {
 }
 
 /// The partition that a key under a prefix is for; none if it is not such a key.
-pub(super) fn partition_of(prefix: &[u8], key: &[u8]) -> Option<Partition> {
+pub(crate) fn partition_of(prefix: &[u8], key: &[u8]) -> Option<Partition> {
     let partition = key.strip_prefix(prefix)?;
     Some(Partition(u16::from_be_bytes(partition.try_into().ok()?)))
 }

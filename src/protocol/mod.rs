@@ -11,13 +11,14 @@
 //!                 message    what nodes say to each other
 //!                 compat     released inputs, effects and messages, and their conversions
 //!   arithmetic    clock · expiry · record · quorum · zones · tree · rounds · placement · progress · context · timers
-//!   bytes         codec · lost (marks of lost partitions) · meta (names of what is no record)
+//!   bytes         codec · change_log · lost (marks of lost partitions) · meta (names of what is no record)
 //! ```
 //!
 //! Start with `worker/interface.rs`, then [`worker::Worker`]. Whoever carries effects out is in `node`, and in `sim`.
 
 pub(crate) mod allowance;
 pub(crate) mod broadcast;
+pub(crate) mod change_log;
 pub mod clock;
 pub mod codec;
 pub(crate) mod compat;

@@ -40,7 +40,18 @@ pub struct LeafSet(pub u64);
 /// The leaf that a key belongs to.
 #[must_use]
 pub fn leaf_of(key: &Key) -> usize {
-    leaf(xxh3_128(key.bytes()))
+    leaf_of_bytes(key.bytes())
+}
+
+pub(crate) fn leaf_of_bytes(key: &[u8]) -> usize {
+    leaf(xxh3_128(key))
+}
+
+/// What a change of a record adds to its leaf.
+pub(crate) fn delta(key: &Key, before: Option<RecordHash>, after: Option<RecordHash>) -> u128 {
+    let key_hash = xxh3_128(key.bytes());
+    let of = |hash: Option<RecordHash>| hash.map_or(0, |hash| contribution(key_hash, hash));
+    of(after).wrapping_sub(of(before))
 }
 
 fn leaf(key_hash: u128) -> usize {
@@ -91,12 +102,13 @@ impl Tree {
 
     /// A record has changed; none: there is none of the key.
     pub fn change(&mut self, key: &Key, before: Option<RecordHash>, after: Option<RecordHash>) {
-        if before == after {
-            return;
+        if before != after {
+            self.add_delta(key, delta(key, before, after));
         }
-        let key_hash = xxh3_128(key.bytes());
-        let of = |hash: Option<RecordHash>| hash.map_or(0, |hash| contribution(key_hash, hash));
-        self.add(leaf(key_hash), of(after).wrapping_sub(of(before)));
+    }
+
+    pub(crate) fn add_delta(&mut self, key: &Key, delta: u128) {
+        self.add(leaf_of(key), delta);
     }
 
     /// Adds what another tree holds: of other keys, or of the past of the same ones.

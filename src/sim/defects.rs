@@ -39,6 +39,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::SkipLeaf => &[C6],
         SeededDefect::KeepLateRead
         | SeededDefect::TreeBeforeCommit
+        | SeededDefect::StaleTree
         | SeededDefect::KeepActorAfterMove => &[D4],
         SeededDefect::CountRebuilding => &[C1, C2, C3, C4, C8, R],
         SeededDefect::CollectEarly
@@ -56,7 +57,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
 
 #[test]
 fn every_defect_is_hunted_or_has_a_schedule() {
-    // `scenarios/zones.rs` and `scenarios/offers.rs` have the schedules for these.
+    // `scenarios/zones.rs`, `scenarios/offers.rs` and the worker's tests have the schedules for these.
     let scenarios = [
         SeededDefect::HintStaysInZone,
         SeededDefect::MajorityInOneZone,
@@ -67,6 +68,7 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::OfferKeepsActor,
         SeededDefect::CoveredOfferMatches,
         SeededDefect::OfferNotSuperseded,
+        SeededDefect::ReplayAfterRefusal,
     ];
     for defect in SeededDefect::ALL {
         let has_schedule = SCHEDULED.contains(defect) || scenarios.contains(defect);

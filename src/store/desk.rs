@@ -12,6 +12,7 @@ use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
 use super::space::{Demand, change_bytes};
+use crate::protocol::change_log::Concatenation;
 use crate::sync::lock;
 use crate::types::{CommitNumber, Partition};
 
@@ -50,6 +51,8 @@ struct Member {
     id: u64,
     /// How many of the batch's changes are its own.
     length: usize,
+    /// Its entry of the change log, which the batch holds as part of a larger change.
+    logged: Option<Change>,
 }
 
 /// Where batches are made, one at a time.
@@ -190,7 +193,7 @@ impl Desk {
         self.changes.clear();
         self.members.clear();
         self.must_sync = false;
-        let mut bytes = 0;
+        let (mut bytes, mut log) = (0, Concatenation::default());
         let demand = |next: &Submission| Demand::of(&next.changes);
         let only = self.backlog.front().filter(|_| self.is_full).map(demand);
         while bytes < BATCH_BYTES_MAX && self.members.len() < BATCH_SUBMISSIONS_MAX {
@@ -200,18 +203,22 @@ impl Desk {
             let Some(submission) = self.backlog.pop_front() else { break };
             bytes += weight(&submission);
             self.must_sync |= must_sync(&submission);
-            let Submission { source, id, changes, clock } = submission;
-            self.members.push(Member { source, id, length: changes.len() });
+            let Submission { source, id, mut changes, clock } = submission;
+            let logged = changes.pop_if(|change| Concatenation::accepts(change));
+            logged.iter().for_each(|change| log.add(change));
+            self.members.push(Member { source, id, length: changes.len(), logged });
             self.changes.extend(changes);
             self.last.clock = self.last.clock.max(clock);
         }
+        self.changes.extend(log.into_changes());
     }
 
     /// Returns the submissions of a refused batch to the front of the backlog.
     fn split_batch(&mut self) {
         self.changes.truncate(self.members.iter().map(|member| member.length).sum());
-        for Member { source, id, length } in self.members.drain(..).rev() {
-            let changes = self.changes.split_off(self.changes.len() - length);
+        for Member { source, id, length, logged } in self.members.drain(..).rev() {
+            let mut changes = self.changes.split_off(self.changes.len() - length);
+            changes.extend(logged);
             self.backlog.push_front(Submission { source, id, changes, clock: self.last.clock });
         }
     }

@@ -26,6 +26,8 @@ const PEERS_MAX: u64 = 1 << 30;
 const THREADS_MAX: u64 = 512 << 20;
 /// Filters and indexes take about 3 MiB for a million keys, so this serves over a billion.
 const BLOCK_CACHE_MAX: u64 = 4 << 30;
+/// Over twenty million changes of short keys.
+const RECENT_KEYS_MAX: u64 = 1 << 30;
 /// The least that stays unassigned, for memory that the allocator has not returned yet.
 const SPARE_MIN: u64 = 8 << 20;
 /// The most for each pool of the Redis port: 2,048 connections at their own limit.
@@ -51,6 +53,8 @@ pub(crate) struct Shares {
     pub(crate) memtables: u64,
     pub(crate) block_cache: u64,
     pub(crate) record_cache: u64,
+    /// The lists of recently changed keys, from which replicas catch up.
+    pub(crate) recent_keys: u64,
     /// The queue to the disk, for all workers together.
     pub(super) commit_queue: u64,
     /// The queues and buffers of all peer connections together.
@@ -105,6 +109,7 @@ impl Shares {
             memtables: ((budget - UNCACHED_BYTES) / 14 * 4).min(MEMTABLES_MAX),
             block_cache: sixteenth.min(BLOCK_CACHE_MAX),
             record_cache: 0,
+            recent_keys: ((budget - UNCACHED_BYTES) / 32).min(RECENT_KEYS_MAX),
             commit_queue: (2 * sixteenth).min(QUEUE_MAX).max(sixteenth).min(COMMIT_QUEUE_MAX),
             // One stalled peer can take two thirds of it.
             peers: (3 * sixteenth).min(QUEUE_MAX / 2 * 3).max(sixteenth).min(PEERS_MAX),
@@ -139,7 +144,8 @@ impl Shares {
     /// The resident memory when every part is full. The record cache counts its own overhead.
     pub(super) fn total(&self) -> u64 {
         let engine = resident(self.memtables) + resident(self.block_cache);
-        PROGRAM_BYTES + engine + self.record_cache + self.commit_queue + self.peers + self.threads
+        let workers = self.record_cache + self.recent_keys + self.commit_queue;
+        PROGRAM_BYTES + engine + workers + self.peers + self.threads
     }
 
     /// The part of the commit queue that each of `workers` may fill.

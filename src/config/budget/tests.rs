@@ -49,7 +49,7 @@ fn nodes_on_one_machine_divide_only_the_automatic_budget() {
 fn the_record_cache_gets_most_of_a_large_budget_and_some_of_any() {
     for mib in (128..4096).chain([6144, 1 << 18, 1 << 40]) {
         let shares = Shares::of(mib * MIB);
-        let least = if mib >= 1536 { mib / 2 } else { mib / 20 };
+        let least = if mib >= 1536 { mib / 2 } else { mib / 25 };
         assert!(shares.record_cache >= least * MIB && shares.total() < mib * MIB, "{shares:?}");
     }
 }
@@ -156,7 +156,7 @@ fn the_manual_shows_the_actual_shares() {
         let Budget { memory, threads, .. } =
             Budget::on(machine, &settings(machine, Some(mib * MIB)));
         let Shares { memtables, block_cache, record_cache, commit_queue, peers, .. } = memory;
-        let sizes = [memtables, block_cache, record_cache, commit_queue, peers];
+        let sizes = [memtables, block_cache, record_cache, memory.recent_keys, commit_queue, peers];
         let sizes = sizes.map(|bytes| format!("{} MiB", bytes / MIB));
         rows.push(format!("| {name} | {} |", sizes.join(" | ")));
         let Threads { requests, workers, readers, scanners } = threads;

@@ -66,6 +66,7 @@ pub(crate) fn worker(
         index,
         workers,
         tuning: settings.tuning(workers),
+        recent_keys_bytes_max: settings.recent_keys_bytes() / workers,
         boot,
         clock,
         seed: rand::random(),

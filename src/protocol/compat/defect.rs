@@ -136,7 +136,18 @@ impl Worker {
         #[cfg(not(any(test, debug_assertions, feature = "seeded-defects")))]
         let defects = crate::protocol::defect::Defects::default();
         let WorkerConfig { index, workers, tuning, boot, clock, seed, .. } = config;
-        Self::with_options(WorkerOptions { index, workers, tuning, boot, clock, seed, defects })
+        // The released effects cannot carry the messages of a search.
+        let recent_keys_bytes_max = 0;
+        Self::with_options(WorkerOptions {
+            index,
+            workers,
+            tuning,
+            recent_keys_bytes_max,
+            boot,
+            clock,
+            seed,
+            defects,
+        })
     }
 }
 

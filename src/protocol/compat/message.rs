@@ -6,7 +6,7 @@ use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::message::{
     Body, CallId, Header, OpenSession, Packet, Pass, PassAnswer, PeerMessage, PlacementTag,
     ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest, RegisterMessage, RoundMessage, ScanAnswer,
-    ScanRequest, Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
+    ScanRequest, SearchAsk, Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
 use crate::protocol::scan::ScanFilter;
 use crate::types::{CommitNumber, NodeId, Partition, RoundNumber, TraceContext};
@@ -127,6 +127,9 @@ impl DataMessage {
             PeerMessage::Pass(pass) => Self::Pass(*pass),
             PeerMessage::Register(RegisterMessage::Session(session, _)) => Self::Session(session),
             PeerMessage::Limited(_, message) => return Self::of(*message),
+            // The leader walks the partition if it gets the leaves without a cursor.
+            PeerMessage::Search(call, SearchAsk::Snapshot) => Self::Sync(call, SyncAsk::Leaves),
+            PeerMessage::Search(..) | PeerMessage::SearchReply(..) |
             PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |
             PeerMessage::Register(_) | PeerMessage::Heartbeat(_) | PeerMessage::Oversized(..) => return None,

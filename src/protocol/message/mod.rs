@@ -31,6 +31,7 @@ mod peer;
 mod register;
 mod round;
 mod scan;
+mod search;
 mod sync;
 mod wire;
 
@@ -46,6 +47,7 @@ pub(crate) use self::register::{
 };
 pub use self::round::{Reached, RoundMessage};
 pub use self::scan::{ProbeAnswer, ProbeRequest};
+pub(crate) use self::search::{Cursor, KeyList, SearchAnswer, SearchAsk};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;
 pub use super::compat::{DataMessage, Envelope, Message};

@@ -4,7 +4,8 @@ use super::heartbeat::Heartbeat;
 use super::register::RegisterMessage;
 use super::{
     CallId, OpenSession, Pass, PassAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
-    RoundMessage, ScanAnswer, ScanRequest, Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
+    RoundMessage, ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, SyncAnswer, SyncAsk,
+    WriteAnswer, WriteRequest,
 };
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::expiry::TimeRange;
@@ -62,6 +63,9 @@ pub enum PeerMessage {
     // Anti-entropy and tombstone GC.
     Sync(CallId, SyncAsk),
     SyncReply(CallId, SyncAnswer),
+    /// Sent from feature level 5.
+    Search(CallId, SearchAsk),
+    SearchReply(CallId, SearchAnswer),
     Round(RoundMessage),
 
     // Slow nodes.

@@ -166,11 +166,7 @@ pub(super) fn encode_answer(answer: &SyncAnswer, out: &mut impl Write) {
         }
         SyncAnswer::Page(page) => {
             out.put_u8(4);
-            out.varint(page.round.0);
-            encode_end(page.end.as_ref(), out);
-            encode_records(&page.records, out);
-            out.varint(page.wanted.len() as u64);
-            page.wanted.iter().for_each(|key| out.bytes(key.bytes()));
+            encode_difference(page, out);
         }
         SyncAnswer::Stored => out.put_u8(5),
         SyncAnswer::Key(round, held) => {
@@ -191,17 +187,29 @@ pub(super) fn decode_answer(r: &mut Reader) -> Result<SyncAnswer, DecodeError> {
         1 => SyncAnswer::Equal,
         2 => SyncAnswer::Roots(list(r, 18, |r| Ok((Partition(r.u16()?), r.u128()?)))?),
         3 => SyncAnswer::Leaves(Tree::decode(r)?),
-        4 => SyncAnswer::Page(SyncDifference {
-            round: RoundNumber(r.varint()?),
-            end: option(r, decode_key)?,
-            records: decode_records(r)?,
-            wanted: list(r, 2, decode_key)?,
-        }),
+        4 => SyncAnswer::Page(decode_difference(r)?),
         5 => SyncAnswer::Stored,
         6 => SyncAnswer::Key(RoundNumber(r.varint()?), option(r, decode_sealed)?),
         7 => SyncAnswer::NotNow,
         8 => SyncAnswer::NotMine,
         _ => return Err(DecodeError::Malformed("anti-entropy reply")),
+    })
+}
+
+pub(super) fn encode_difference(page: &SyncDifference, out: &mut impl Write) {
+    out.varint(page.round.0);
+    encode_end(page.end.as_ref(), out);
+    encode_records(&page.records, out);
+    out.varint(page.wanted.len() as u64);
+    page.wanted.iter().for_each(|key| out.bytes(key.bytes()));
+}
+
+pub(super) fn decode_difference(r: &mut Reader) -> Result<SyncDifference, DecodeError> {
+    Ok(SyncDifference {
+        round: RoundNumber(r.varint()?),
+        end: option(r, decode_key)?,
+        records: decode_records(r)?,
+        wanted: list(r, 2, decode_key)?,
     })
 }
 

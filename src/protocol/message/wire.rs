@@ -10,7 +10,7 @@ use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::{
     CallId, Known, Offer, OfferAnswer, OpenSession, PartialRecord, PartialSibling, Pass,
     PassAnswer, PeerMessage, ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer,
-    ScanRequest, Session, WriteAnswer, WriteRequest, sync,
+    ScanRequest, SearchAnswer, SearchAsk, Session, WriteAnswer, WriteRequest, sync,
 };
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
@@ -80,16 +80,10 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         }
         PeerMessage::Limited(allowance, message) => encode_limited(*allowance, message, out),
         PeerMessage::Oversized(call, size) => encode_oversized(*call, *size, out),
-        PeerMessage::Sync(call, ask) => {
-            out.put_u8(11);
-            out.put_u64_le(call.0);
-            sync::encode_ask(ask, out);
-        }
-        PeerMessage::SyncReply(call, answer) => {
-            out.put_u8(12);
-            out.put_u64_le(call.0);
-            sync::encode_answer(answer, out);
-        }
+        PeerMessage::Sync(call, ask) => sync::encode_ask(ask, begin_call(11, *call, out)),
+        PeerMessage::SyncReply(call, it) => sync::encode_answer(it, begin_call(12, *call, out)),
+        PeerMessage::Search(call, ask) => ask.encode(begin_call(51, *call, out)),
+        PeerMessage::SearchReply(call, answer) => answer.encode(begin_call(52, *call, out)),
         PeerMessage::Round(round) => {
             out.put_u8(13);
             round.encode(out);
@@ -143,9 +137,17 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
             base: decode_sealed(r)?,
         })),
         48 => PeerMessage::OfferReply(CallId(r.u64()?), decode_offer_answer(r)?),
+        51 => PeerMessage::Search(CallId(r.u64()?), SearchAsk::decode(r)?),
+        52 => PeerMessage::SearchReply(CallId(r.u64()?), SearchAnswer::decode(r)?),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
+}
+
+fn begin_call<W: Write>(tag: u8, call: CallId, out: &mut W) -> &mut W {
+    out.put_u8(tag);
+    out.put_u64_le(call.0);
+    out
 }
 
 fn encode_limited(allowance: Allowance, message: &PeerMessage, out: &mut impl Write) {

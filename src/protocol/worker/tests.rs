@@ -2,6 +2,7 @@
 //! of every kind are the simulator's part.
 
 mod allowances;
+mod background;
 mod bulk;
 mod cost;
 mod formats;
@@ -34,6 +35,7 @@ use super::services::*;
 use super::*;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
     CallId, Pass, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
 };
@@ -74,6 +76,10 @@ struct Node {
     refuses: bool,
     down: bool,
     boots: u64,
+    /// The highest clock of any commit.
+    clock: Stamp,
+    /// Bytes of records that reads and scans have returned.
+    record_bytes_read: usize,
 }
 
 /// A cluster of one worker a node.
@@ -85,6 +91,7 @@ struct Cluster {
     /// newest that all have acknowledged.
     live: (Vec<Arc<Placement>>, usize, usize),
     defect: Option<SeededDefect>,
+    level: FeatureLevel,
     /// Nodes whose disk took the place of another.
     replaced: BTreeSet<usize>,
     /// Nodes whose disk held something under another id.
@@ -125,6 +132,7 @@ impl Cluster {
             live: (vec![placement.clone()], 0, 0),
             placement,
             defect,
+            level: FeatureLevel::LARGE_DATA,
             now: Now { mono: Mono(SECOND), wall: Wall(1_000_000) },
             messages: VecDeque::new(),
             sent: vec![],
@@ -162,8 +170,9 @@ impl Cluster {
             index: 0,
             workers: 1,
             tuning,
+            recent_keys_bytes_max: 1 << 20,
             boot,
-            clock: Stamp::default(),
+            clock: self.nodes[node].clock,
             seed: boot.0,
             defects: self.defect.into(),
         })
@@ -193,7 +202,7 @@ impl Cluster {
         let view = View::new(id(node), name(node), boot, ClusterId(1), live[0].clone(), ids);
         let view = view.with_live(live, live[*reads].tag, Some(live[*acked].tag));
         let view = view.replacing(self.replaced.contains(&node));
-        let view = view.with_past(self.with_past.contains(&node));
+        let view = view.with_past(self.with_past.contains(&node)).at_feature_level(self.level);
         self.input(node, WorkerInput::View(Arc::new(view)));
     }
 
@@ -250,6 +259,9 @@ impl Cluster {
                     return vec![];
                 }
                 let value = self.nodes[node].disk.get(&(space, key)).cloned();
+                if space == Space::Records {
+                    self.nodes[node].record_bytes_read += value.as_ref().map_or(0, Bytes::len);
+                }
                 return vec![WorkerInput::ReadDone(token, Ok(value))];
             }
             WorkerEffect::Scan { token, space, prefix, .. }
@@ -262,6 +274,8 @@ impl Cluster {
             }
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 let page = page(&self.nodes[node].disk, space, &prefix, after, bytes_max);
+                let records = page.entries.iter().filter(|_| space == Space::Records);
+                self.nodes[node].record_bytes_read += records.map(|it| it.1.len()).sum::<usize>();
                 return self.answer_scan(node, token, page);
             }
             WorkerEffect::Seek { token, mut prefixes } => {
@@ -271,7 +285,8 @@ impl Cluster {
                 });
                 return self.answer_scan(node, token, Page::of_prefixes(prefixes));
             }
-            WorkerEffect::Commit { id, changes, .. } => {
+            WorkerEffect::Commit { id, changes, clock } => {
+                self.nodes[node].clock = clock.max(self.nodes[node].clock);
                 self.nodes[node].queue.push_back((id, changes));
                 if !self.nodes[node].held {
                     return self.flush(node);

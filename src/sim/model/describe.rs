@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use super::node::SimNode;
 use super::place::Place;
 use crate::protocol::message::{
-    Body, PassAnswer, PeerMessage, ReadAnswer, ScanAnswer, SyncAnswer, SyncAsk, WriteAnswer,
-    WriteRequest,
+    Body, PassAnswer, PeerMessage, ReadAnswer, ScanAnswer, SearchAnswer, SearchAsk, SyncAnswer,
+    SyncAsk, SyncDifference, WriteAnswer, WriteRequest,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put};
 use crate::protocol::record::{Content, Record, Sealed, VersionVector};
@@ -145,19 +145,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("ReadDigest {name}{hint}, call {}", read.call.0)
         }
         PeerMessage::ReadReply(call, round, answer, _) => {
-            let said = match answer {
-                ReadAnswer::Record(sealed) => {
-                    format!("a record of {} bytes", sealed_len(sealed))
-                }
-                ReadAnswer::Partial(partial) => format!("partly, seen ({})", seen(&partial.seen)),
-                ReadAnswer::Digest(_) => "a digest".into(),
-                ReadAnswer::Equal
-                | ReadAnswer::Absent
-                | ReadAnswer::NoHint
-                | ReadAnswer::NotMine
-                | ReadAnswer::Rebuilding => format!("{answer:?}"),
-            };
-            format!("ReadReply {said}, round {}, call {}", round.0, call.0)
+            format!("ReadReply {}, round {}, call {}", read_answer(answer), round.0, call.0)
         }
         PeerMessage::Write(it) => format!("Write {}", write(it, partition)),
         PeerMessage::WriteReply(call, WriteAnswer::Stored(_)) => {
@@ -204,9 +192,44 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::SyncReply(call, answer) => {
             format!("SyncReply {partition} {}, call {}", sync_answer(answer), call.0)
         }
+        PeerMessage::Search(call, asked) => {
+            format!("Search {partition} {}, call {}", search_ask(asked), call.0)
+        }
+        PeerMessage::SearchReply(call, answer) => {
+            format!("SearchReply {partition} {}, call {}", search_answer(answer), call.0)
+        }
         PeerMessage::Register(message) => format!("{message:?} in {partition}"),
         PeerMessage::Heartbeat(heartbeat) => format!("{heartbeat:?}"),
         PeerMessage::Round(round) => format!("{round:?} of {partition}"),
+    }
+}
+
+fn read_answer(answer: &ReadAnswer) -> String {
+    match answer {
+        ReadAnswer::Record(sealed) => format!("a record of {} bytes", sealed_len(sealed)),
+        ReadAnswer::Partial(partial) => format!("partly, seen ({})", seen(&partial.seen)),
+        ReadAnswer::Digest(_) => "a digest".into(),
+        ReadAnswer::Equal
+        | ReadAnswer::Absent
+        | ReadAnswer::NoHint
+        | ReadAnswer::NotMine
+        | ReadAnswer::Rebuilding => format!("{answer:?}"),
+    }
+}
+
+fn search_ask(ask: &SearchAsk) -> String {
+    match ask {
+        SearchAsk::Snapshot => "snapshot?".into(),
+        SearchAsk::Keys { leaves, .. } => format!("changes in {:x}?", leaves.0),
+        SearchAsk::Records(list) => format!("{} keys", list.held.len()),
+    }
+}
+
+fn search_answer(answer: &SearchAnswer) -> String {
+    match answer {
+        SearchAnswer::Snapshot(tree, _) => format!("root {:08x}", tree.root() >> 96),
+        SearchAnswer::Keys(keys, _) => format!("{} changed keys", keys.len()),
+        SearchAnswer::Records(_, page) => difference(page),
     }
 }
 
@@ -227,14 +250,16 @@ fn sync_answer(answer: &SyncAnswer) -> String {
     match answer {
         SyncAnswer::Roots(roots) => format!("{} roots", roots.len()),
         SyncAnswer::Leaves(tree) => format!("root {:08x}", tree.root() >> 96),
-        SyncAnswer::Page(page) => {
-            format!("{}, wants {} keys", keys(&page.records), page.wanted.len())
-        }
+        SyncAnswer::Page(page) => difference(page),
         SyncAnswer::Key(_, held) => if held.is_some() { "a record" } else { "nothing" }.into(),
         SyncAnswer::Equal | SyncAnswer::Stored | SyncAnswer::NotNow | SyncAnswer::NotMine => {
             format!("{answer:?}")
         }
     }
+}
+
+fn difference(page: &SyncDifference) -> String {
+    format!("{}, wants {} keys", keys(&page.records), page.wanted.len())
 }
 
 fn keys(records: &[(Key, Sealed)]) -> String {

@@ -95,6 +95,8 @@ pub(crate) struct Reports {
     pub(crate) applied: Vec<Applied>,
     /// What reads have returned since then.
     pub(crate) shown: BTreeMap<Bytes, Bytes>,
+    /// Whether trees were recovered since then.
+    pub(crate) has_new_trees: bool,
 }
 
 impl Member {

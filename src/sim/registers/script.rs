@@ -397,6 +397,7 @@ fn message_kind(bytes: &Bytes) -> Option<Kind> {
     Some(match message {
         PeerMessage::Sync(_, SyncAsk::Fold(_)) => Kind::Fold,
         PeerMessage::Sync(_, ask) if !ask.is_loss_notice() => Kind::Sync,
+        PeerMessage::Search(..) => Kind::Sync,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Accept { .. })) => Kind::Accept,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Confirm)) => Kind::Confirm,

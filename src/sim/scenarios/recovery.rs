@@ -119,17 +119,16 @@ fn a_resumed_cluster_has_the_data_of_all_snapshots_and_uses_new_actors() {
 
 #[test]
 fn a_key_that_was_collected_between_two_snapshots_stays_deleted() {
-    // With five nodes, the replica with the newest snapshot is rolled back too.
-    for nodes in [3, 5] {
+    // With five nodes, the replica with the newest snapshot is rolled back too. Any may drive GC.
+    for (nodes, newest) in [(3, 2), (5, 0), (5, 1), (5, 2)] {
         let mut s = with_frequent_gc(nodes);
         let [deleted, kept, other] = keys(&s);
         s.put(0, &deleted, "v").unwrap();
         s.put(0, &kept, "v").unwrap();
         s.run(500);
-        s.snapshot(0);
-        s.snapshot(1);
+        (0..3).filter(|&node| node != newest).for_each(|node| s.snapshot(node));
         delete_and_collect(&mut s, &deleted);
-        s.snapshot(2);
+        s.snapshot(newest);
         s.put(0, &other, "v").unwrap();
         s.run(5_000);
         (3..nodes).for_each(|node| s.snapshot(node));

@@ -99,6 +99,7 @@ impl World {
             index,
             workers: self.config.workers,
             tuning: self.config.tuning.clone(),
+            recent_keys_bytes_max: self.config.tuning.recent_bytes_max,
             boot,
             clock,
             seed,
@@ -568,8 +569,16 @@ impl World {
     pub(crate) fn scanned(&mut self, at: Asked, page: Result<Page, ReadFailed>) {
         let node = &self.nodes[at.node];
         if node.process.as_ref().is_some_and(|process| process.number == at.boot) {
+            let has_trees = |world: &Self| {
+                let process = world.nodes[at.node].process.as_ref();
+                process.is_some_and(|it| it.workers[at.worker].has_loaded_trees())
+            };
+            let had_trees = has_trees(self);
             self.feed(at.node, at.worker, WorkerInput::Scanned(at.token, page));
             self.settle(at.node);
+            if !had_trees && has_trees(self) {
+                self.check_all_trees(at.node);
+            }
         }
     }
 }

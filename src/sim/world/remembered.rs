@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::state::World;
+use crate::protocol::meta::partition_of;
 use crate::protocol::record::Sealed;
 use crate::protocol::step::Space;
 use crate::protocol::tree::Tree;
@@ -46,11 +47,23 @@ impl World {
             if change.space == Space::Records {
                 self.check_copy(at, &change.key);
                 partitions.extend(Place::of(Space::Records, &change.key).map(|at| at.partition));
+            } else if change.space == Space::Meta {
+                // Every tree that a rescan has computed is saved.
+                partitions.extend(partition_of(b"tree/", &change.key));
             }
         }
         for partition in partitions {
             self.check_tree(at, partition);
             self.check_tenure(at, partition);
+        }
+    }
+
+    /// Trees were recovered from the disk. They are checked as soon as all commits are reported.
+    pub(crate) fn check_all_trees(&mut self, at: usize) {
+        let Some(process) = &mut self.nodes[at].process else { return };
+        process.reports.has_new_trees = !process.reports.are_told();
+        if let Some(view) = process.view.clone().filter(|_| process.reports.are_told()) {
+            view.all_partitions().for_each(|partition| self.check_tree(at, partition));
         }
     }
 

@@ -45,8 +45,11 @@ impl World {
         self.settle(at);
         let Some(process) = &mut self.nodes[at].process else { return };
         if process.reports.are_told() {
-            let Reports { applied, .. } = std::mem::take(&mut process.reports);
+            let Reports { applied, has_new_trees, .. } = std::mem::take(&mut process.reports);
             self.check_remembered(at, &applied);
+            if has_new_trees {
+                self.check_all_trees(at);
+            }
         } else {
             self.check_shown(at);
         }

@@ -22,6 +22,7 @@ pub(super) use self::ballast::release_for_startup;
 pub(super) use self::free::free_bytes;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, Space, StoreError};
+use crate::protocol::meta::DUE_PREFIX;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::register::{Purpose, is_register};
 use crate::sync::lock;
@@ -40,7 +41,7 @@ const BALLAST_STEP: u64 = 4 << 20;
 pub(super) enum Demand {
     /// Removals and metadata.
     Nothing,
-    /// Tombstones, and small records with a freed value.
+    /// Tombstones, small records with a freed value, and entries of the due index.
     Reserve,
     /// Values.
     Growth,
@@ -53,6 +54,7 @@ impl Demand {
                 let record = Sealed::from_stored(value.clone()).map(|it| it.unverified());
                 Self::of_record(&record.unwrap_or_default())
             }
+            Some(_) if change.key.starts_with(DUE_PREFIX) => Self::Reserve,
             _ => Self::Nothing,
         };
         changes.iter().map(of_one).max().unwrap_or(Self::Nothing)

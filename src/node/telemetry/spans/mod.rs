@@ -410,6 +410,8 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::ProbeReply(..)
         | PeerMessage::Sync(..)
         | PeerMessage::SyncReply(..)
+        | PeerMessage::Search(..)
+        | PeerMessage::SearchReply(..)
         | PeerMessage::Round(_)
         | PeerMessage::OfferReply(..)
         | PeerMessage::Heartbeat(_)

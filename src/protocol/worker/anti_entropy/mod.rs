@@ -17,16 +17,25 @@
 //! - A *transfer* fills a new replica. Each old replica leads one. Comparisons skip the new copy
 //!   until it serves reads.
 //!
+//! Where leaves differ, a session first [searches](search) the recently changed keys, and reads the
+//! whole partition only if they do not explain the difference.
+//!
 //! The leader keeps all the state of an exchange, and applies the rate limit.
 
 mod batch;
 mod catch_up;
+mod checkpoint;
+mod congestion;
 mod overlap;
 mod page;
 mod queue;
 mod rate_limit;
+mod recent;
+mod recovery;
 mod rescan;
+mod saved_tree;
 mod schedule;
+mod search;
 mod serve;
 mod session;
 mod trees;
@@ -40,26 +49,30 @@ use bytes::Bytes;
 use self::batch::{Batches, Owner};
 use self::catch_up::CatchUp;
 pub use self::catch_up::RegisterLag;
+use self::congestion::Congestion;
 pub use self::page::PAGE_BYTES;
 use self::rate_limit::RateLimit;
 pub use self::rate_limit::{duration, weight};
 #[cfg(test)]
 pub use self::rescan::RescanReason;
+pub use self::saved_tree::DIRTY_PREFIX;
 use self::schedule::Schedule;
+pub use self::serve::Request;
 use self::serve::{Responder, SERVED_MAX};
 use self::session::{End, Session, Step};
-pub use self::trees::{DIRTY_PREFIX, MerkleTrees};
+pub use self::trees::MerkleTrees;
 use self::width::{SESSIONS_MAX, SESSIONS_MIN, Width};
 use super::continuation::{
-    BatchId, Goal, Purpose, Reading, Sender, ServedKey, ServedPage, SessionId, Signal, Timer,
+    BatchId, Goal, Purpose, Reading, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
 use super::services::Context;
-use crate::protocol::message::{CallId, PeerMessage, SyncAnswer, SyncAsk};
+use crate::protocol::message::{CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{NodeId, Partition};
 
-/// The timeout of one request, in microseconds: enough to read or commit a page on a slow disk.
+/// The timeout of one request, in microseconds: enough to read or commit a page on a slow disk. It
+/// doubles with each attempt at a page, so that the largest record gets through a slow link.
 pub const CALL_TIMEOUT: u64 = 5_000_000;
 
 /// The exchanges that one worker leads or serves.
@@ -68,6 +81,7 @@ pub struct AntiEntropy {
     pub catch_up: CatchUp,
     schedule: Schedule,
     limit: RateLimit,
+    congestion: Congestion,
     sessions: BTreeMap<SessionId, Session>,
     last_session: u64,
     batches: Batches,
@@ -183,7 +197,7 @@ impl AntiEntropy {
                 if let Goal::CatchUp(_) = goal {
                     session.claim(|shared| self.catch_up.claim(node, shared));
                 }
-                let step = session.start(trees, &mut self.limit, cx);
+                let step = session.start(trees, cx);
                 self.run(id, step, cx);
             }
         }
@@ -217,14 +231,31 @@ impl AntiEntropy {
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let (before, is_busy) = (cx.env.stats.sync_bytes, matches!(answer, SyncAnswer::NotNow));
+        session.time_call(&mut self.congestion, cx);
         let step = session.on_reply(answer, trees, &mut self.schedule, &mut self.limit, cx);
         self.schedule.width.on_answer(cx.env.stats.sync_bytes - before, is_busy);
         self.run(id, step, cx);
     }
 
+    pub fn on_search_reply(
+        &mut self,
+        id: SessionId,
+        answer: SearchAnswer,
+        trees: &MerkleTrees,
+        cx: &mut Context,
+    ) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let before = cx.env.stats.sync_bytes;
+        session.time_call(&mut self.congestion, cx);
+        let step = session.on_search_reply(answer, trees, &mut self.limit, cx);
+        self.schedule.width.on_answer(cx.env.stats.sync_bytes - before, false);
+        self.run(id, step, cx);
+    }
+
     pub fn on_call_failed(&mut self, id: SessionId, cx: &mut Context) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let step = session.on_call_failed(&mut self.limit, cx);
+        session.time_call(&mut self.congestion, cx);
+        let step = session.on_call_failed(cx);
         self.run(id, step, cx);
     }
 
@@ -233,10 +264,11 @@ impl AntiEntropy {
         &mut self,
         id: SessionId,
         result: Result<Page, ReadFailed>,
+        trees: &MerkleTrees,
         cx: &mut Context,
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let step = session.on_local_page(result, cx);
+        let step = session.on_local_page(result, trees, cx);
         self.run(id, step, cx);
     }
 
@@ -250,24 +282,32 @@ impl AntiEntropy {
     /// Serves a request from a peer that leads a session or rebuilds a record.
     pub fn on_request(
         &mut self,
-        sender: Sender,
-        partition: Partition,
-        call: CallId,
+        request: Request,
         ask: SyncAsk,
         trees: &mut MerkleTrees,
         cx: &mut Context,
     ) {
-        let request = serve::Request { sender, partition, call };
         self.responder.on_request(request, ask, trees, &mut self.batches, cx);
+    }
+
+    pub fn on_search(
+        &mut self,
+        request: Request,
+        ask: SearchAsk,
+        trees: &MerkleTrees,
+        cx: &mut Context,
+    ) {
+        self.responder.on_search(request, ask, trees, &self.batches, cx);
     }
 
     pub fn on_served_page(
         &mut self,
         asked: &ServedPage,
         result: Result<Page, ReadFailed>,
+        trees: &MerkleTrees,
         cx: &mut Context,
     ) {
-        self.responder.on_page_read(asked, result, cx);
+        self.responder.on_page_read(asked, result, trees, cx);
     }
 
     pub fn on_served_key(
@@ -280,12 +320,17 @@ impl AntiEntropy {
 
     /// Carries out a session's next step.
     fn run(&mut self, id: SessionId, step: Step, cx: &mut Context) {
+        let step = self.unless_congested(id, step, cx);
         let next = (!matches!(step, Step::Pause(_))).then_some(cx.env.now.mono);
         if let Some(session) = self.sessions.get_mut(&id)
             && let Some(began) = std::mem::replace(&mut session.step_began, next)
         {
-            let ends_partition =
-                matches!(step, Step::Ask(_, SyncAsk::Leaves) | Step::End(End::Repaired));
+            let ends_partition = matches!(
+                step,
+                Step::Ask(_, SyncAsk::Leaves)
+                    | Step::Search(_, SearchAsk::Snapshot)
+                    | Step::End(End::Repaired)
+            );
             self.schedule.width.on_step(began, session.peer(), ends_partition, cx);
         }
         match step {
@@ -295,10 +340,19 @@ impl AntiEntropy {
                 let reading = Reading::SyncLocal(id);
                 cx.store.scan_records(partition, &after, PAGE_BYTES, reading, &mut cx.env);
             }
-            Step::Ask(partition, ask) => self.ask(id, partition, ask, cx),
+            Step::ReadKeys(partition, keys) => {
+                let reading = Reading::SyncLocal(id);
+                cx.store.read_keys(partition, &keys, PAGE_BYTES, reading, &mut cx.env);
+            }
+            Step::Ask(partition, ask) => {
+                self.call(id, partition, |it| PeerMessage::Sync(it, ask), cx);
+            }
+            Step::Search(partition, ask) => {
+                self.call(id, partition, |it| PeerMessage::Search(it, ask), cx);
+            }
             Step::Exchange { push, fetched } => {
                 if let Some(push) = push {
-                    self.ask(id, fetched.partition, push, cx);
+                    self.call(id, fetched.partition, |call| PeerMessage::Sync(call, push), cx);
                 }
                 if let Some((id, durable)) = self.batches.merge(fetched, Owner::Session(id), cx) {
                     self.on_batch_done(id, durable, cx);
@@ -308,22 +362,39 @@ impl AntiEntropy {
         }
     }
 
-    fn ask(&self, id: SessionId, partition: Partition, ask: SyncAsk, cx: &mut Context) {
-        let (peer, purpose) = (self.sessions[&id].peer(), Purpose::Sync { session: id });
-        let message = |call| PeerMessage::Sync(call, ask);
-        cx.rpc.call_within(peer, CALL_TIMEOUT, purpose, partition, None, message, &mut cx.env);
+    /// Replaces the start of a page by a pause, if its peer has enough pages in flight.
+    fn unless_congested(&mut self, id: SessionId, step: Step, cx: &Context) -> Step {
+        let Some(peer) = self.sessions.get(&id).map(Session::peer) else { return step };
+        let others = self.sessions.iter().filter(|(other, it)| **other != id && it.peer() == peer);
+        let is_page = matches!(step, Step::Read(..) | Step::ReadKeys(..));
+        if !is_page || self.congestion.admits(peer, || others.filter(|it| it.1.has_page()).count())
+        {
+            return step;
+        }
+        self.sessions.get_mut(&id).map_or(step, |session| session.back_off(cx))
+    }
+
+    fn call(
+        &self,
+        id: SessionId,
+        partition: Partition,
+        message: impl FnOnce(CallId) -> PeerMessage,
+        cx: &mut Context,
+    ) {
+        let (session, purpose) = (&self.sessions[&id], Purpose::Sync { session: id });
+        let timeout = CALL_TIMEOUT << session.failures();
+        cx.rpc.call_within(session.peer(), timeout, purpose, partition, None, message, &mut cx.env);
     }
 
     fn on_batch_done(&mut self, id: SessionId, durable: bool, cx: &mut Context) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        let step = session.on_stored(durable, &mut self.limit, cx);
+        let step = session.on_stored(durable, cx);
         self.run(id, step, cx);
     }
 
     fn finish(&mut self, id: SessionId, end: End, cx: &mut Context) {
         let Some(session) = self.sessions.remove(&id) else { return };
         let (goal, peer) = (session.goal(), session.peer());
-        session.release(&mut self.limit);
         self.schedule.queue.ended(goal, peer);
         match end {
             End::Equal | End::Repaired => {
@@ -355,9 +426,6 @@ impl AntiEntropy {
     }
 
     fn cancel(&mut self, matches: impl Fn(Goal) -> bool) {
-        for session in self.sessions.values().filter(|session| matches(session.goal())) {
-            session.release(&mut self.limit);
-        }
         self.sessions.retain(|_, session| !matches(session.goal()));
         self.schedule.cancel(matches);
     }

@@ -49,6 +49,24 @@ impl LocalPage {
         Self::new(entries, page.done)
     }
 
+    /// The same for the page of a list of keys. Also returns the hash of every key that was read.
+    pub fn verify_listed(
+        partition: Partition,
+        mut page: Page,
+        cx: &mut Context,
+    ) -> (Self, Vec<(Key, Option<RecordHash>)>) {
+        let keys: Vec<Key> = page.entries.iter().filter_map(|(key, _)| stored_name(key)).collect();
+        let end = keys.last().filter(|_| !page.done).cloned();
+        page.entries.retain(|(_, stored)| !stored.is_empty());
+        let Self { entries, .. } = Self::verify(partition, page, cx);
+        let hash = |key: Key| {
+            let at = entries.binary_search_by(|(held, _)| held.cmp(&key)).ok();
+            (key, at.and_then(|at| entries[at].1.as_ref()).map(Sealed::hash))
+        };
+        let held = keys.into_iter().map(hash).collect();
+        (Self { entries, end }, held)
+    }
+
     /// How this page differs from what a peer holds of a range.
     pub fn difference(&self, round: RoundNumber, range: &SyncRange) -> SyncDifference {
         // The page may end before the range does.

@@ -1,45 +1,40 @@
 //! The rate limit for anti-entropy, transfers and rebuilds.
 //!
-//! A page reserves its share of the rate before it starts, as if it were full, and returns what it
-//! did not use. Pages therefore start evenly, however many sessions wait.
+//! A session pays for each step afterwards, and waits until the payments before its own are through.
+//! Only real work is charged, so empty partitions cost nothing, and the rate is reached with pages of
+//! any size. The burst is one page for each session.
 //!
-//! Small partitions cost round trips, scans and fsyncs but few bytes, so their transfer can take all
-//! CPU time within the rate. While the worker serves requests, that [`Overhead`] counts too. It is
-//! fixed for each partition, so a transfer finishes under any load.
+//! Small records and partitions cost lookups, round trips and fsyncs but few bytes, so they can take
+//! all CPU time within the rate. That *overhead* is limited too. It is fixed for each record and
+//! partition, so a transfer finishes under any load.
 
-use super::page::PAGE_BYTES;
-use crate::protocol::step::Tuning;
 use crate::protocol::worker::continuation::Goal;
 use crate::protocol::worker::services::Env;
 use crate::types::Mono;
 
-/// What a record counts as at least, because a smaller one costs more in overhead than in bytes.
+/// The overhead of a record, in bytes.
 const RECORD_BYTES_MIN: u64 = 1 << 10;
 /// A node is busy for this long after a request. Each worker sees only its share of the requests.
 const BUSY_MS: u64 = 100;
 /// Overhead takes no longer than at this rate for the node, because a lower one already spreads the work.
 const OVERHEAD_RATE_MIN: u64 = 16 << 20;
 
-/// A step of a transfer that costs the same for a partition of any size.
+/// A step of a session.
 #[derive(Clone, Copy, Debug)]
-pub enum Overhead {
-    /// Comparing leaves with one replica.
-    Leaves,
-    /// Starting to send to a replica that differs.
-    Walk,
+pub enum Work {
+    /// Comparing the leaves of a partition.
+    Leaves { differ: bool },
+    /// The bytes that were read or exchanged, whichever are more, and the records handled one by one.
+    Page { bytes: usize, records: usize },
 }
 
-/// When the next page may start.
+/// Until when past work is being paid for.
 #[derive(Debug, Default)]
 pub struct RateLimit {
     /// Rebuilds and catch-ups share their own rate, and do not wait for anything else.
     free_at: [Mono; 2],
     busy_until: Mono,
 }
-
-/// The time that a page has reserved, in microseconds.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Reservation(u64);
 
 /// The bytes that some records count as.
 pub fn weight(bytes: usize, records: usize) -> u64 {
@@ -51,73 +46,32 @@ pub fn duration(bytes: u64, bytes_per_second: u64) -> u64 {
     bytes.saturating_mul(1_000_000) / bytes_per_second.max(1)
 }
 
-fn cost(tuning: &Tuning, goal: Goal, bytes: u64) -> u64 {
-    match goal {
-        Goal::Compare(_) | Goal::Transfer(_) => duration(bytes, tuning.sync_bytes_per_second),
-        Goal::Rebuild(_) | Goal::CatchUp(_) => duration(bytes, tuning.rebuild_bytes_per_second),
-    }
-}
-
 impl RateLimit {
     pub fn on_foreground(&mut self, env: &Env) {
         self.busy_until = env.now.mono.after_millis(BUSY_MS * env.config.workers as u64);
     }
 
-    /// Delays the next steps if this one is a transfer's and competes with requests.
-    pub fn charge(&mut self, goal: Goal, overhead: Overhead, env: &Env) {
-        if matches!(goal, Goal::Transfer(_)) && env.now.mono < self.busy_until {
-            let bytes = match overhead {
-                Overhead::Leaves => 8 << 10,
-                Overhead::Walk => 128 << 10,
-            };
-            let least = OVERHEAD_RATE_MIN / env.config.workers as u64;
-            let rate = env.config.tuning.sync_bytes_per_second.max(least);
-            self.take(env.now.mono, goal, duration(bytes, rate));
+    /// Charges a step that began at `began`. Returns when its session may go on.
+    pub fn charge(&mut self, goal: Goal, work: Work, began: Mono, env: &Env) -> Mono {
+        let is_urgent = matches!(goal, Goal::Rebuild(_) | Goal::CatchUp(_));
+        let tuning = &env.config.tuning;
+        let rate =
+            if is_urgent { tuning.rebuild_bytes_per_second } else { tuning.sync_bytes_per_second };
+        let (bytes, overhead) = match work {
+            Work::Page { bytes, records } => (bytes as u64, weight(0, records)),
+            Work::Leaves { .. } if !matches!(goal, Goal::Transfer(_)) => (0, 0),
+            // Thousands of partitions in a row may be equal, because another replica sent them.
+            Work::Leaves { .. } if env.now.mono >= self.busy_until => (0, RECORD_BYTES_MIN),
+            Work::Leaves { differ } => (0, if differ { 137 << 10 } else { 9 << 10 }),
+        };
+        let overhead_rate = rate.max(OVERHEAD_RATE_MIN / env.config.workers as u64);
+        let micros = duration(bytes, rate).max(duration(overhead, overhead_rate));
+        if micros == 0 {
+            return env.now.mono;
         }
-    }
-
-    /// Reserves time to compare the leaves of a partition, and returns when that may start.
-    pub fn reserve_leaves(&mut self, now: Mono, tuning: &Tuning, goal: Goal) -> Mono {
-        self.take(now, goal, cost(tuning, goal, RECORD_BYTES_MIN))
-    }
-
-    /// Reserves time for a full page, and returns when it may start.
-    pub fn reserve_page(&mut self, now: Mono, tuning: &Tuning, goal: Goal) -> (Mono, Reservation) {
-        let micros = cost(tuning, goal, PAGE_BYTES.into());
-        (self.take(now, goal, micros), Reservation(micros))
-    }
-
-    /// Replaces a page's reservation with the cost of its real [`weight`].
-    pub fn settle(
-        &mut self,
-        now: Mono,
-        tuning: &Tuning,
-        goal: Goal,
-        reservation: Reservation,
-        weight: u64,
-    ) {
-        let needed = cost(tuning, goal, weight);
-        self.release(goal, reservation);
-        let free_at = self.free_at(goal);
-        *free_at =
-            if needed > reservation.0 { now.max(*free_at) } else { *free_at }.after_micros(needed);
-    }
-
-    /// Returns the reservation of a page that was not sent.
-    pub fn release(&mut self, goal: Goal, reservation: Reservation) {
-        let free_at = self.free_at(goal);
-        *free_at = Mono(free_at.0.saturating_sub(reservation.0));
-    }
-
-    fn take(&mut self, now: Mono, goal: Goal, micros: u64) -> Mono {
-        let free_at = self.free_at(goal);
-        let start = now.max(*free_at);
-        *free_at = start.after_micros(micros);
-        start
-    }
-
-    fn free_at(&mut self, goal: Goal) -> &mut Mono {
-        &mut self.free_at[usize::from(matches!(goal, Goal::Rebuild(_) | Goal::CatchUp(_)))]
+        let free_at = &mut self.free_at[usize::from(is_urgent)];
+        *free_at = began.max(*free_at).after_micros(micros);
+        *free_at
     }
 }
 
@@ -127,58 +81,40 @@ mod tests {
     use crate::protocol::worker::services::Context;
     use crate::types::Partition;
 
-    const GOAL: Goal = Goal::Transfer(Partition(1));
-    const PAGE: u64 = PAGE_BYTES as u64;
+    const TRANSFER: Goal = Goal::Transfer(Partition(1));
+    const REBUILD: Goal = Goal::Rebuild(Partition(1));
 
     #[test]
-    fn pages_start_evenly_and_return_what_they_do_not_use() {
-        // One page a millisecond.
-        let tuning = Tuning { sync_bytes_per_second: PAGE * 1_000, ..Tuning::default() };
-        let (mut limit, now) = (RateLimit::default(), Mono(5_000));
-        let pages: Vec<_> = (0..4).map(|_| limit.reserve_page(now, &tuning, GOAL)).collect();
-        let starts: Vec<u64> = pages.iter().map(|(start, _)| start.0).collect();
-        assert_eq!(starts, [5_000, 6_000, 7_000, 8_000]);
-        limit.settle(now, &tuning, GOAL, pages[0].1, 0);
-        limit.settle(now, &tuning, GOAL, pages[1].1, PAGE / 2);
-        limit.settle(now, &tuning, GOAL, pages[2].1, PAGE);
-        assert_eq!(limit.reserve_page(now, &tuning, GOAL).0, Mono(7_500));
-        limit.settle(now, &tuning, GOAL, pages[3].1, 10 * PAGE);
-        assert_eq!(
-            limit.reserve_page(now, &tuning, GOAL).0,
-            Mono(17_500),
-            "a large record costs more"
-        );
-        assert_eq!(limit.reserve_page(now, &tuning, Goal::Rebuild(Partition(1))).0, now);
-        assert_eq!(
-            limit.reserve_page(Mono(90_000), &tuning, GOAL).0,
-            Mono(90_000),
-            "no credit builds up"
-        );
+    fn sessions_wait_in_turn_for_the_bytes_that_they_have_used() {
+        let (mut limit, mut env) = (RateLimit::default(), Context::for_test(1).env);
+        env.config.tuning.sync_bytes_per_second = 1_000_000;
+        env.now.mono = Mono(5_000);
+        let mut page = |goal, bytes, began| {
+            limit.charge(goal, Work::Page { bytes, records: 0 }, Mono(began), &env).0
+        };
+        assert_eq!([2_000, 0, 500].map(|it| page(TRANSFER, it, 4_000)), [6_000, 5_000, 6_500]);
+        assert!(page(REBUILD, 2_000, 4_000) < 5_000, "a rebuild has its own rate");
+        assert_eq!(page(TRANSFER, 2_000, 90_000), 92_000, "no credit builds up");
     }
 
     #[test]
-    fn only_transfers_pay_overhead_and_only_soon_after_a_request() {
-        for (goal, quiet_ms, rate, micros) in [
-            (GOAL, 0, 16 << 20, 7_812),
-            (GOAL, 0, 1 << 20, 7_812),
-            (GOAL, 0, 32 << 20, 3_906),
-            (GOAL, BUSY_MS, 16 << 20, 0),
-            (Goal::Rebuild(Partition(1)), 0, 16 << 20, 0),
+    fn overhead_costs_no_more_than_at_the_default_rate_and_only_transfers_yield_to_requests() {
+        let (walk, records) = (Work::Leaves { differ: true }, Work::Page { bytes: 1, records: 16 });
+        for (goal, work, quiet_ms, rate, micros) in [
+            (TRANSFER, walk, 0, 16 << 20, 8_361),
+            (TRANSFER, walk, 0, 1 << 20, 8_361),
+            (TRANSFER, walk, 0, 32 << 20, 4_180),
+            (TRANSFER, walk, BUSY_MS, 16 << 20, 61),
+            (REBUILD, walk, 0, 16 << 20, 0),
+            (TRANSFER, records, 0, 16 << 20, 976),
+            (TRANSFER, records, 0, 1 << 20, 976),
         ] {
             let (mut limit, mut env) = (RateLimit::default(), Context::for_test(1).env);
             env.config.tuning.sync_bytes_per_second = rate;
             limit.on_foreground(&env);
             env.now.mono = env.now.mono.after_millis(quiet_ms);
-            limit.charge(goal, Overhead::Walk, &env);
-            let delay = limit.free_at(goal).micros_since(env.now.mono);
+            let delay = limit.charge(goal, work, env.now.mono, &env).micros_since(env.now.mono);
             assert_eq!(delay, micros, "{goal:?} at {rate} B/s, {quiet_ms} ms after a request");
         }
-    }
-
-    #[test]
-    fn a_small_record_counts_as_more_than_its_bytes() {
-        assert_eq!(weight(200, 1), 1 << 10);
-        assert_eq!(weight(5_000, 2), 5_000);
-        assert_eq!(weight(0, 0), 0);
     }
 }

@@ -1,4 +1,5 @@
-//! Reads whole partitions, to compute a Merkle tree that was not saved and to scrub.
+//! Reads whole partitions: to compute a Merkle tree that was not saved, to build the due index, and to
+//! scrub. Every rescan does the first two.
 //!
 //! A partition is read in pages while it is being written. A page may show a key before or after
 //! an outstanding commit, but a tree counts only reported commits. Each key that is written between
@@ -13,20 +14,26 @@ use bytes::Bytes;
 
 use super::page::LocalPage;
 use super::rate_limit::duration;
+use super::saved_tree::Summary;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::tree::Tree;
-use crate::protocol::worker::continuation::{Reading, Timer, TreeChange};
-use crate::protocol::worker::services::{Context, RETRY_MS};
-use crate::types::{Key, Mono, Partition, RecordHash};
+use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
+use crate::protocol::worker::services::{Context, Env, RETRY_MS, due_index};
+use crate::types::{Key, Mono, Partition, RecordHash, Wall};
 
 /// Bytes that are read at a time: a few milliseconds of disk time.
 const PAGE_BYTES: u32 = 256 << 10;
+/// The delay before a partition is read again, if the disk had no room for its index entries.
+const INDEX_RETRY_MS: u64 = 10_000;
 
 /// Why a partition is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RescanReason {
     /// Its tree is not known, or cannot be trusted.
     Unknown,
+    /// It has records from before the due index.
+    Index,
     Scrub,
 }
 
@@ -39,14 +46,19 @@ pub struct Rescans {
     active: Option<Scan>,
     /// Partitions whose last rescan failed.
     unreadable: BTreeSet<Partition>,
+    /// Whether a commit to the due index is pending, and whether the next page waits for it.
+    is_committing: bool,
+    is_held: bool,
+    is_index_armed: bool,
+    /// The earliest entry that a full disk did not get since the index was last retried.
+    skipped: Option<Wall>,
 }
 
 /// A rescan that has reached the end of its partition.
 #[derive(Debug)]
 pub struct Completed {
     pub partition: Partition,
-    pub reason: RescanReason,
-    pub tree: Tree,
+    pub summary: Summary,
     /// How long the rate limit delays the next rescan, in microseconds.
     pub pause: u64,
 }
@@ -61,6 +73,8 @@ struct Scan {
     cursor: Bytes,
     /// The reported hash of each key that was written since the page was requested.
     written: BTreeMap<Key, Option<RecordHash>>,
+    /// Whether the due index has got the entries of all keys up to `cursor`.
+    is_indexed: bool,
 }
 
 impl Rescans {
@@ -81,7 +95,7 @@ impl Rescans {
 
     pub fn request(&mut self, partition: Partition, reason: RescanReason, cx: &mut Context) {
         // A scrub in progress is not queued again, however long it takes.
-        if reason == RescanReason::Scrub && self.is_due(partition) {
+        if reason != RescanReason::Unknown && self.is_due(partition) {
             return;
         }
         if !self.queued.insert(partition) {
@@ -90,7 +104,7 @@ impl Rescans {
         match reason {
             // An unknown tree blocks comparisons, so it goes first.
             RescanReason::Unknown => self.queue.push_front((partition, reason)),
-            RescanReason::Scrub => self.queue.push_back((partition, reason)),
+            RescanReason::Index | RescanReason::Scrub => self.queue.push_back((partition, reason)),
         }
         if self.active.is_none() {
             self.start_next_at(cx.env.now.mono, cx);
@@ -110,13 +124,15 @@ impl Rescans {
         // From now on the partition can be queued again.
         self.queued.remove(&partition);
         let (tree, cursor, written) = (Tree::default(), Bytes::new(), BTreeMap::new());
-        self.active = Some(Scan { partition, reason, tree, cursor, written });
+        self.active = Some(Scan { partition, reason, tree, cursor, written, is_indexed: true });
         true
     }
 
     /// Requests the next page. `has_commits` tells whether the partition has outstanding commits.
     pub fn read_page(&mut self, has_commits: bool, cx: &mut Context) {
-        let Some(scan) = &mut self.active else { return };
+        self.is_held = self.is_committing;
+        let Some(scan) = self.active.as_mut().filter(|_| !self.is_held) else { return };
+        scan.is_indexed &= cx.env.has_level(FeatureLevel::SCALE);
         scan.written.clear();
         if has_commits {
             for (key, before) in cx.store.pending_bases(scan.partition) {
@@ -148,12 +164,16 @@ impl Rescans {
         let bytes: usize = page.entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         let page = LocalPage::verify(partition, page, cx);
         let scan = self.active.as_mut()?;
+        self.is_committing =
+            cx.env.has_level(FeatureLevel::SCALE) && scan.index(&page, &mut self.skipped, cx);
         let rate = match scan.reason {
             // Catch-up waits for this tree.
             RescanReason::Unknown if partition.holds_registers() => {
                 cx.env.config.tuning.rebuild_bytes_per_second
             }
-            RescanReason::Unknown => cx.env.config.tuning.sync_bytes_per_second,
+            RescanReason::Unknown | RescanReason::Index => {
+                cx.env.config.tuning.sync_bytes_per_second
+            }
             RescanReason::Scrub => {
                 cx.env.stats.records_scrubbed += page.entries.len() as u64;
                 cx.env.config.tuning.scrub_bytes_per_second
@@ -164,9 +184,40 @@ impl Rescans {
             cx.env.arm(cx.env.now.mono.after_micros(pause), Timer::Rescan);
             return None;
         }
-        let Scan { partition, reason, tree, .. } = self.active.take()?;
+        let Scan { partition, reason, tree, is_indexed, .. } = self.active.take()?;
         self.unreadable.remove(&partition);
-        Some(Completed { partition, reason, tree, pause })
+        let mut scrubbed = Wall(0);
+        if reason == RescanReason::Scrub {
+            scrubbed = cx.env.now.wall;
+            cx.env.signal(Signal::Scrubbed(partition));
+        }
+        Some(Completed { partition, summary: Summary { tree, scrubbed, is_indexed }, pause })
+    }
+
+    /// The commit to the due index has ended. Returns whether the next page has waited for that.
+    pub fn on_indexed(&mut self, partition: Partition, durable: bool) -> bool {
+        self.is_committing = false;
+        self.scan_of(partition).into_iter().for_each(|scan| scan.is_indexed &= durable);
+        std::mem::take(&mut self.is_held)
+    }
+
+    /// A partition is left without its entries of the due index.
+    pub fn retry_index(&mut self, env: &mut Env) {
+        if !std::mem::replace(&mut self.is_index_armed, true) {
+            env.arm(env.now.mono.after_millis(INDEX_RETRY_MS), Timer::Index);
+        }
+    }
+
+    /// Returns whether reading those partitions again can add entries now.
+    pub fn on_index_timer(&mut self, cx: &mut Context) -> bool {
+        self.is_index_armed = false;
+        let must_wait = cx.store.is_full && self.skipped.is_some_and(|it| it > cx.env.now.wall);
+        if must_wait {
+            self.retry_index(&mut cx.env);
+        } else {
+            self.skipped = None;
+        }
+        !must_wait
     }
 
     /// A commit was issued for a key whose hash was `before`.
@@ -190,6 +241,29 @@ impl Rescans {
 }
 
 impl Scan {
+    /// Adds the records of a page to the due index. Returns whether that takes a commit.
+    fn index(&mut self, page: &LocalPage, skipped: &mut Option<Wall>, cx: &mut Context) -> bool {
+        let (mut changes, mut first) = (Vec::new(), Wall(u64::MAX));
+        for (key, sealed) in &page.entries {
+            let Some(sealed) = sealed else { continue };
+            let times = due_index::due_times(&sealed.unverified(), &cx.env);
+            let Some(&time) = times.iter().min() else { continue };
+            // A full disk gets only the entries that lead to free space.
+            if cx.store.is_full && time > cx.env.now.wall {
+                self.is_indexed = false;
+                *skipped = Some(skipped.map_or(time, |it| it.min(time)));
+                continue;
+            }
+            first = first.min(time);
+            changes.extend(due_index::file(&RecordId::own(self.partition, key), &times));
+        }
+        let has_changes = !changes.is_empty();
+        if has_changes {
+            cx.store.commit(changes, Waiter::Indexed(self.partition, first), &mut cx.env);
+        }
+        has_changes
+    }
+
     /// Adds a page to the tree, and moves the cursor. Returns whether another page follows.
     fn absorb(&mut self, page: LocalPage) -> bool {
         let LocalPage { entries, end } = page;

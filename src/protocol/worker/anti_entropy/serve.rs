@@ -7,10 +7,12 @@ use super::overlap::Overlap;
 use super::page::{LocalPage, PAGE_BYTES, open_records, reject};
 use super::trees::MerkleTrees;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, PeerMessage, SyncAnswer, SyncAsk};
+use crate::protocol::message::{
+    CallId, Cursor, KeyList, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncRange,
+};
 use crate::protocol::record::Sealed;
 use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::tree::fold;
+use crate::protocol::tree::{LeafSet, fold};
 use crate::protocol::worker::continuation::{
     Reading, RecordId, Sender, ServedKey, ServedPage, Task,
 };
@@ -49,9 +51,9 @@ impl Responder {
         cx: &mut Context,
     ) {
         let Request { sender, partition, call } = request;
-        let is_mine = cx.env.view().is_some_and(|view| view.newest().tag() == sender.placement)
+        let is_mine = request.has_same_view(cx)
             && (matches!(ask, SyncAsk::Fold(_)) || cx.env.is_replica(partition));
-        let is_busy = self.pages_in_flight + batches.len() >= SERVED_MAX;
+        let is_busy = self.is_busy(batches);
         let answer = match ask {
             _ if !is_mine => SyncAnswer::NotMine,
             SyncAsk::Fold(theirs) => compare_lane(sender.from, partition.0, theirs, trees, cx),
@@ -63,11 +65,8 @@ impl Responder {
             }
             SyncAsk::Page(_) | SyncAsk::Push(..) if is_busy => SyncAnswer::NotNow,
             SyncAsk::Page(range) => {
-                cx.notify_if_behind(sender.from, partition, range.round);
-                self.pages_in_flight += 1;
-                let (after, round) = (range.after.clone(), cx.gc.own_round(partition));
-                let asked = ServedPage { sender, call, partition, range, round };
-                let reading = Reading::SyncPage(Box::new(asked));
+                let after = range.after.clone();
+                let reading = self.begin_page(request, range, None, cx);
                 return cx.store.scan_records(partition, &after, PAGE_BYTES, reading, &mut cx.env);
             }
             SyncAsk::Push(round, records) => match open_records(partition, &records, cx) {
@@ -98,24 +97,96 @@ impl Responder {
         request.reply(answer, cx);
     }
 
+    pub fn on_search(
+        &mut self,
+        request: Request,
+        ask: SearchAsk,
+        trees: &MerkleTrees,
+        batches: &Batches,
+        cx: &mut Context,
+    ) {
+        let Request { sender, partition, .. } = request;
+        if !request.has_same_view(cx) || !cx.env.is_replica(partition) {
+            return request.reply(SyncAnswer::NotMine, cx);
+        }
+        let answer = match ask {
+            SearchAsk::Snapshot => {
+                cx.notify_if_behind(sender.from, partition, RoundNumber::default());
+                trees.snapshot(partition).map(|(tree, at)| SearchAnswer::Snapshot(tree.clone(), at))
+            }
+            SearchAsk::Keys { leaves, before, count } => {
+                let (keys, next) = trees.recent().keys(partition, leaves, before, count);
+                Some(SearchAnswer::Keys(keys, next))
+            }
+            SearchAsk::Records(_) if self.is_busy(batches) => None,
+            SearchAsk::Records(list) => {
+                let KeyList { round, snapshot, held } = *list;
+                let keys: Vec<_> = held.iter().map(|(key, _)| key.clone()).collect();
+                let held = held.into_iter().filter_map(|(key, hash)| Some((key, hash?))).collect();
+                let (leaves, after) = (LeafSet::ALL, Bytes::new());
+                let range = SyncRange { round, leaves, after, end: None, held };
+                let reading = self.begin_page(request, range, Some(snapshot), cx);
+                return cx.store.read_keys(partition, &keys, PAGE_BYTES, reading, &mut cx.env);
+            }
+        };
+        match answer {
+            Some(answer) => request.reply_to_search(answer, cx),
+            None => request.reply(SyncAnswer::NotNow, cx),
+        }
+    }
+
     /// Tells the peer how a local page differs from its own.
     pub fn on_page_read(
         &mut self,
         asked: &ServedPage,
         result: Result<Page, ReadFailed>,
+        trees: &MerkleTrees,
         cx: &mut Context,
     ) {
         self.pages_in_flight -= 1;
-        let &ServedPage { sender, call, partition, ref range, round } = asked;
-        let answer = result.map_or(SyncAnswer::NotNow, |page| {
+        let &ServedPage { sender, call, partition, ref range, snapshot, round } = asked;
+        let request = Request { sender, partition, call };
+        let Ok(page) = result else { return request.reply(SyncAnswer::NotNow, cx) };
+        let round = cx.gc.own_round(partition).min(round);
+        let Some(snapshot) = snapshot else {
             let page = LocalPage::verify(partition, page, cx);
-            SyncAnswer::Page(page.difference(cx.gc.own_round(partition).min(round), range))
-        });
-        Request { sender, partition, call }.reply(answer, cx);
+            return request.reply(SyncAnswer::Page(page.difference(round, range)), cx);
+        };
+        let (page, held) = LocalPage::verify_listed(partition, page, cx);
+        let counted = trees.counted((partition, snapshot), held, cx);
+        let difference = Box::new(page.difference(round, range));
+        request.reply_to_search(SearchAnswer::Records(counted, difference), cx);
+    }
+
+    /// Counts a page that is about to be read.
+    fn begin_page(
+        &mut self,
+        Request { sender, partition, call }: Request,
+        range: SyncRange,
+        snapshot: Option<Cursor>,
+        cx: &mut Context,
+    ) -> Reading {
+        cx.notify_if_behind(sender.from, partition, range.round);
+        self.pages_in_flight += 1;
+        let round = cx.gc.own_round(partition);
+        Reading::SyncPage(Box::new(ServedPage { sender, call, partition, range, snapshot, round }))
+    }
+
+    fn is_busy(&self, batches: &Batches) -> bool {
+        self.pages_in_flight + batches.len() >= SERVED_MAX
     }
 }
 
 impl Request {
+    fn has_same_view(self, cx: &Context) -> bool {
+        cx.env.view().is_some_and(|view| view.newest().tag() == self.sender.placement)
+    }
+
+    fn reply_to_search(self, answer: SearchAnswer, cx: &mut Context) {
+        let message = PeerMessage::SearchReply(self.call, answer);
+        cx.env.send(self.sender.from, self.partition, self.sender.trace, message);
+    }
+
     fn reply(self, answer: SyncAnswer, cx: &mut Context) {
         let message = PeerMessage::SyncReply(self.call, answer);
         cx.env.send(self.sender.from, self.partition, self.sender.trace, message);

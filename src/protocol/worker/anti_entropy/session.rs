@@ -6,6 +6,8 @@
 //!     └─equal─▶ end      └────────────────────────────┴───────────────────────────┘
 //! ```
 //!
+//! In a search, the stage `Listing` comes before `Reading` whenever the candidates are used up.
+//!
 //! A page is done when the fetched records are durable here, and the pushed ones are durable on
 //! the peer. A rebuild may leave the push to a later comparison. After a timeout or a refused
 //! commit the page starts over, which is safe because every step is idempotent.
@@ -15,24 +17,31 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::batch::Batch;
+use super::congestion::Congestion;
 use super::overlap::Overlap;
 use super::page::{LocalPage, open_records};
-use super::rate_limit::{Overhead, RateLimit, Reservation, weight};
+use super::rate_limit::{RateLimit, Work};
 use super::schedule::Schedule;
+use super::search::Search;
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{SyncAnswer, SyncAsk, SyncDifference};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{
+    Cursor, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncDifference,
+};
 use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::tree::{LeafSet, fold};
+use crate::protocol::tree::{LeafSet, Tree, fold};
 use crate::protocol::worker::continuation::Goal;
 use crate::protocol::worker::services::Context;
-use crate::types::{Mono, NodeId, Partition};
+use crate::types::{Key, Mono, NodeId, Partition};
 
 /// Consecutive attempts at one page.
 const ATTEMPTS_MAX: u32 = 4;
 /// The delay between two attempts.
 const ATTEMPT_DELAY_MS: u64 = 500;
+/// A timer cannot make a shorter pause. The rate limit adds it to the next one.
+const PAUSE_MS_MIN: u64 = 1;
 
 /// An exchange that this node leads.
 #[derive(Debug)]
@@ -47,8 +56,9 @@ pub struct Session {
     /// The partitions that a catch-up must repair, and whether each is done.
     claims: BTreeMap<Partition, bool>,
     walk: Option<Box<Walk>>,
-    /// The current page's share of the rate limit.
-    reservation: Reservation,
+    /// When the current page or comparison began, and when the rate limit allows the next one.
+    began: Mono,
+    paid_at: Mono,
     /// What the current page waits for in [`Stage::Storing`].
     storing: Storing,
     failures: u32,
@@ -63,7 +73,10 @@ pub enum Step {
     Pause(Mono),
     /// Read a local page, starting after this key.
     Read(Partition, Bytes),
+    /// Read the local records of these keys.
+    ReadKeys(Partition, Vec<Key>),
     Ask(Partition, SyncAsk),
+    Search(Partition, SearchAsk),
     /// Send the peer what it lacks, and merge what it sent.
     Exchange {
         push: Option<SyncAsk>,
@@ -91,6 +104,7 @@ enum Stage {
     Paused,
     Roots,
     Leaves(Partition),
+    Listing,
     Reading,
     Asking,
     Storing,
@@ -118,8 +132,7 @@ impl Session {
             }
             Goal::Rebuild(partition) | Goal::Transfer(partition) => (None, vec![partition]),
         };
-        let (stage, reservation, storing) =
-            (Stage::Paused, Reservation::default(), Storing::default());
+        let (stage, storing) = (Stage::Paused, Storing::default());
         Some(Self {
             step_began: None,
             goal,
@@ -128,7 +141,8 @@ impl Session {
             todo,
             claims: BTreeMap::new(),
             walk,
-            reservation,
+            began: cx.env.now.mono,
+            paid_at: cx.env.now.mono,
             storing,
             failures: 0,
             exchanged: 0,
@@ -157,14 +171,31 @@ impl Session {
         self.exchanged
     }
 
-    /// Returns the reservation of an unsent page when the session ends.
-    pub fn release(&self, limit: &mut RateLimit) {
-        limit.release(self.goal, self.reservation);
+    /// The failed attempts at the current page.
+    pub fn failures(&self) -> u32 {
+        self.failures
     }
 
-    pub fn start(&mut self, trees: &MerkleTrees, limit: &mut RateLimit, cx: &Context) -> Step {
+    pub fn has_page(&self) -> bool {
+        matches!(self.stage, Stage::Reading | Stage::Asking | Stage::Storing)
+    }
+
+    /// A call has ended. If it was about a page, its duration tells whether the link is congested.
+    pub fn time_call(&self, congestion: &mut Congestion, cx: &Context) {
+        if let Some(began) = self.step_began.filter(|_| self.has_page()) {
+            congestion.on_call_ended(self.peer, cx.env.now.mono.micros_since(began));
+        }
+    }
+
+    /// Starts the current step again after a delay.
+    pub fn back_off(&mut self, cx: &Context) -> Step {
+        self.stage = Stage::Paused;
+        Step::Pause(cx.env.now.mono.after_millis(ATTEMPT_DELAY_MS))
+    }
+
+    pub fn start(&mut self, trees: &MerkleTrees, cx: &Context) -> Step {
         let (Goal::Compare(lane) | Goal::CatchUp(lane)) = self.goal else {
-            return self.advance(limit, cx);
+            return self.advance(cx);
         };
         let Some(roots) = trees.roots(&self.todo) else { return Step::End(End::NotReady) };
         self.stage = Stage::Roots;
@@ -197,36 +228,26 @@ impl Session {
                     self.note_synced(partition);
                 }
                 self.plan(differing, schedule, cx);
-                self.advance(limit, cx)
+                self.advance(cx)
             }
             (Stage::Leaves(partition), SyncAnswer::Leaves(theirs)) => {
-                let ours = trees.known(partition);
-                let mut leaves = ours.map_or(LeafSet::ALL, |ours| ours.differing(&theirs));
-                if cx.env.has(SeededDefect::SkipLeaf) {
-                    leaves = leaves.without_first();
-                }
-                if leaves.is_empty() {
-                    self.note_synced(partition);
-                } else {
-                    limit.charge(self.goal, Overhead::Walk, &cx.env);
-                }
-                self.walk = (!leaves.is_empty()).then(|| Box::new(Walk::new(partition, leaves)));
-                self.advance(limit, cx)
+                self.on_leaves(partition, (theirs, None), trees, limit, cx)
             }
             // A rebuild does not wait for the peer to know its tree.
             (Stage::Leaves(partition), SyncAnswer::NotNow) if self.is_rebuild() => {
                 self.walk = Some(Box::new(Walk::new(partition, LeafSet::ALL)));
-                self.advance(limit, cx)
+                self.advance(cx)
             }
-            (Stage::Asking, SyncAnswer::Page(page)) => {
-                self.exchange(page, limit, cx).unwrap_or_else(|why| Step::End(End::Rejected(why)))
+            (Stage::Asking, SyncAnswer::Page(page)) if !self.is_searching() => {
+                let checked = self.walk.as_mut().map_or(Ok(()), |walk| walk.check(&page));
+                checked.and_then(|()| self.exchange(page, limit, cx)).unwrap_or_else(rejected)
             }
-            (Stage::Storing, SyncAnswer::Stored) => self.on_stored(true, limit, cx),
+            (Stage::Storing, SyncAnswer::Stored) => self.on_stored(true, cx),
             (Stage::Storing, SyncAnswer::NotNow) if self.storing.is_push_optional => {
                 schedule.owe_comparison(self.peer, cx);
-                self.on_stored(true, limit, cx)
+                self.on_stored(true, cx)
             }
-            (Stage::Storing, _) => self.on_stored(false, limit, cx),
+            (Stage::Storing, _) => self.on_stored(false, cx),
             (_, SyncAnswer::NotNow) => {
                 self.retry(self.declined("it was busy, or could not read its disk"), cx)
             }
@@ -237,26 +258,62 @@ impl Session {
         }
     }
 
-    pub fn on_call_failed(&mut self, limit: &mut RateLimit, cx: &Context) -> Step {
+    pub fn on_search_reply(
+        &mut self,
+        answer: SearchAnswer,
+        trees: &MerkleTrees,
+        limit: &mut RateLimit,
+        cx: &mut Context,
+    ) -> Step {
+        let scope = self.walk.as_ref().map(|walk| (walk.partition(), walk.leaves()));
+        let search = self.walk.as_mut().and_then(|walk| walk.search.as_mut()).zip(scope);
+        let step = match (self.stage, answer, search) {
+            (Stage::Leaves(partition), SearchAnswer::Snapshot(theirs, cursor), _) => {
+                Ok(self.on_leaves(partition, (theirs, Some(cursor)), trees, limit, cx))
+            }
+            (Stage::Listing, SearchAnswer::Keys(keys, next), Some((search, scope))) => {
+                search.on_keys((keys, next), scope, trees.recent()).map(|()| self.advance(cx))
+            }
+            (Stage::Asking, SearchAnswer::Records(counted, page), Some((search, _))) => search
+                .on_records(counted, page.end.as_ref())
+                .and_then(|()| self.exchange(*page, limit, cx)),
+            _ => Err("an answer to another question"),
+        };
+        step.unwrap_or_else(rejected)
+    }
+
+    pub fn on_call_failed(&mut self, cx: &Context) -> Step {
         if self.stage == Stage::Storing {
-            return self.on_stored(false, limit, cx);
+            return self.on_stored(false, cx);
         }
         self.retry(End::Stopped("it did not answer"), cx)
     }
 
-    pub fn on_local_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) -> Step {
+    pub fn on_local_page(
+        &mut self,
+        result: Result<Page, ReadFailed>,
+        trees: &MerkleTrees,
+        cx: &mut Context,
+    ) -> Step {
         let Some(walk) = &mut self.walk else { return Step::Wait };
         let Ok(page) = result else {
             return self.retry(End::Stopped("this node could not read its own disk"), cx);
         };
-        let partition = walk.partition();
-        let page = LocalPage::verify(partition, page, cx);
+        let (partition, round) = (walk.partition(), cx.gc.own_round(walk.partition()));
         self.stage = Stage::Asking;
-        Step::Ask(partition, SyncAsk::Page(walk.describe(page, cx.gc.own_round(partition))))
+        let Some(mut search) = walk.search.take() else {
+            let range = walk.describe(LocalPage::verify(partition, page, cx), round);
+            return Step::Ask(partition, SyncAsk::Page(range));
+        };
+        let (page, held) = LocalPage::verify_listed(partition, page, cx);
+        let counted = trees.counted((partition, search.snapshot()), held.clone(), cx);
+        let ask = search.ask_records(held, counted, walk.describe(page, round).round);
+        walk.search = Some(search);
+        Step::Search(partition, ask)
     }
 
     /// The local merge or the push has ended.
-    pub fn on_stored(&mut self, durable: bool, limit: &mut RateLimit, cx: &Context) -> Step {
+    pub fn on_stored(&mut self, durable: bool, cx: &Context) -> Step {
         let Some(walk) = &mut self.walk else { return Step::Wait };
         self.storing.pending = self.storing.pending.saturating_sub(1);
         self.storing.failed |= !durable;
@@ -271,11 +328,33 @@ impl Session {
             let partition = walk.partition();
             self.note_synced(partition);
             self.walk = None;
-            if self.is_rebuild() {
-                return Step::End(End::Repaired);
-            }
         }
-        self.advance(limit, cx)
+        self.advance(cx)
+    }
+
+    /// Starts on the leaves that differ. A search needs the cursor of the peer's snapshot.
+    fn on_leaves(
+        &mut self,
+        partition: Partition,
+        (theirs, cursor): (Tree, Option<Cursor>),
+        trees: &MerkleTrees,
+        limit: &mut RateLimit,
+        cx: &Context,
+    ) -> Step {
+        let ours = trees.snapshot(partition);
+        let mut leaves = ours.map_or(LeafSet::ALL, |(ours, _)| ours.differing(&theirs));
+        if cx.env.has(SeededDefect::SkipLeaf) {
+            leaves = leaves.without_first();
+        }
+        let work = Work::Leaves { differ: !leaves.is_empty() };
+        self.paid_at = limit.charge(self.goal, work, self.began, &cx.env);
+        if leaves.is_empty() {
+            self.note_synced(partition);
+        } else {
+            let walk = self.walk.insert(Box::new(Walk::new(partition, leaves)));
+            walk.search = ours.zip(cursor).and_then(|(ours, at)| Search::new(ours, (theirs, at)));
+        }
+        self.advance(cx)
     }
 
     fn note_synced(&mut self, partition: Partition) {
@@ -301,33 +380,35 @@ impl Session {
     }
 
     /// Moves on to the next page or partition, as soon as the rate limit allows.
-    fn advance(&mut self, limit: &mut RateLimit, cx: &Context) -> Step {
-        let (now, tuning) = (cx.env.now.mono, &cx.env.config.tuning);
-        let mut start = now;
-        if self.walk.is_some() {
-            (start, self.reservation) = limit.reserve_page(now, tuning, self.goal);
-        } else if matches!(self.goal, Goal::Transfer(_)) && !self.todo.is_empty() {
-            // Thousands of partitions in a row may be equal, because another replica sent them.
-            start = limit.reserve_leaves(now, tuning, self.goal);
-            limit.charge(self.goal, Overhead::Leaves, &cx.env);
-        }
-        if start > now {
+    fn advance(&mut self, cx: &Context) -> Step {
+        if self.paid_at > cx.env.now.mono.after_millis(PAUSE_MS_MIN) {
             self.stage = Stage::Paused;
-            return Step::Pause(start);
+            return Step::Pause(self.paid_at);
         }
         self.proceed(cx)
     }
 
     fn proceed(&mut self, cx: &Context) -> Step {
-        if let Some(walk) = &mut self.walk {
-            let partition = walk.partition();
-            self.stage = Stage::Reading;
-            Step::Read(partition, walk.start_page(cx.gc.own_round(partition)))
-        } else if let Some(partition) = self.todo.pop() {
+        self.began = cx.env.now.mono;
+        let Some(walk) = &mut self.walk else {
+            let Some(partition) = self.todo.pop() else { return Step::End(End::Repaired) };
             self.stage = Stage::Leaves(partition);
-            Step::Ask(partition, SyncAsk::Leaves)
-        } else {
-            Step::End(End::Repaired)
+            if cx.env.has_level(FeatureLevel::SCALE) && cx.env.config.recent_keys_bytes_max > 0 {
+                return Step::Search(partition, SearchAsk::Snapshot);
+            }
+            return Step::Ask(partition, SyncAsk::Leaves);
+        };
+        let partition = walk.partition();
+        let after = walk.start_page(cx.gc.own_round(partition));
+        walk.search.take_if(|search| search.is_exhausted());
+        self.stage = Stage::Reading;
+        match &walk.search {
+            None => Step::Read(partition, after),
+            Some(search) if search.candidates().is_empty() => {
+                self.stage = Stage::Listing;
+                Step::Search(partition, search.ask_keys(walk.leaves()))
+            }
+            Some(search) => Step::ReadKeys(partition, search.candidates().to_vec()),
         }
     }
 
@@ -341,7 +422,6 @@ impl Session {
         let is_rebuild = self.is_rebuild();
         let Some(walk) = &mut self.walk else { return Ok(Step::Wait) };
         let (partition, round) = (walk.partition(), page.round);
-        walk.check(&page)?;
         let received = open_records(partition, &page.records, cx)?;
         let (push_round, push) = walk.records_to_push(&page, &received);
         // A transfer only sends. The other replica is responsible for what it holds.
@@ -359,9 +439,11 @@ impl Session {
         self.exchanged += count;
         cx.env.stats.sync_records += count;
         cx.env.stats.sync_bytes += bytes as u64;
-        let weight = weight(bytes, page.records.len() + push.len());
-        let reservation = std::mem::take(&mut self.reservation);
-        limit.settle(cx.env.now.mono, &cx.env.config.tuning, self.goal, reservation, weight);
+        // The peer has read no more than the local page and what it has sent.
+        let looked_up = walk.search.as_ref().map_or(0, Search::answered);
+        let records_handled = looked_up.max(page.records.len() + push.len());
+        let work = Work::Page { bytes: bytes.max(walk.local_bytes()), records: records_handled };
+        self.paid_at = limit.charge(self.goal, work, self.began, &cx.env);
         walk.end_page(page.end);
         // Notify before the push, so that the peer can refuse a push from an older round. Also
         // notify before requesting a round, because its coordinator may be the one that is behind.
@@ -378,14 +460,13 @@ impl Session {
     /// Starts the page over after a delay, or gives up with `end`.
     fn retry(&mut self, end: End, cx: &Context) -> Step {
         self.failures += 1;
-        self.stage = Stage::Paused;
         if self.walk.is_none()
             || self.failures >= ATTEMPTS_MAX
             || !cx.rpc.peers.should_repair(self.peer, &cx.env)
         {
             return Step::End(end);
         }
-        Step::Pause(cx.env.now.mono.after_millis(ATTEMPT_DELAY_MS))
+        self.back_off(cx)
     }
 
     /// How the session ends if the peer declines to continue.
@@ -393,9 +474,17 @@ impl Session {
         if self.walk.is_some() { End::Stopped(why) } else { End::NotReady }
     }
 
+    fn is_searching(&self) -> bool {
+        self.walk.as_ref().is_some_and(|walk| walk.search.is_some())
+    }
+
     fn is_rebuild(&self) -> bool {
         matches!(self.goal, Goal::Rebuild(_))
     }
+}
+
+fn rejected(why: &'static str) -> Step {
+    Step::End(End::Rejected(why))
 }
 
 /// The partitions whose roots are equal, and those whose roots differ. A partition that the peer
@@ -422,13 +511,13 @@ mod tests {
 
     #[test]
     fn a_failing_page_is_retried_a_bounded_number_of_times() {
-        let (cx, limit) = (&Context::for_test(3), &mut RateLimit::default());
+        let cx = &Context::for_test(3);
         let mut session = Session::new(Goal::Rebuild(Partition(1)), node_id(1), cx).unwrap();
-        assert!(matches!(session.start(&MerkleTrees::default(), limit, cx), Step::Read(..)));
+        assert!(matches!(session.start(&MerkleTrees::new(&cx.env), cx), Step::Read(..)));
         for _ in 1..ATTEMPTS_MAX {
-            assert!(matches!(session.on_call_failed(limit, cx), Step::Pause(_)));
+            assert!(matches!(session.on_call_failed(cx), Step::Pause(_)));
             assert!(matches!(session.on_timer(cx), Step::Read(..)));
         }
-        assert!(matches!(session.on_call_failed(limit, cx), Step::End(End::Stopped(_))));
+        assert!(matches!(session.on_call_failed(cx), Step::End(End::Stopped(_))));
     }
 }

@@ -1,90 +1,124 @@
 //! The Merkle trees of one worker's partitions, kept in memory and equal to what is durable.
 //!
 //! ```text
-//!   write ──▶ commit {record, dirty marker} ──▶ reported: the leaf changes
-//!                         idle for a while  ──▶ commit {tree, remove marker}
-//!   start ──▶ load the trees that have no marker, and rescan the other partitions
+//!   write ──▶ commit {record, log entry} ──▶ reported: the leaf changes
+//!   checkpoint ──▶ commit {trees, remove markers} ──▶ delete the log entries that they cover
+//!   start ──▶ load the trees that have no marker, replay the log, and rescan the other partitions
 //! ```
+//!
+//! A change that is not logged carries a *dirty marker* instead. Below feature level 5 every change
+//! does, and only idle partitions are saved.
 //!
 //! Invariants:
 //!
 //! - A known tree equals what all reported commits have left in the partition.
-//! - A partition without a durable dirty marker matches its saved tree. The first commit after a
-//!   save carries the marker. It may be refused, so every later one does too until one is
-//!   reported. A tree is saved only while no commit is outstanding.
-//! - A tree that is not known yet holds only the changes since startup. Loading adds the saved
+//! - Without a durable dirty marker, a partition matches its saved tree plus the later log entries.
+//!   The first unlogged commit after a save carries the marker. It may be refused, so every later one
+//!   does too until one is reported. A tree is not saved while such a commit is outstanding.
+//! - A tree that is not known yet holds only the changes since startup. Loading adds the recovered
 //!   tree to it, and a rescan replaces it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use bytes::{BufMut, Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 
+use super::checkpoint::{ChangeLog, Save};
+use super::recent::RecentKeys;
+use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
-use crate::protocol::codec::{Checked, DecodeError, Reader, checked};
+use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
+use crate::protocol::change_log::Position;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{PeerMessage, SyncAsk};
-use crate::protocol::meta::partition_key;
-use crate::protocol::step::{Change, Page, ReadFailed, Space};
-use crate::protocol::tree::Tree;
-use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
+use crate::protocol::message::{Cursor, PeerMessage, SyncAsk};
+use crate::protocol::step::{Change, Page, ReadFailed};
+use crate::protocol::tree::{Tree, delta};
+use crate::protocol::worker::continuation::{RecordId, Signal, Timer, TreeChange, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
-use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition, RecordHash, Wall};
+use crate::protocol::worker::services::{Context, Env};
+use crate::types::{Key, NodeId, Partition, RecordHash, Wall};
 
-/// Keys in [`Space::Meta`] are `prefix ‖ partition (2 bytes, big-endian)`.
-const TREE_PREFIX: &[u8] = b"tree/";
-pub const DIRTY_PREFIX: &[u8] = b"dirty/";
-/// The format version of a saved tree.
-const FORMAT: u8 = 1;
-/// Trees in one commit: a quarter of a megabyte.
-const TREES_PER_COMMIT: usize = 256;
-/// A tree is saved after `sync_interval / IDLE_DIVISOR` without a write: a minute by default.
-const IDLE_DIVISOR: u64 = 10;
 /// How many times, at least, each scrub interval checks whether a scrub is due.
 const SCRUB_CHECKS: u64 = 32;
 
 /// The trees of all partitions that one worker replicates, and the rescans that verify them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct MerkleTrees {
     /// The partitions that this worker replicates, in order.
     partitions: Vec<Partition>,
     entries: FxHashMap<Partition, Entry>,
-    /// Trees that differ from their saved form.
-    unsaved: BTreeSet<Partition>,
-    is_save_armed: bool,
-    /// Partitions that had a dirty marker at startup.
+    log: ChangeLog,
+    recent: RecentKeys,
+    /// Partitions that had a dirty marker at startup, or got one before the trees were loaded.
     dirty_at_start: BTreeSet<Partition>,
-    is_loaded: bool,
+    /// `None` once the saved trees are loaded.
+    recovery: Option<Recovery>,
     rescans: Rescans,
 }
 
 /// The state of one partition.
 #[derive(Debug, Default)]
 struct Entry {
-    tree: Tree,
+    summary: Summary,
     is_known: bool,
-    /// When every record was last verified. Zero means never.
-    scrubbed: Wall,
     /// When each other replica was last seen to hold the same data.
     agreed: Vec<(NodeId, Wall)>,
     /// Record commits that are not reported yet. Removing the partition resets the count.
     outstanding: u32,
+    /// The last sequence number whose log entry may be missing or wrong. No save precedes its report.
+    unlogged: u64,
     has_dirty_marker: bool,
-    /// Whether it was written since the last save timer.
+    /// Whether it had an unlogged write since the last checkpoint.
     is_active: bool,
 }
 
 impl MerkleTrees {
+    pub fn new(env: &Env) -> Self {
+        Self {
+            partitions: Vec::new(),
+            entries: FxHashMap::default(),
+            log: ChangeLog::new(env),
+            recent: RecentKeys::default(),
+            dirty_at_start: BTreeSet::new(),
+            recovery: Some(Recovery::default()),
+            rescans: Rescans::default(),
+        }
+    }
+
     /// The partitions that this worker replicates, in order.
     pub fn partitions(&self) -> &[Partition] {
         &self.partitions
     }
 
     pub fn known(&self, partition: Partition) -> Option<&Tree> {
-        self.entries.get(&partition).filter(|entry| entry.is_known).map(|entry| &entry.tree)
+        self.entries.get(&partition).filter(|entry| entry.is_known).map(|it| &it.summary.tree)
+    }
+
+    pub fn recent(&self) -> &RecentKeys {
+        &self.recent
+    }
+
+    /// A known tree, and the cursor of the first change that it does not count.
+    pub fn snapshot(&self, partition: Partition) -> Option<(&Tree, Cursor)> {
+        Some((self.known(partition)?, self.recent.end(partition)))
+    }
+
+    /// The hashes that a snapshot counts for keys that were just read, and are in order.
+    pub fn counted(
+        &self,
+        (partition, snapshot): (Partition, Cursor),
+        mut held: Vec<(Key, Option<RecordHash>)>,
+        cx: &Context,
+    ) -> Vec<Option<RecordHash>> {
+        // A read may show a commit that is not reported yet.
+        for (key, before) in cx.store.pending_bases(partition).into_iter().rev() {
+            if let Ok(at) = held.binary_search_by(|(held, _)| held.cmp(&key)) {
+                held[at].1 = before;
+            }
+        }
+        self.recent.rewind(partition, snapshot, &mut held);
+        held.into_iter().map(|(_, hash)| hash).collect()
     }
 
     /// The arcs of the ring that have an unknown tree in either key space.
@@ -95,7 +129,7 @@ impl MerkleTrees {
 
     /// Whether all saved trees have been read.
     pub fn is_loaded(&self) -> bool {
-        self.is_loaded
+        self.recovery.is_none()
     }
 
     /// Whether a partition is known to be empty, with no commit outstanding.
@@ -106,7 +140,7 @@ impl MerkleTrees {
 
     /// Unlike [`Self::is_empty`], this needs no rescan of a partition that was never written.
     pub fn may_have_records(&self, partition: Partition) -> bool {
-        !self.is_loaded || self.entries.contains_key(&partition) && !self.is_empty(partition)
+        !self.is_loaded() || self.entries.contains_key(&partition) && !self.is_empty(partition)
     }
 
     /// Whether a tree is unknown, and a rescan can be expected to supply it.
@@ -136,7 +170,7 @@ impl MerkleTrees {
 
     /// When every record of a partition was last verified.
     pub fn scrubbed_at(&self, partition: Partition) -> Option<Wall> {
-        self.entries.get(&partition).map(|entry| entry.scrubbed).filter(|at| *at != Wall(0))
+        self.entries.get(&partition).map(|entry| entry.summary.scrubbed).filter(|at| *at != Wall(0))
     }
 
     /// When `node` was last seen to hold the same data in a partition.
@@ -153,70 +187,95 @@ impl MerkleTrees {
         }
     }
 
-    /// A record is about to be committed. Adds the dirty marker to `changes` if it is needed.
+    /// A loaded record is about to be committed. Appends its log entry or the dirty marker to `changes`.
     pub fn on_write(
         &mut self,
         id: &RecordId,
-        before: Option<RecordHash>,
-        after: Option<RecordHash>,
+        (before, after): (Option<RecordHash>, Option<RecordHash>),
         changes: &mut Vec<Change>,
         cx: &mut Context,
     ) -> TreeChange {
-        let entry = self.entry(id.partition);
+        let sequence = self.log.issue(id.partition, &mut cx.env);
+        let entry = self.entries.entry(id.partition).or_default();
         if cx.env.has(SeededDefect::TreeBeforeCommit) {
-            entry.tree.change(&id.key, before, after);
+            entry.summary.tree.change(&id.key, before, after);
         }
         entry.outstanding += 1;
-        entry.is_active = true;
-        let marks = !entry.has_dirty_marker;
-        if marks {
-            changes.push(dirty_marker(id.partition, true));
-            self.save_later(id.partition, cx);
+        // Without either hash, a damaged record is deleted. The hash that the tree counts is unknown.
+        let is_logged = cx.env.has_level(FeatureLevel::SCALE) && (before, after) != (None, None);
+        let marks = !is_logged && !entry.has_dirty_marker;
+        if is_logged {
+            changes.push(self.log.append(id, delta(&id.key, before, after), cx));
+        } else {
+            (entry.unlogged, entry.is_active) = (sequence, true);
+            changes.extend(marks.then(|| dirty_marker(id.partition, true)));
         }
         self.rescans.on_write(id.partition, &id.key, before);
-        TreeChange { before, after, marks }
+        TreeChange { before, after, marks, sequence }
     }
 
     pub fn on_committed(&mut self, id: &RecordId, change: TreeChange, cx: &Context) {
+        self.log.on_reported(change.sequence);
         let entry = self.entry(id.partition);
         entry.outstanding = entry.outstanding.saturating_sub(1);
         entry.has_dirty_marker |= change.marks;
         if !cx.env.has(SeededDefect::TreeBeforeCommit) {
-            entry.tree.change(&id.key, change.before, change.after);
+            entry.summary.tree.change(&id.key, change.before, change.after);
         }
+        let bytes_max = cx.env.config.recent_keys_bytes_max;
+        self.recent.push(id.partition, &id.key, change.before, bytes_max);
         self.rescans.on_committed(id.partition, &id.key, change);
     }
 
-    pub fn on_refused(&mut self, partition: Partition) {
-        let entry = self.entry(partition);
+    /// `has_successor` tells whether a pending commit builds on the refused one.
+    pub fn on_refused(&mut self, partition: Partition, change: TreeChange, has_successor: bool) {
+        self.log.on_reported(change.sequence);
+        let entry = self.entries.entry(partition).or_default();
         entry.outstanding = entry.outstanding.saturating_sub(1);
+        if has_successor {
+            entry.unlogged = self.log.issued();
+        }
     }
 
     /// Withdraws a tree that may not match the store, until a rescan has recomputed it.
     pub fn invalidate(&mut self, partition: Partition, cx: &mut Context) {
-        self.forget(partition);
+        self.forget(partition, &mut cx.env);
         self.rescan(partition, RescanReason::Unknown, cx);
     }
 
     /// Withdraws a tree without recomputing it.
-    pub fn forget(&mut self, partition: Partition) {
+    pub fn forget(&mut self, partition: Partition, env: &mut Env) {
         let entry = self.entry(partition);
-        (entry.tree, entry.is_known) = (Tree::default(), false);
+        (entry.summary.tree, entry.is_known) = (Tree::default(), false);
+        self.distrust_saved(partition, env);
     }
 
     /// Returns a change, which the caller must commit, that invalidates the saved tree.
-    pub fn mark_dirty(&mut self, partition: Partition) -> Change {
-        self.entry(partition).has_dirty_marker = true;
+    pub fn mark_dirty(&mut self, partition: Partition, env: &mut Env) -> Change {
+        self.distrust_saved(partition, env);
         dirty_marker(partition, true)
     }
 
+    /// Keeps a partition's saved tree from being loaded, and has the next checkpoint replace it.
+    fn distrust_saved(&mut self, partition: Partition, env: &mut Env) {
+        if !self.is_loaded() {
+            self.dirty_at_start.insert(partition);
+        }
+        self.log.note_unsaved(partition, env);
+    }
+
     /// Drops the tree of a partition whose data is being deleted. Returns the changes that do so on
-    /// disk. They keep a dirty marker until `is_last` says that no data remains.
+    /// disk. They keep a dirty marker until `is_last` says that no data remains. The caller must report
+    /// their commit to [`Self::on_removed`].
     pub fn remove(&mut self, partition: Partition, is_last: bool) -> [Change; 2] {
         self.entries.remove(&partition);
-        self.unsaved.remove(&partition);
+        self.log.begin_removal(partition);
         self.dirty_at_start.remove(&partition);
-        [saved_tree(partition, None), dirty_marker(partition, !is_last)]
+        [delete_saved(partition), dirty_marker(partition, !is_last)]
+    }
+
+    pub fn on_removed(&mut self, durable: bool, env: &mut Env) {
+        self.log.on_saved(durable, env);
     }
 
     /// Updates the set of replicated partitions, at startup and when the placement changes.
@@ -236,7 +295,7 @@ impl MerkleTrees {
         for partition in orphaned {
             cx.env.signal(Signal::Orphaned(partition));
         }
-        if !self.is_loaded {
+        if !self.is_loaded() {
             // Any of the partitions may yet turn out to have a saved tree.
             return;
         }
@@ -250,10 +309,11 @@ impl MerkleTrees {
                 || cx.losses.is_lost(partition)
                 || cx.gc.is_late(partition);
             if !may_have_data {
-                self.install(partition, Tree::default(), None, cx);
+                let is_indexed = cx.env.has_level(FeatureLevel::SCALE);
+                self.install(partition, Summary { is_indexed, ..Summary::default() }, cx);
             }
         }
-        self.rescan_unknown(cx);
+        self.rescan_incomplete(cx);
     }
 
     /// Loads a page of dirty markers at startup.
@@ -264,58 +324,59 @@ impl MerkleTrees {
         }
     }
 
-    /// Starts, or restarts, reading the saved trees.
-    pub fn load(cx: &mut Context) {
-        cx.store.scan_meta(TREE_PREFIX, Bytes::new(), Reading::SavedTrees, &mut cx.env);
+    /// Starts or continues reading the saved trees and the change log.
+    pub fn load(&self, cx: &mut Context) {
+        self.recovery.iter().for_each(|recovery| recovery.read(cx));
     }
 
     pub fn on_saved_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
         let Ok(page) = result else { return cx.env.retry(Timer::LoadTrees) };
-        for (partition, saved) in cx.env.entries(TREE_PREFIX, &page) {
+        let (own, recent) = (self.log.stream(), &mut self.recent);
+        let Some(recovery) = self.recovery.take_if(|it| it.on_page(page, own, recent, &cx.env))
+        else {
+            return self.load(cx);
+        };
+        for (partition, recovered) in recovery.trees {
+            if !self.replicates(partition) {
+                cx.env.signal(Signal::Orphaned(partition));
+                continue;
+            }
             let is_stale = self.dirty_at_start.contains(&partition)
                 || self.rescans.is_due(partition)
                 || cx.losses.is_lost(partition);
-            if !self.replicates(partition) {
-                cx.env.signal(Signal::Orphaned(partition));
-            } else if !is_stale && let Ok((scrubbed, tree)) = Entry::decode(saved) {
-                let entry = self.entry(partition);
-                entry.scrubbed = scrubbed;
-                if !entry.is_known {
-                    entry.tree.absorb(&tree);
-                    entry.is_known = true;
-                }
+            let entry = self.entry(partition);
+            if let Some((mut summary, _)) = recovered.filter(|_| !is_stale && !entry.is_known) {
+                summary.tree.absorb(&entry.summary.tree);
+                (entry.summary, entry.is_known) = (summary, true);
             }
         }
-        if !cx.store.continue_meta_scan(TREE_PREFIX, &page, Reading::SavedTrees, &mut cx.env) {
-            self.is_loaded = true;
-            self.rescan_unknown(cx);
+        self.log.on_recovered(recovery.streams, recovery.unsaved, &mut cx.env);
+        self.rescan_incomplete(cx);
+    }
+
+    pub fn on_save_timer(&mut self, cx: &mut Context) {
+        if self.log.on_timer(self.is_loaded(), &mut cx.env) {
+            self.advance_checkpoint(cx);
         }
     }
 
-    /// Saves the trees of idle partitions.
-    pub fn on_save_timer(&mut self, cx: &mut Context) {
-        self.is_save_armed = false;
-        let mut idle = Vec::new();
-        for &partition in &self.unsaved {
-            let Some(entry) = self.entries.get_mut(&partition) else { continue };
-            let was_active = std::mem::take(&mut entry.is_active);
-            if entry.is_known && entry.outstanding == 0 && !was_active {
-                entry.has_dirty_marker = false;
-                idle.push((partition, entry.encode()));
-            }
-        }
-        for chunk in idle.chunks(TREES_PER_COMMIT) {
-            let mut changes = Vec::with_capacity(2 * chunk.len());
-            for (partition, encoded) in chunk {
-                self.unsaved.remove(partition);
-                changes.push(saved_tree(*partition, Some(encoded.clone())));
-                changes.push(dirty_marker(*partition, false));
-            }
-            cx.store.commit(changes, Waiter::None, &mut cx.env);
-        }
-        if let Some(&partition) = self.unsaved.first() {
-            self.save_later(partition, cx);
-        }
+    pub fn on_checkpoint_commit(&mut self, durable: bool, cx: &mut Context) {
+        self.log.on_commit(durable, &mut cx.env);
+        self.advance_checkpoint(cx);
+    }
+
+    pub fn on_log_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
+        self.log.on_page(result, cx);
+    }
+
+    fn advance_checkpoint(&mut self, cx: &mut Context) {
+        let has_log = cx.env.has_level(FeatureLevel::SCALE) || self.log.has_old_streams();
+        let reported = self.log.reported();
+        let save = |partition| match self.entries.get_mut(&partition).filter(|it| it.is_known) {
+            Some(entry) => entry.save(partition, reported, has_log),
+            None => Save::Now { changes: vec![dirty_marker(partition, true)], has_pending: false },
+        };
+        self.log.advance(save, cx);
     }
 
     /// Queues a partition to be read from the store.
@@ -335,12 +396,12 @@ impl MerkleTrees {
         cx: &mut Context,
     ) {
         let Some(completed) = self.rescans.on_page(partition, result, cx) else { return };
-        let Completed { partition, reason, tree, pause } = completed;
-        let scrubbed = (reason == RescanReason::Scrub).then_some(cx.env.now.wall);
+        let Completed { partition, summary, pause } = completed;
         // The result is out of date if the partition was queued again, or is being quarantined.
         let is_current = !self.rescans.is_due(partition) && !cx.gc.is_late(partition);
-        if is_current && self.install(partition, tree, scrubbed, cx) {
+        if is_current && self.install(partition, summary, cx) {
             cx.env.stats.trees_rebuilt += 1;
+            cx.store.commit(vec![dirty_marker(partition, true)], Waiter::None, &mut cx.env);
             report_correction(partition, cx);
             cx.env.event(WorkerEvent::TreeRebuilt(partition));
         }
@@ -349,6 +410,43 @@ impl MerkleTrees {
         } else if self.rescans.activate_next() {
             // A timer takes at least a millisecond, and a new disk has thousands of empty partitions.
             self.on_rescan_timer(cx);
+        }
+    }
+
+    /// A rescan's entries of the due index are durable, or were refused.
+    pub fn on_indexed(&mut self, partition: Partition, durable: bool, cx: &mut Context) {
+        if !durable && let Some(entry) = self.entries.get_mut(&partition) {
+            entry.summary.is_indexed = false;
+            self.log.note_unsaved(partition, &mut cx.env);
+            self.rescans.retry_index(&mut cx.env);
+        }
+        if self.rescans.on_indexed(partition, durable) {
+            self.on_rescan_timer(cx);
+        }
+    }
+
+    pub fn on_index_timer(&mut self, cx: &mut Context) {
+        if self.rescans.on_index_timer(cx) {
+            self.complete_index(cx);
+        }
+    }
+
+    /// Reads the known partitions that the due index does not cover. The others are read anyway.
+    pub fn complete_index(&mut self, cx: &mut Context) {
+        if !cx.env.has_level(FeatureLevel::SCALE) {
+            return;
+        }
+        for &partition in &self.partitions {
+            let is_empty = self.is_empty(partition);
+            let entry = self.entries.get_mut(&partition);
+            match entry.filter(|it| it.is_known && !it.summary.is_indexed) {
+                Some(entry) if is_empty => {
+                    entry.summary.is_indexed = true;
+                    self.log.note_unsaved(partition, &mut cx.env);
+                }
+                Some(_) => self.rescans.request(partition, RescanReason::Index, cx),
+                None => {}
+            }
         }
     }
 
@@ -363,7 +461,10 @@ impl MerkleTrees {
         let age_ms = |&partition: &Partition| {
             let entry = self.entries.get(&partition).filter(|entry| entry.is_known)?;
             // A time in the future came from a wrong clock.
-            Some((now.wall.0.checked_sub(entry.scrubbed.0).unwrap_or(u64::MAX), Reverse(partition)))
+            Some((
+                now.wall.0.checked_sub(entry.summary.scrubbed.0).unwrap_or(u64::MAX),
+                Reverse(partition),
+            ))
         };
         let readable = self.partitions.iter().filter(|it| !self.rescans.is_unreadable(**it));
         let oldest = readable.filter_map(age_ms).max();
@@ -382,42 +483,36 @@ impl MerkleTrees {
         (cx.env.config.tuning.scrub_interval / partitions / 2).max(1_000)
     }
 
-    fn rescan_unknown(&mut self, cx: &mut Context) {
+    /// A rescan that is running starts over, because cleanup may have deleted what it has read.
+    fn rescan_incomplete(&mut self, cx: &mut Context) {
         for &partition in &self.partitions {
             if self.known(partition).is_none() {
                 self.rescans.request(partition, RescanReason::Unknown, cx);
             }
         }
+        self.complete_index(cx);
     }
 
     /// Adopts a tree that matches the store. Returns whether it contradicts a known tree.
-    fn install(
-        &mut self,
-        partition: Partition,
-        tree: Tree,
-        scrubbed: Option<Wall>,
-        cx: &mut Context,
-    ) -> bool {
+    fn install(&mut self, partition: Partition, mut summary: Summary, cx: &mut Context) -> bool {
         if !self.replicates(partition) {
             // The partition has moved away since the rescan was queued, and may have left data.
             cx.env.signal(Signal::Orphaned(partition));
             return false;
         }
         let entry = self.entry(partition);
-        let differs = entry.is_known && entry.tree != tree;
-        (entry.tree, entry.is_known) = (tree, true);
-        entry.scrubbed = scrubbed.unwrap_or(entry.scrubbed);
-        self.save_later(partition, cx);
-        differs
-    }
-
-    fn save_later(&mut self, partition: Partition, cx: &mut Context) {
-        self.unsaved.insert(partition);
-        if !self.is_save_armed {
-            self.is_save_armed = true;
-            let idle = cx.env.config.tuning.sync_interval / IDLE_DIVISOR;
-            cx.env.arm(cx.env.now.mono.after_micros(idle), Timer::SaveTrees);
+        let differs = entry.is_known && entry.summary.tree != summary.tree;
+        if summary.scrubbed == Wall(0) {
+            summary.scrubbed = entry.summary.scrubbed;
         }
+        summary.is_indexed |= entry.summary.is_indexed;
+        let lacks_index = !summary.is_indexed && cx.env.has_level(FeatureLevel::SCALE);
+        (entry.summary, entry.is_known) = (summary, true);
+        if lacks_index {
+            self.rescans.retry_index(&mut cx.env);
+        }
+        self.log.note_unsaved(partition, &mut cx.env);
+        differs
     }
 
     fn replicates(&self, partition: Partition) -> bool {
@@ -434,25 +529,16 @@ impl MerkleTrees {
 }
 
 impl Entry {
-    /// The saved form: format version, scrub time, tree, and a checksum over all three.
-    fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(FORMAT);
-        out.put_u64_le(self.scrubbed.0);
-        self.tree.encode(&mut out);
-        out.put_crc();
-        out.freeze()
-    }
-
-    fn decode(bytes: Bytes) -> Result<(Wall, Tree), DecodeError> {
-        let mut reader = Reader::new(checked(bytes)?);
-        match reader.u8()? {
-            FORMAT => {}
-            other => return Err(DecodeError::Version(other)),
+    fn save(&mut self, partition: Partition, reported: Position, has_log: bool) -> Save {
+        // Without the log, the next write would invalidate the tree.
+        let is_busy = std::mem::take(&mut self.is_active) && !has_log;
+        if is_busy || self.unlogged > reported.sequence {
+            return Save::Later;
         }
-        let saved = (Wall(reader.u64()?), Tree::decode(&mut reader)?);
-        reader.end()?;
-        Ok(saved)
+        self.has_dirty_marker = false;
+        let saved = self.summary.save(partition, has_log.then_some(reported));
+        let changes = vec![saved, dirty_marker(partition, false)];
+        Save::Now { changes, has_pending: self.outstanding > 0 }
     }
 }
 
@@ -468,38 +554,31 @@ fn report_correction(partition: Partition, cx: &mut Context) {
     }
 }
 
-fn saved_tree(partition: Partition, value: Option<Bytes>) -> Change {
-    Change { space: Space::Meta, key: partition_key(TREE_PREFIX, partition), value }
-}
-
-/// Sets or removes the marker that says that a partition may differ from its saved tree.
-fn dirty_marker(partition: Partition, is_set: bool) -> Change {
-    let value = is_set.then(|| Bytes::from_static(&[1]));
-    Change { space: Space::Meta, key: partition_key(DIRTY_PREFIX, partition), value }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Key;
 
     #[test]
-    fn every_commit_carries_the_dirty_marker_until_one_is_durable() {
-        let (cx, mut trees) = (&mut Context::for_test(1), MerkleTrees::default());
-        let (id, mut changes) = (RecordId::own(Partition(3), &Key::new("k").unwrap()), vec![]);
-        assert!(trees.on_write(&id, None, None, &mut changes, cx).marks);
-        trees.on_refused(id.partition);
-        let second = trees.on_write(&id, None, None, &mut changes, cx);
-        assert!(second.marks);
+    fn every_unlogged_commit_carries_the_dirty_marker_until_one_is_durable() {
+        let cx = &mut Context::for_test(1);
+        let (mut trees, mut changes) = (MerkleTrees::new(&cx.env), vec![]);
+        let id = RecordId::own(Partition(3), &Key::new("k").unwrap());
+        let first = trees.on_write(&id, (None, None), &mut changes, cx);
+        trees.on_refused(id.partition, first, false);
+        let second = trees.on_write(&id, (None, None), &mut changes, cx);
+        assert!(first.marks && second.marks);
         trees.on_committed(&id, second, cx);
-        assert!(!trees.on_write(&id, None, None, &mut changes, cx).marks);
+        assert!(!trees.on_write(&id, (None, None), &mut changes, cx).marks);
         assert_eq!(changes.len(), 2);
     }
 
     #[test]
     fn a_gained_partition_is_rescanned_only_if_it_may_have_data() {
-        let (cx, mut trees) = (&mut Context::for_test(1), MerkleTrees::default());
-        trees.on_saved_page(Ok(Page { entries: vec![], done: true }), cx);
+        let cx = &mut Context::for_test(1);
+        let mut trees = MerkleTrees::new(&cx.env);
+        while !trees.is_loaded() {
+            trees.on_saved_page(Ok(Page { entries: vec![], done: true }), cx);
+        }
         trees.on_placement_changed(|partition| partition == Partition(7), cx);
         assert_eq!(trees.unknown_count(), 1);
         assert!(trees.is_pending(Partition(7)) && trees.is_empty(Partition(8)));

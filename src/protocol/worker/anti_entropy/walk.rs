@@ -1,8 +1,10 @@
-//! A session's walk through the keys of one partition, page by page, in the leaves that differ.
+//! A session's walk through the keys of one partition, page by page, in the leaves that differ. It
+//! starts with a [`Search`] if it can, and reads all keys only for the leaves that are left then.
 
 use bytes::Bytes;
 
 use super::page::{LocalPage, PAGE_BYTES, Received};
+use super::search::Search;
 use crate::protocol::message::{SyncDifference, SyncRange};
 use crate::protocol::record::Sealed;
 use crate::protocol::tree::{LeafSet, leaf_of};
@@ -19,6 +21,8 @@ const SHORT_PAGES_SLACK: u64 = 256;
 /// The position in a partition, and the local side of the current page.
 #[derive(Debug)]
 pub struct Walk {
+    /// While there is one, the pages are its candidates.
+    pub search: Option<Search>,
     partition: Partition,
     leaves: LeafSet,
     /// Every key up to this one is done. Empty at the start.
@@ -39,6 +43,7 @@ impl Walk {
     pub fn new(partition: Partition, leaves: LeafSet) -> Self {
         let (after, round) = (Bytes::new(), RoundNumber::default());
         Self {
+            search: None,
             partition,
             leaves,
             after,
@@ -56,6 +61,15 @@ impl Walk {
 
     pub fn round(&self) -> RoundNumber {
         self.round
+    }
+
+    pub fn leaves(&self) -> LeafSet {
+        self.leaves
+    }
+
+    /// The bytes of the local side of the page.
+    pub fn local_bytes(&self) -> usize {
+        bytes_of(&self.local)
     }
 
     /// Starts or restarts a page. Returns the key after which to read.
@@ -130,6 +144,10 @@ impl Walk {
 
     /// Moves past a completed page. Returns false at the end of the partition.
     pub fn next_page(&mut self) -> bool {
+        if let Some(search) = &mut self.search {
+            self.leaves = search.on_exchanged(self.leaves);
+            return !self.leaves.is_empty();
+        }
         let Some(end) = self.end.take() else { return false };
         self.after = end.bytes().clone();
         true

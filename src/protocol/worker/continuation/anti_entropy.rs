@@ -1,7 +1,7 @@
 //! The state that anti-entropy leaves with a timer, a read, a commit or a call.
 
 use super::ids::RecordId;
-use crate::protocol::message::{CallId, SyncRange};
+use crate::protocol::message::{CallId, Cursor, SyncRange};
 use crate::protocol::worker::interface::Sender;
 use crate::types::{Partition, RecordHash, RoundNumber};
 
@@ -33,6 +33,8 @@ pub struct ServedPage {
     pub call: CallId,
     pub partition: Partition,
     pub range: SyncRange,
+    /// For a list of keys instead of a range: the cursor of the snapshot that it is compared with.
+    pub snapshot: Option<Cursor>,
     /// The GC round of the local copy when the request arrived.
     pub round: RoundNumber,
 }
@@ -54,4 +56,6 @@ pub struct TreeChange {
     pub after: Option<RecordHash>,
     /// Whether the commit carries the dirty marker.
     pub marks: bool,
+    /// Its number in the change log.
+    pub sequence: u64,
 }

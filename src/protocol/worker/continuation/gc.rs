@@ -1,8 +1,11 @@
 //! Continuations of tombstone GC.
 
+use bytes::Bytes;
+
 use crate::protocol::message::RoundMessage;
 use crate::protocol::rounds::Rounds;
-use crate::types::{NodeId, Partition, RoundNumber};
+use crate::protocol::step::Space;
+use crate::types::{Key, NodeId, Partition, RoundNumber, Wall};
 
 /// Identifies a running check of a cut against the local records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,4 +45,39 @@ pub struct PastRead {
     pub partition: Partition,
     pub after: RoundNumber,
     pub round: RoundNumber,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sweeper {
+    Gc,
+    Expiry,
+}
+
+/// A read for one page of a sweep.
+#[derive(Debug)]
+pub struct SweepRead {
+    pub sweeper: Sweeper,
+    pub partition: Partition,
+    pub stage: SweepStage,
+}
+
+#[derive(Debug)]
+pub enum SweepStage {
+    /// All records or hints, in order.
+    Scan(Space),
+    /// The due index, whose entries count up to this time.
+    Index(Wall),
+    /// The records that those entries list.
+    Records(Box<DuePage>),
+}
+
+/// The due entries in a page of the due index.
+#[derive(Debug)]
+pub struct DuePage {
+    /// The time, the record's key and the store key of each.
+    pub entries: Vec<(Wall, Key, Bytes)>,
+    /// The store key after which more may follow.
+    pub next: Option<Bytes>,
+    /// The time of the first entry that is not due.
+    pub later: Option<Wall>,
 }

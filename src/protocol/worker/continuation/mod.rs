@@ -21,7 +21,7 @@ use crate::protocol::message::{CallId, PeerMessage, RegisterMessage, RoundMessag
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::Ghosts;
 use crate::protocol::worker::interface::WorkerEffect;
-use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext};
+use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext, Wall};
 
 /// What a timer is for. Timers of requests and calls are cancelled when these end, which bounds
 /// their number by the work in flight.
@@ -47,6 +47,8 @@ pub enum Timer {
     SaveTrees,
     LoadTrees,
     Rescan,
+    /// Look for partitions that the due index does not cover.
+    Index,
     Scrub,
     Compare,
     CompareWith(NodeId),
@@ -114,14 +116,16 @@ pub enum Reading {
     /// A stage of startup.
     Startup(usize),
     SavedTrees,
+    /// A checkpoint looks for entries to delete.
+    ChangeLog,
+    /// One record of a list of keys: the list's number, and the key's index.
+    Listed(u64, usize),
     Rescan(Partition),
     SyncLocal(SessionId),
     SyncPage(Box<ServedPage>),
     SyncKey(ServedKey),
-    GcSweep,
+    Sweep(SweepRead),
     GcDrain(Partition),
-    /// The sweep for expired values.
-    Expired,
     Quarantine(Partition),
     PastCut(PastRead),
     Cleanup(Partition),
@@ -172,6 +176,8 @@ pub enum Task {
     Cut(RecordHash),
     /// Drop the bytes of its expired values.
     Free,
+    /// Move its entry of the due index, which has this time, if it is not due then.
+    Refile(Wall),
     /// Drop the siblings that were superseded by a record that a missed GC round collected.
     Bury(Arc<Ghosts>),
     /// Answer a proposer's question.
@@ -202,6 +208,11 @@ pub enum Waiter {
     Gc(Partition, Box<Durable>),
     /// The sweep for expired values.
     Freed,
+    /// The same sweep, about the due index.
+    Refiled(Partition),
+    /// A rescan has added entries to the due index, from this time on.
+    Indexed(Partition, Wall),
+    Checkpoint,
     Cleanup(Partition),
     /// The delivery of a hint to all replicas, of which this node is one.
     Delivered(DeliveryId),
@@ -234,6 +245,7 @@ pub enum Signal {
     RootWanted(Box<Asked>),
     /// A rescan has found that a Merkle tree did not match the store.
     TreeCorrected(Partition),
+    Scrubbed(Partition),
     /// A peer has left a register message unanswered for a replica timeout.
     TimedOut(NodeId),
     /// A peer has not answered a ping.

@@ -7,6 +7,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
+use crate::protocol::worker::anti_entropy::Request;
 use crate::protocol::worker::continuation::{Purpose, Sender};
 use crate::protocol::worker::replica;
 use crate::protocol::worker::replica::Replica;
@@ -104,7 +105,10 @@ impl Worker {
                     coordinator.on_replica_loss(from, partition, cx);
                     self.registers.on_replica_loss(partition, cx);
                 }
-                anti_entropy.on_request(sender, partition, call, ask, trees, cx);
+                anti_entropy.on_request(Request { sender, partition, call }, ask, trees, cx);
+            }
+            PeerMessage::Search(call, ask) => {
+                anti_entropy.on_search(Request { sender, partition, call }, ask, trees, cx);
             }
             PeerMessage::Register(message) => {
                 if partition.holds_registers() {
@@ -125,6 +129,7 @@ impl Worker {
             | PeerMessage::ZoneFailure(..)
             | PeerMessage::ScanReply(..)
             | PeerMessage::ProbeReply(..)
+            | PeerMessage::SearchReply(..)
             | PeerMessage::SyncReply(..) => self.route_reply(sender, message),
         }
     }
@@ -192,6 +197,11 @@ impl Worker {
                     self.on_sync_reply(from, purpose, answer);
                 }
             }
+            PeerMessage::SearchReply(call, answer) => {
+                if let Some(Purpose::Sync { session }) = answered(call) {
+                    self.anti_entropy.on_search_reply(session, answer, &self.trees, cx);
+                }
+            }
             request => unreachable!("not a reply: {request:?}"),
         }
     }
@@ -251,13 +261,13 @@ impl Worker {
 
     /// Fails the calls to a peer. If it is only silent, calls for client requests stay open: a
     /// forwarded write may still run, a hint must not count too early, and no other replica may
-    /// be able to answer a read.
+    /// be able to answer a read. So do those of anti-entropy, whose own page may fill a slow link.
     pub(super) fn on_unreachable(&mut self, node: NodeId, reach: Reach) {
         let is_silent = reach == Reach::Silent;
         for id in self.cx.rpc.calls_to(node) {
             let Some(call) = self.cx.rpc.get(id) else { continue };
             match call.purpose {
-                Purpose::Forward { .. } if is_silent => {}
+                Purpose::Forward { .. } | Purpose::Sync { .. } if is_silent => {}
                 Purpose::Read { .. }
                 | Purpose::Replicate { .. }
                 | Purpose::Scan { .. }

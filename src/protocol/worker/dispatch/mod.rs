@@ -60,7 +60,7 @@ impl Worker {
             forwarder: Forwarder::default(),
             replica: Replica::default(),
             hints: HintedHandoff::default(),
-            trees: MerkleTrees::default(),
+            trees: MerkleTrees::new(&cx.env),
             anti_entropy: AntiEntropy::default(),
             rebuild: Rebuild::default(),
             rebalance: Rebalance::default(),
@@ -222,6 +222,13 @@ impl Worker {
             Reading::Replica(read) => Replica::on_record_read(read, result, cx),
             Reading::SyncKey(request) => AntiEntropy::on_served_key(request, result, cx),
             Reading::PastCut(request) => tombstone_gc::on_past_cut_read(request, result, cx),
+            Reading::Listed(list, at) => {
+                if let Some((reading, page)) =
+                    cx.store.on_listed_read((list, at), result, &mut cx.env)
+                {
+                    self.resume_scan(reading, page);
+                }
+            }
             _ => {}
         }
     }
@@ -246,11 +253,11 @@ impl Worker {
             Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
             Reading::Startup(stage) => self.on_startup_page(stage, result),
             Reading::SavedTrees => trees.on_saved_page(result, cx),
+            Reading::ChangeLog => trees.on_log_page(result, cx),
             Reading::Rescan(partition) => trees.on_rescan_page(partition, result, cx),
-            Reading::SyncLocal(session) => anti_entropy.on_local_page(session, result, cx),
-            Reading::SyncPage(request) => anti_entropy.on_served_page(&request, result, cx),
-            Reading::Expired => self.gc.expired.on_page(result, cx),
-            Reading::GcSweep => self.gc.on_sweep_page(result, cx),
+            Reading::SyncLocal(session) => anti_entropy.on_local_page(session, result, trees, cx),
+            Reading::SyncPage(request) => anti_entropy.on_served_page(&request, result, trees, cx),
+            Reading::Sweep(read) => self.gc.on_sweep_read(read, result, cx),
             Reading::GcDrain(partition) => {
                 self.with_gc(|gc, data, cx| gc.on_drain_page(partition, result, data, cx));
             }
@@ -262,6 +269,7 @@ impl Worker {
             | Reading::QuorumRead { .. }
             | Reading::Replica(_)
             | Reading::SyncKey(_)
+            | Reading::Listed(..)
             | Reading::PastCut(_) => {}
         }
     }
@@ -285,7 +293,8 @@ impl Worker {
             Timer::Startup => hints.start_count(cx),
             Timer::Replay(target) => hints.on_replay_timer(&target, cx),
             Timer::SaveTrees => trees.on_save_timer(cx),
-            Timer::LoadTrees => MerkleTrees::load(cx),
+            Timer::LoadTrees => trees.load(cx),
+            Timer::Index => trees.on_index_timer(cx),
             Timer::Rescan => trees.on_rescan_timer(cx),
             Timer::Scrub => trees.on_scrub_timer(cx),
             Timer::CatchUp => anti_entropy.on_catch_up_timer(trees, cx),
@@ -369,7 +378,7 @@ impl Worker {
                 self.registers.on_local_loss(partition, cx);
             }
             Signal::Quarantined(partition) => {
-                trees.forget(partition);
+                trees.forget(partition, &mut cx.env);
                 self.registers.on_local_loss(partition, cx);
             }
             Signal::Register(partition, trace, message) => {
@@ -383,6 +392,7 @@ impl Worker {
                 self.registers.on_root(&asked, trees.root_at_rest(asked.partition, cx), cx);
             }
             Signal::TreeCorrected(partition) => self.registers.on_replica_loss(partition, cx),
+            Signal::Scrubbed(partition) => self.gc.on_scrubbed(partition, &mut cx.env),
             Signal::TimedOut(node) => self.count_timeout(node),
             Signal::Silent(node) => {
                 if cx.rpc.peers.on_silence(node, &mut cx.env) {

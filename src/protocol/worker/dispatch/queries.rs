@@ -118,6 +118,11 @@ impl Worker {
         self.trees.known(partition)
     }
 
+    /// Whether the saved Merkle trees have been loaded.
+    pub(crate) fn has_loaded_trees(&self) -> bool {
+        self.trees.is_loaded()
+    }
+
     /// Calls tombstone GC with what it must know about the other components.
     pub(super) fn with_gc(&mut self, call: impl FnOnce(&mut TombstoneGc, &Holders, &mut Context)) {
         let Self { cx, gc, coordinator, rebuild, hints, trees, rebalance, registers, .. } = self;

@@ -17,7 +17,7 @@ use crate::protocol::worker::continuation::{
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::replica::merge::{self, Staged};
 use crate::protocol::worker::replica::{offer, reply};
-use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
+use crate::protocol::worker::services::{Commit, Opened, due_index, mark_record_lost};
 use crate::protocol::worker::tombstone_gc;
 
 impl Worker {
@@ -70,8 +70,8 @@ impl Worker {
                 cx.epochs.end(id.partition, "a commit was refused", &mut cx.env);
             }
             self.hints.on_change_refused(id, commit.hint, cx);
-            if commit.tree.is_some() {
-                self.trees.on_refused(id.partition);
+            if let Some(change) = commit.tree {
+                self.trees.on_refused(id.partition, change, cx.store.record(id).is_some());
             }
         }
         self.notify_all(commit, false);
@@ -113,7 +113,7 @@ impl Worker {
         changes.push(mark_record_lost(id.partition, &id.key));
         // The hash with which the tree counted the record is unknown.
         self.trees.invalidate(id.partition, cx);
-        let tree = Some(self.trees.on_write(id, None, None, &mut changes, cx));
+        let tree = Some(self.trees.on_write(id, (None, None), &mut changes, cx));
         let commit = Commit { record: Some(id.clone()), tree, ..Commit::default() };
         cx.store.commit_record(commit, changes, &mut cx.env);
     }
@@ -150,6 +150,7 @@ impl Worker {
                 let freed = self.gc.expired.free(id, &record, &mut cx.env);
                 return self.merge(id, &record, freed.into(), Waiter::Freed);
             }
+            Task::Refile(listed) => return self.gc.expired.refile(id, &record, listed, cx),
             Task::Bury(ghosts) => {
                 let waiter = Waiter::Gc(id.partition, Box::new(Durable::Buried));
                 Some((ghosts.dropped_from(&record).into(), waiter))
@@ -180,6 +181,7 @@ impl Worker {
             Task::Look { look, at, .. } => self.gc.on_looked(look, at, None, cx),
             Task::Cut(_) => self.gc.on_commit(id.partition, Durable::Cut, false, cx),
             Task::Free => self.notify(Waiter::Freed, Some(id), false),
+            Task::Refile(_) => self.notify(Waiter::Refiled(id.partition), None, false),
             Task::Bury(_) => self.gc.on_commit(id.partition, Durable::Buried, false, cx),
             Task::Vote(asked) => self.registers.on_unreadable(&asked, cx),
             Task::Serve(asked) => AntiEntropy::on_served_key(*asked, Err(ReadFailed), cx),
@@ -209,7 +211,7 @@ impl Worker {
     /// Replaces a loaded record, and notifies `waiter` when the new value is durable.
     fn write(&mut self, id: &RecordId, new: Incoming, waiter: Waiter) {
         let cx = &mut self.cx;
-        let record = new.record.clone();
+        let (record, old_due) = (new.record.clone(), tombstone_gc::indexed_times(id, cx));
         let (update, waiter) = match merge::stage(id, new, waiter, cx) {
             Staged::Durable(waiter) => return self.notify(waiter, Some(id), true),
             Staged::Pending => return,
@@ -221,11 +223,14 @@ impl Worker {
             self.registers.on_record_changed(id, &record, cx);
         }
         let value = update.stored.clone();
-        let mut changes = vec![Change { space: id.space(), key: id.store_key(), value }];
+        let mut changes = Vec::with_capacity(2 + 2 * old_due.len());
+        changes.push(Change { space: id.space(), key: id.store_key(), value });
+        let new_due = tombstone_gc::indexed_times(id, cx);
+        due_index::on_write(id, &old_due, &new_due, cx.store.is_durable(id), &mut changes);
         let tree = id.hint_for.is_none().then(|| {
             cx.epochs.offers.on_stored(id.partition, &id.key, record.seen());
             self.gc.on_record_changed(id.partition, &record, &cx.env);
-            self.trees.on_write(id, update.hash_before, update.hash_after, &mut changes, cx)
+            self.trees.on_write(id, (update.hash_before, update.hash_after), &mut changes, cx)
         });
         let waiters = if cx.env.has(SeededDefect::AckBeforeFsync) {
             self.notify(waiter, Some(id), true);
@@ -286,7 +291,18 @@ impl Worker {
             }
             (Waiter::Delivered(delivery), _) => self.hints.on_delivered(delivery, durable, cx),
             (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
-            (Waiter::Freed, Some(id)) => self.gc.expired.on_freed(id, durable, &mut cx.env),
+            (Waiter::Freed, Some(id)) => {
+                let range = (id.partition, id.hint_for.clone());
+                self.gc.expired.on_task_ended(range, durable, &mut cx.env);
+            }
+            (Waiter::Refiled(partition), _) => {
+                self.gc.expired.on_task_ended((partition, None), durable, &mut cx.env);
+            }
+            (Waiter::Indexed(partition, first), _) => {
+                self.gc.on_indexed(partition, first, &mut cx.env);
+                self.trees.on_indexed(partition, durable, cx);
+            }
+            (Waiter::Checkpoint, _) => self.trees.on_checkpoint_commit(durable, cx),
             (Waiter::Vote(asked), Some(id)) => self.registers.on_commit(id, asked, durable, cx),
             (Waiter::Serve(asked, record), _) => {
                 let RecordId { partition, key, .. } = &asked.id;

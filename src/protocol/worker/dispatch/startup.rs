@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::Worker;
 use crate::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX};
 use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX, MerkleTrees};
+use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::rebuild::{PartitionRebuild, RecordRebuild};
 use crate::protocol::worker::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
@@ -59,7 +59,7 @@ impl Worker {
         self.rebuild.records.start_all(&mut self.cx);
         self.update_trees();
         let Self { cx, trees, .. } = self;
-        MerkleTrees::load(cx);
+        trees.load(cx);
         AntiEntropy::start(cx);
         trees.start_scrubbing(cx);
         self.rebuild.partitions.start_all(&mut self.anti_entropy, trees, cx);

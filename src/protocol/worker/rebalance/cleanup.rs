@@ -1,12 +1,13 @@
 //! Deletes the partitions of which this node is no longer a replica.
 //!
-//! Records are deleted page by page, at the anti-entropy rate. Cleanup runs only while a single
+//! Records, and then their entries of the due index, are deleted page by page, at the anti-entropy rate.
+//! Cleanup runs only while a single
 //! placement version is live and this node is a member of it; by then all replicas have merged the
 //! records. A non-member deletes nothing: it is about to stop, or the cluster knows its name under
 //! another node ID.
 //!
-//! The marker that the first write to a partition leaves for its Merkle tree is deleted last, so a
-//! restart finds unfinished work. Until then this node confirms no tombstone GC round of the
+//! The partition's dirty marker is deleted last, so a restart finds unfinished work.
+//! Until then this node confirms no tombstone GC round of the
 //! partition. Leftover records are therefore never older than a closed round, and can be kept if
 //! the partition returns.
 //!
@@ -18,10 +19,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
 use crate::protocol::worker::continuation::{Reading, Timer, Waiter};
-use crate::protocol::worker::services::{Context, Env, RETRY_MS, RecordId, stored_name};
+use crate::protocol::worker::services::{Context, Env, RETRY_MS, RecordId, due_index, stored_name};
 use crate::types::Partition;
 
 const RETRY_MICROS: u64 = RETRY_MS * 1_000;
@@ -35,6 +37,8 @@ pub struct Cleanup {
     /// The last partition that could not be read. Those after it are tried first.
     unreadable: Option<Partition>,
     active: Option<ActivePage>,
+    /// Where the last page ended. Starting over would pass the engine's tombstones again.
+    cursor: Option<Cursor>,
     is_armed: bool,
 }
 
@@ -44,6 +48,15 @@ struct ActivePage {
     /// Its cost against the rate limit, in bytes.
     weight: u64,
     view_epoch: u64,
+}
+
+#[derive(Debug)]
+struct Cursor {
+    partition: Partition,
+    /// In another view, the partition may have returned and been written.
+    view_epoch: u64,
+    space: Space,
+    after: Bytes,
 }
 
 impl Cleanup {
@@ -83,9 +96,10 @@ impl Cleanup {
         let Some(partition) = may_delete.then(|| self.next_idle(cx)).flatten() else {
             return self.schedule(RETRY_MICROS, &mut cx.env);
         };
-        self.active = Some(ActivePage { weight: 0, view_epoch: cx.env.view_epoch() });
-        let reading = Reading::Cleanup(partition);
-        cx.store.scan_records(partition, &Bytes::new(), PAGE_BYTES, reading, &mut cx.env);
+        self.active = Some(ActivePage { weight: 0, view_epoch: epoch });
+        self.cursor.take_if(|it| (it.partition, it.view_epoch) != (partition, epoch));
+        let (space, after) = (Space::Records, Bytes::new());
+        self.cursor.get_or_insert(Cursor { partition, view_epoch: epoch, space, after }).read(cx);
     }
 
     /// Deletes the records of a page or, if it is empty, the partition's metadata.
@@ -101,17 +115,24 @@ impl Cleanup {
             self.unreadable = Some(partition);
             return self.schedule(RETRY_MICROS, &mut cx.env);
         };
-        let (mut bytes, records) = (0, page.entries.len());
+        let Some(cursor) = &mut self.cursor else { return };
+        let (mut bytes, records, space) = (0, page.entries.len(), cursor.space);
+        cursor.after = page.entries.last().map(|(key, _)| key.clone()).unwrap_or_default();
+        if records == 0 && space == Space::Records && cx.env.has_level(FeatureLevel::SCALE) {
+            cursor.space = Space::Meta;
+            return cursor.read(cx);
+        }
         let mut changes = trees.remove(partition, records == 0).to_vec();
         for (key, value) in page.entries {
             bytes += key.len() + value.len();
-            if let Some(name) = stored_name(&key) {
+            if let Some(name) = stored_name(&key).filter(|_| space == Space::Records) {
                 cx.store.cache.forget(&RecordId::own(partition, &name));
             }
-            changes.push(Change { space: Space::Records, key, value: None });
+            changes.push(Change { space, key, value: None });
         }
         if records == 0 {
             self.pending.remove(&partition);
+            self.cursor = None;
         }
         if let Some(active) = &mut self.active {
             active.weight = weight(bytes, records);
@@ -128,6 +149,7 @@ impl Cleanup {
         cx: &mut Context,
     ) {
         let weight = self.active.take().map_or(0, |active| active.weight);
+        trees.on_removed(durable, &mut cx.env);
         if cx.env.is_replica(partition) {
             // The partition has returned, and may have been read before the page was deleted.
             cx.store.cache.clear();
@@ -137,6 +159,7 @@ impl Cleanup {
             let pause = duration(weight, cx.env.config.tuning.sync_bytes_per_second);
             self.schedule(pause, &mut cx.env);
         } else {
+            self.cursor = None;
             self.add(partition, cx);
         }
     }
@@ -158,6 +181,17 @@ impl Cleanup {
     }
 }
 
+impl Cursor {
+    fn read(&self, cx: &mut Context) {
+        let prefix = match self.space {
+            Space::Meta => due_index::prefix(self.partition),
+            _ => Bytes::copy_from_slice(&self.partition.0.to_be_bytes()),
+        };
+        let (after, reading) = (self.after.clone(), Reading::Cleanup(self.partition));
+        cx.store.scan(self.space, prefix, after, PAGE_BYTES as usize, reading, &mut cx.env);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,8 +201,8 @@ mod tests {
         let (mut cleanup, mut cx) = (Cleanup::default(), Context::for_test(3));
         cleanup.add(Partition(0), &mut cx);
         let page = Page { entries: vec![("\0\0key".into(), "value".into())], done: true };
-        cleanup.on_page(Partition(0), Ok(page), &mut MerkleTrees::default(), &mut cx);
-        cleanup.on_timer(&MerkleTrees::default(), &mut cx);
+        cleanup.on_page(Partition(0), Ok(page), &mut MerkleTrees::new(&cx.env), &mut cx);
+        cleanup.on_timer(&MerkleTrees::new(&cx.env), &mut cx);
         assert!(cx.env.take_effects().is_empty());
         assert!(!cleanup.is_pending(Partition(0)));
     }

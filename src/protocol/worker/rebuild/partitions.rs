@@ -270,7 +270,7 @@ impl PartitionRebuild {
         if self.stop(partition, sync, cx) {
             cx.losses.clear_forgotten_rounds(partition);
             // The tree that was saved before the loss must never be loaded.
-            let changes = vec![unmark(partition), trees.mark_dirty(partition)];
+            let changes = vec![unmark(partition), trees.mark_dirty(partition, &mut cx.env)];
             Self::commit_marker(partition, changes, cx);
         }
     }
@@ -371,7 +371,7 @@ mod tests {
     #[test]
     fn a_partition_is_lost_until_every_replica_is_merged_and_its_marker_is_removed() {
         let (cx, partition) = (&mut Context::for_test(3), Partition(5));
-        let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::default());
+        let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::new(&cx.env));
         let mut rebuild = PartitionRebuild::default();
         rebuild.notices.insert(partition, Notice::Delivered);
         cx.partition_lost(partition);
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn only_what_is_merged_after_the_loss_notice_counts() {
         let (cx, partition) = (&mut Context::for_test(3), Partition(5));
-        let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::default());
+        let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::new(&cx.env));
         let mut rebuild = PartitionRebuild::default();
         cx.partition_lost(partition);
         for (id, answers) in [(1, vec![Some(1), None]), (2, vec![Some(2)])] {

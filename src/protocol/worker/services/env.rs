@@ -37,6 +37,8 @@ pub(crate) struct WorkerOptions {
     /// How many there are: a power of two, at most [`crate::types::LANES`].
     pub workers: usize,
     pub tuning: Tuning,
+    /// The memory for recently changed keys. With zero, this worker leads no search among them.
+    pub recent_keys_bytes_max: usize,
     pub boot: Boot,
     /// The clock's last value in the newest commit that was recovered.
     pub clock: Stamp,
@@ -68,12 +70,19 @@ pub struct Env {
     signals: VecDeque<Signal>,
 }
 
+impl WorkerOptions {
+    /// A stamp that is higher in each process on this disk, because every commit carries it or a later one.
+    pub fn generation(&self) -> Stamp {
+        self.clock.next().unwrap_or(self.clock)
+    }
+}
+
 impl Env {
     pub fn new(config: WorkerOptions) -> Self {
         let last = if config.defects.has(SeededDefect::ClockBelowLast) {
             Stamp::default()
         } else {
-            config.clock
+            config.generation()
         };
         let mut rng = ChaCha8Rng::seed_from_u64(config.seed);
         Self {

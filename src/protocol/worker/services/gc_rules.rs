@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::context::Context;
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, RoundMessage};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::{Rounds, Stay};
@@ -124,11 +125,14 @@ impl Context {
         sender.confirmed || !teaches
     }
 
-    /// The node that drives a partition's rounds: the replica with the lowest name.
+    /// The node that drives a partition's rounds: its first replica. Below feature level 5, it is the
+    /// one with the lowest name, as older builds expect.
     pub fn gc_driver(&self, partition: Partition) -> Option<NodeId> {
         let newest = self.env.view()?.newest();
         // Members are sorted by name.
-        newest.id(*newest.homes(partition).iter().min()?)
+        let mut replicas = newest.homes(partition).iter();
+        let is_spread = self.env.has_level(FeatureLevel::SCALE);
+        newest.id(*if is_spread { replicas.next() } else { replicas.min() }?)
     }
 
     /// Sends a GC message to a member, which may be this node.
@@ -151,7 +155,10 @@ impl Context {
     /// Asks the driver for a round, because this replica needs data from one at an older round.
     pub fn request_round(&mut self, partition: Partition) {
         if let Some(driver) = self.gc_driver(partition) {
-            self.send_gc(driver, partition, RoundMessage::Wanted(self.gc.state(partition).number));
+            // A rolled-back copy may not report the rounds that it has closed. The next round does.
+            let further = u64::from(!self.can_report_gc_state(partition));
+            let number = RoundNumber(self.gc.state(partition).number.0.saturating_add(further));
+            self.send_gc(driver, partition, RoundMessage::Wanted(number));
         }
     }
 

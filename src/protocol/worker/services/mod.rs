@@ -3,11 +3,13 @@
 mod cache_log;
 mod commit_watch;
 mod context;
+pub mod due_index;
 mod env;
 mod epochs;
 mod gc_rules;
 mod gc_state;
 mod hashing;
+mod key_reads;
 mod loss_rules;
 mod losses;
 mod offer_epochs;

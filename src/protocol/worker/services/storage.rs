@@ -24,6 +24,7 @@ use smallvec::{SmallVec, smallvec};
 use super::commit_watch::CommitWatch;
 use super::env::Env;
 use super::hashing::Seeded;
+use super::key_reads::KeyReads;
 use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
@@ -72,6 +73,8 @@ pub struct Storage {
     waiting_bytes: usize,
     last_commit: CommitId,
     reads: FxHashMap<Token, Reading>,
+    /// Each by the token of its first read.
+    key_reads: FxHashMap<u64, KeyReads>,
     point_reads: ReadWatch,
     scans: ReadWatch,
     last_token: Token,
@@ -171,6 +174,7 @@ impl Storage {
             waiting_bytes: 0,
             last_commit: CommitId::default(),
             reads: FxHashMap::default(),
+            key_reads: FxHashMap::default(),
             point_reads: ReadWatch::default(),
             scans: ReadWatch::default(),
             last_token: Token(0),
@@ -251,6 +255,41 @@ impl Storage {
         let after = if after.is_empty() { Bytes::new() } else { position(partition, after) };
         let bytes_max = (bytes_max as usize).min(PAGE_BYTES_MAX);
         self.scan(Space::Records, position(partition, prefix), after, bytes_max, reading, env);
+    }
+
+    /// Reads the records of at least one key, as a page with an entry for each of the first keys. The
+    /// entry of an absent record is empty.
+    pub fn read_keys(
+        &mut self,
+        partition: Partition,
+        keys: &[Key],
+        bytes_max: u32,
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        let keys = keys.iter().map(|key| position(partition, key.bytes()));
+        let reads = KeyReads::new(keys, bytes_max as usize, reading);
+        self.read_wave(self.last_token.0 + 1, reads, env);
+    }
+
+    /// Takes in one read of [`Self::read_keys`]. After the last, returns the page and who waits for it.
+    pub fn on_listed_read(
+        &mut self,
+        (list, at): (u64, usize),
+        result: Result<Option<Bytes>, ReadFailed>,
+        env: &mut Env,
+    ) -> Option<(Reading, Result<Page, ReadFailed>)> {
+        let mut reads = self.key_reads.remove(&list)?;
+        reads.on_read(at, result);
+        self.read_wave(list, reads, env).map(KeyReads::finish)
+    }
+
+    /// Returns the list if nothing is left to read.
+    fn read_wave(&mut self, list: u64, mut reads: KeyReads, env: &mut Env) -> Option<KeyReads> {
+        for (at, key) in reads.next_wave() {
+            self.read(Space::Records, key, Reading::Listed(list, at), env);
+        }
+        if reads.is_waiting() { self.key_reads.insert(list, reads) } else { Some(reads) }
     }
 
     /// Finds the partitions that may have a record whose key starts with `prefix`.

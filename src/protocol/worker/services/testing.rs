@@ -24,6 +24,7 @@ impl Context {
             index: 0,
             workers: 1,
             tuning,
+            recent_keys_bytes_max: 1 << 20,
             boot,
             clock,
             seed: 1,

@@ -287,7 +287,10 @@ fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, 
     }
     cluster.pass(SECOND);
     if !trees_are_known {
-        cluster.workers.iter_mut().for_each(|worker| worker.trees.forget(partition));
+        cluster
+            .workers
+            .iter_mut()
+            .for_each(|worker| worker.trees.forget(partition, &mut worker.cx.env));
     }
     cluster.lose_while_running(0, partition);
     cluster.input(0, WorkerInput::Tick);
@@ -432,7 +435,8 @@ fn a_rebuild_starts_over_when_the_live_versions_change() {
     cluster.live(&[&old, &new], 0, 0);
     cluster.nodes[2].unreadable = Some(k.partition(64));
     cluster.store(2, &k, &record("moved"));
-    cluster.workers[2].trees.forget(k.partition(64));
+    let Worker { trees, cx, .. } = &mut cluster.workers[2];
+    trees.forget(k.partition(64), &mut cx.env);
     cluster.lose_while_running(0, k.partition(64));
     cluster.pass(10 * SECOND);
     assert_eq!(cluster.workers[0].repair_report().waits_for, BTreeMap::from([(name(2), 1)]));

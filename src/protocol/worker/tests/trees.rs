@@ -16,7 +16,7 @@ impl Cluster {
     }
 
     /// The tree of what a node's disk holds of a partition.
-    fn tree_of_disk(&self, node: usize, partition: Partition) -> Tree {
+    pub(super) fn tree_of_disk(&self, node: usize, partition: Partition) -> Tree {
         let mut tree = Tree::default();
         let prefix = Bytes::copy_from_slice(&partition.0.to_be_bytes());
         let page = page(&self.nodes[node].disk, Space::Records, &prefix, Bytes::new(), usize::MAX);
@@ -142,7 +142,8 @@ fn after_a_start_only_partitions_that_were_written_since_are_read() {
         come_one(&mut cluster);
     }
     assert_eq!(known(&cluster), 0);
-    // Saved trees are one page; then what is read are partitions.
+    // The saved trees and the change log are a page each. Partitions are read after them.
+    come_one(&mut cluster);
     come_one(&mut cluster);
     assert_eq!(known(&cluster), 63);
     cluster.answer_scans(0);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::protocol::record::Record;
 use crate::protocol::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
 use crate::protocol::step::Tuning;
-use crate::protocol::worker::services::Env;
+use crate::protocol::worker::services::{Env, due_index};
 use crate::types::{Key, RecordHash, Stamp, Wall};
 
 /// Live records pruned in one round. A write to any of them aborts the round, so they are few.
@@ -24,21 +24,23 @@ pub fn collectable(record: &Record, env: &Env) -> Option<Ripe> {
 
 /// The time before which a record is not collectable; `None` if that takes another write.
 pub fn collectable_from(record: &Record, env: &Env) -> Option<Wall> {
-    let Tuning { skew_ms_max, bygone_max, .. } = env.config.tuning;
-    if record.bygone() > bygone_max {
-        return Some(Wall(0));
+    due_index::last_expiry(record, env).map(|expiry| after_skew(expiry, env))
+}
+
+/// When a record whose last value expires at `expiry` is dead. Zero stands for no value.
+pub fn after_skew(expiry: Wall, env: &Env) -> Wall {
+    if expiry == Wall(0) {
+        expiry
+    } else {
+        Wall(expiry.0.saturating_add(env.config.tuning.skew_ms_max))
     }
-    rounds::may_die(record).then(|| {
-        let values = record.siblings().iter().filter(|sibling| sibling.value().is_some());
-        let last = values.filter_map(|sibling| sibling.expiry).max();
-        Wall(last.map_or(0, |expiry| expiry.0.saturating_add(skew_ms_max)))
-    })
 }
 
 /// The collectable records found in one partition.
 #[derive(Clone, Debug, Default)]
 pub struct Candidates {
-    dead: Vec<(Key, RecordHash)>,
+    /// The due index may list a key twice.
+    dead: BTreeMap<Key, RecordHash>,
     /// Bytes that the dead records add to a cut.
     bytes: usize,
     /// The size of the dead records themselves.
@@ -53,9 +55,10 @@ impl Candidates {
             Ripe::Dead => {
                 self.bytes += key.bytes().len() + record.seen().entries().len() * ENTRY_BYTES;
                 self.record_bytes += record.encoded_len_max();
-                self.dead.push((key, hash));
+                self.dead.insert(key, hash);
             }
             Ripe::Bygone => {
+                self.live.retain(|(_, listed), _| *listed != key);
                 self.live.insert((record.seen().highest(), key), hash);
                 if self.live.len() > LIVE_MAX {
                     self.live.pop_last();
@@ -81,7 +84,7 @@ impl Candidates {
         if self.dead.is_empty() || prefer_live {
             self.live.into_iter().map(|((_, key), hash)| (key, hash)).collect()
         } else {
-            self.dead
+            self.dead.into_iter().collect()
         }
     }
 }

@@ -11,12 +11,13 @@ use bytes::Bytes;
 
 use super::members::{all_reachable, is_driver, round_members};
 use super::round::{Ack, Round, Stage};
+use super::source::Found;
 use super::sweep::{Scan, Sweep};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::Reached;
 use crate::protocol::placement::View;
 use crate::protocol::rounds::{Cut, Rounds};
-use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{RecordId, Task};
 use crate::protocol::worker::services::Context;
 use crate::types::{Mono, NodeId, Partition, RoundNumber, Wall};
@@ -89,11 +90,12 @@ impl Driver {
             if !self.sweep.advance(is_eligible) {
                 return self.sweep.schedule_next_pass(&mut cx.env);
             }
+            self.sweep.suspect_pending(cx);
         }
         self.sweep.read_page(cx);
     }
 
-    pub fn on_sweep_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
+    pub fn on_sweep_page(&mut self, result: Result<Found, ReadFailed>, cx: &mut Context) {
         if !self.sweep.is_scanning() {
             return;
         }

@@ -1,26 +1,30 @@
 //! Frees the bytes of expired values that GC has not removed, in records and in hints.
 //!
-//! Each node does this by itself, so it works while GC waits for a member. It costs a scan and a
+//! Each node does this by itself, so it works while GC waits for a member. It costs a read and a
 //! write on every replica, and a record that changes aborts the GC round that lists it. So unless
 //! there is a sign of trouble, GC first gets a grace period.
 //!
 //! A value is freed only `clock.max_skew` after it has expired by the earliest time that it can be.
+//!
+//! The sweep also deletes the entries of the due index that a fault has left stale.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::members::all_reachable;
-use super::stored::data_prefix;
-use super::sweep::{DEAD_CREDIT, PAGE_BYTES, rest_after};
+use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times, uses_index};
+use super::sweep::{DEAD_CREDIT, rest_after};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::record::Record;
-use crate::protocol::step::{Page, ReadFailed, Space};
-use crate::protocol::worker::continuation::{Reading, RecordId, Task, Timer, stored_name};
-use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, NodeName, Partition, Wall};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::worker::continuation::{RecordId, Sweeper, Task, Timer, Waiter};
+use crate::protocol::worker::services::{Context, Env, due_index};
+use crate::types::{Mono, Wall};
 
+/// The due index lists tombstones before this time. They have nothing to free.
+pub const FIRST_EXPIRY: Wall = Wall(1);
 /// The pause between two passes.
 const PASS_PAUSE_MS: u64 = 2_000;
 /// The pause after a page of which a read or a write failed.
@@ -37,23 +41,21 @@ const FULL_DISK_SPEEDUP: u64 = 16;
 /// The most live bytes that earlier pages' dead ones let the scan read without a pause.
 const CREDIT_BYTES_MAX: u64 = 16 << 20;
 
-/// A partition's records, or its hints for one target.
-type Range = (Partition, Option<NodeName>);
-
 #[derive(Debug, Default)]
 pub struct ExpirySweep {
-    /// For each range that may hold a value to free, a lower bound of its expiry times.
+    /// For each range that may hold a value to free, a lower bound of its expiry times. With the due
+    /// index, it is a lower bound of the entries that have not been examined.
     expiries: BTreeMap<Range, Wall>,
     /// The ranges left in this pass.
     queue: Vec<Range>,
-    /// The range that is being scanned, and the last store key that was examined.
+    /// The range that is being scanned, and the cursor of its next page.
     current: Option<(Range, Bytes)>,
     state: State,
     /// When the last pass began.
     last_pass: Mono,
     /// How long GC may currently take to remove a dead value.
     grace_ms: u64,
-    /// Records that are being freed.
+    /// Records that are being freed or refiled.
     pending: usize,
     /// Their cost, since none was pending.
     window_bytes: u64,
@@ -86,16 +88,21 @@ impl ExpirySweep {
     /// After a restart, any partition may hold expired values.
     pub fn start(&mut self, env: &mut Env) {
         let partitions = env.view().into_iter().flat_map(|view| view.all_partitions());
-        self.expiries.extend(partitions.filter(|&it| env.owns(it)).map(|it| ((it, None), Wall(0))));
+        self.expiries
+            .extend(partitions.filter(|&it| env.owns(it)).map(|it| ((it, None), FIRST_EXPIRY)));
         self.last_pass = env.now.mono;
         self.schedule(PASS_PAUSE_MS * 1_000, env);
     }
 
     /// Notes a record that is stored, or is about to be.
     pub fn note(&mut self, id: &RecordId, record: &Record, env: &mut Env) {
-        if let Some(expiry) = record.first_freeable() {
-            self.note_expiry((id.partition, id.hint_for.clone()), expiry, env);
-        }
+        let range = (id.partition, id.hint_for.clone());
+        let first = if uses_index(&range, env) {
+            due_index::due_times(record, env).into_iter().filter(|time| *time >= FIRST_EXPIRY).min()
+        } else {
+            record.first_freeable()
+        };
+        first.into_iter().for_each(|expiry| self.note_expiry(range.clone(), expiry, env));
     }
 
     pub fn on_timer(&mut self, has_hints: bool, cx: &mut Context) {
@@ -114,50 +121,33 @@ impl ExpirySweep {
             self.next_range(cx);
         }
         match &self.current {
-            Some(((partition, target), after)) => {
-                let space = if target.is_some() { Space::Hints } else { Space::Records };
-                let (prefix, bytes) =
-                    (data_prefix(*partition, target.as_ref()), PAGE_BYTES as usize);
-                cx.store.scan(space, prefix, after.clone(), bytes, Reading::Expired, &mut cx.env);
+            Some((range, after)) => {
+                let cutoff = cutoff(self.grace_ms, &cx.env).unwrap_or(Wall(0));
+                source::read(Sweeper::Expiry, range, after, cutoff, cx);
             }
             None if self.expiries.is_empty() => self.state = State::Idle,
             None => self.schedule(PASS_PAUSE_MS * 1_000, &mut cx.env),
         }
     }
 
-    pub fn on_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
-        let Some((range, _)) = self.current.take() else { return };
-        let page = result.unwrap_or_else(|ReadFailed| {
+    pub fn on_page(&mut self, result: Result<Found, ReadFailed>, cx: &mut Context) {
+        let Some((range, mut cursor)) = self.current.take() else { return };
+        let Found { items, mut next, later } = result.unwrap_or_else(|ReadFailed| {
             self.retry(range.clone(), &mut cx.env);
-            Page { entries: Vec::new(), done: true }
+            Found::default()
         });
-        let cutoff = cutoff(self.grace_ms, &cx.env);
-        let (mut read, mut dead, mut last, mut is_done) = (OVERHEAD_BYTES, 0, None, page.done);
-        for (key, stored) in page.entries {
+        later.into_iter().for_each(|expiry| self.note_expiry(range.clone(), expiry, &mut cx.env));
+        let (mut read, mut dead) = (OVERHEAD_BYTES, 0);
+        for item in items {
             if self.window_bytes >= WINDOW_BYTES {
-                is_done = false;
+                next = Some(cursor);
                 break;
             }
-            let bytes = (key.len() + stored.len()) as u64;
-            let id = match range {
-                (_, Some(_)) => RecordId::from_hint_key(&key),
-                (partition, None) => stored_name(&key).map(|name| RecordId::own(partition, &name)),
-            };
-            (read, last) = (read + bytes, Some(key));
-            // Reads, hint replay and the scrub deal with corruption.
-            let Some((Ok(record), id)) = id.map(|id| (id.open(stored), id)) else { continue };
-            // A record that a full disk refuses would fail the others in its commit.
-            let has_room = !cx.store.is_full || record.fits_reserve(cutoff);
-            if has_room && record.first_freeable().is_some_and(|expiry| Some(expiry) <= cutoff) {
-                dead += bytes;
-                self.pending += 1;
-                self.window_bytes += bytes + OVERHEAD_BYTES;
-                cx.store.submit(id, Task::Free);
-            } else {
-                self.note(&id, &record, &mut cx.env);
-            }
+            let bytes = item.bytes();
+            (read, cursor) = (read + bytes, item.cursor.clone());
+            dead += if self.examine(item, cx) { bytes } else { 0 };
         }
-        self.current = last.filter(|_| !is_done).map(|after| (range, after));
+        self.current = next.map(|after| (range, after));
         let cost = self.charge(read, dead);
         let pause = if self.current.is_none() && self.queue.is_empty() {
             PASS_PAUSE_MS * 1_000
@@ -175,10 +165,23 @@ impl ExpirySweep {
         freed
     }
 
-    /// A [`Task::Free`] has ended.
-    pub fn on_freed(&mut self, id: &RecordId, durable: bool, env: &mut Env) {
+    /// Corrects a loaded record's entry of the due index, which has the time `listed`.
+    pub fn refile(&mut self, id: &RecordId, record: &Record, listed: Wall, cx: &mut Context) {
+        let range = (id.partition, None);
+        // A pending commit may be refused, so its record is no basis.
+        if !cx.store.is_durable(id) {
+            self.note_expiry(range.clone(), listed, &mut cx.env);
+        } else if let Some(changes) = due_index::refile(id, listed, &indexed_times(id, cx)) {
+            self.note(id, record, &mut cx.env);
+            return cx.store.commit(changes, Waiter::Refiled(id.partition), &mut cx.env);
+        }
+        self.on_task_ended(range, true, &mut cx.env);
+    }
+
+    /// A [`Task::Free`] or [`Task::Refile`] has ended.
+    pub fn on_task_ended(&mut self, range: Range, durable: bool, env: &mut Env) {
         if !durable {
-            self.retry((id.partition, id.hint_for.clone()), env);
+            self.retry(range, env);
         }
         self.pending -= 1;
         if self.pending == 0 {
@@ -187,6 +190,35 @@ impl ExpirySweep {
                 self.schedule(0, env);
             }
         }
+    }
+
+    /// Starts the tasks that a record needs. Returns whether its bytes are dead.
+    fn examine(&mut self, item: Item, cx: &mut Context) -> bool {
+        let (bytes, Item { id, stored, listed, .. }) = (item.bytes(), item);
+        let record = if stored.is_empty() { Ok(Record::default()) } else { id.open(stored) };
+        // Reads, hint replay and the scrub deal with corruption.
+        let Ok(record) = record else { return false };
+        let mut submit = |task, cx: &mut Context| {
+            self.pending += 1;
+            self.window_bytes += bytes + OVERHEAD_BYTES;
+            cx.store.submit(id.clone(), task);
+        };
+        if let Some(time) = listed.filter(|it| !due_index::due_times(&record, &cx.env).contains(it))
+        {
+            submit(Task::Refile(time), cx);
+        }
+        let cutoff = cutoff(self.grace_ms, &cx.env);
+        // A record that a full disk refuses would fail the others in its commit.
+        let has_room = !cx.store.is_full || record.fits_reserve(cutoff);
+        match record.first_freeable() {
+            Some(expiry) if has_room && Some(expiry) <= cutoff => {
+                submit(Task::Free, cx);
+                return true;
+            }
+            Some(expiry) => self.note_expiry((id.partition, id.hint_for), expiry, &mut cx.env),
+            None => {}
+        }
+        record.is_empty()
     }
 
     /// The cost of a page of `read` bytes, of which `dead` are about to go. Unused credit carries over.
@@ -207,22 +239,23 @@ impl ExpirySweep {
             (self.queue, self.last_pass) = (due.map(|(range, _)| range.clone()).collect(), now);
         }
         let Some(range) = self.queue.pop() else { return };
-        self.expiries.remove(&range);
+        let first = self.expiries.remove(&range).unwrap_or(Wall(0));
         // The scan finds the range's expiry times again, except those of pending commits.
         for id in cx.store.in_use().filter(|id| id.partition == range.0) {
             if let Some(record) = cx.store.record(id) {
                 self.note(id, &record, &mut cx.env);
             }
         }
-        self.current = Some((range, Bytes::new()));
+        let cursor = uses_index(&range, &cx.env).then(|| due_index::position(range.0, first));
+        self.current = Some((range, cursor.unwrap_or_default()));
     }
 
     fn retry(&mut self, range: Range, env: &mut Env) {
         self.has_failed = true;
-        self.note_expiry(range, Wall(0), env);
+        self.note_expiry(range, FIRST_EXPIRY, env);
     }
 
-    fn note_expiry(&mut self, range: Range, expiry: Wall, env: &mut Env) {
+    pub fn note_expiry(&mut self, range: Range, expiry: Wall, env: &mut Env) {
         let earliest = self.expiries.entry(range).or_insert(expiry);
         *earliest = expiry.min(*earliest);
         if self.state == State::Idle {

@@ -23,6 +23,7 @@ mod participant;
 mod quarantine;
 mod removal;
 mod round;
+mod source;
 mod stored;
 mod sweep;
 
@@ -30,24 +31,28 @@ use std::collections::BTreeMap;
 
 use self::catch_up::CatchUp;
 use self::driver::Driver;
-use self::expired::ExpirySweep;
+use self::expired::{ExpirySweep, FIRST_EXPIRY};
 pub use self::local_data::LocalData;
 pub use self::look::inspect;
 use self::newcomer::StateQueries;
 use self::participant::{MissedRound, Participant, Request};
 pub use self::quarantine::QUARANTINE_PREFIX;
 use self::round::{Ack, Stage};
+pub use self::source::indexed_times;
 #[cfg(test)]
 pub use self::stored::past_change;
 pub use self::stored::{CUTS_PREFIX, load, on_past_cut_read};
-use super::continuation::{AfterCommit, Durable, Incoming, LookId, RecordId, Sender, Waiter};
+use super::continuation::{
+    AfterCommit, Durable, Incoming, LookId, RecordId, Sender, SweepRead, Sweeper, Waiter,
+};
 use super::services::{Context, Env};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{Reached, RoundMessage};
 use crate::protocol::placement::View;
 use crate::protocol::record::Record;
 use crate::protocol::rounds::{Ghosts, Missed, Rounds, Verdict};
 use crate::protocol::step::{Page, ReadFailed};
-use crate::types::{Mono, NodeId, Partition, RecordHash, RoundNumber};
+use crate::types::{Mono, NodeId, Partition, RecordHash, RoundNumber, Wall};
 
 /// This node's part in tombstone GC.
 #[derive(Debug, Default)]
@@ -154,8 +159,33 @@ impl TombstoneGc {
         self.queries.on_timer(cx);
     }
 
-    pub fn on_sweep_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
-        self.driver.on_sweep_page(result, cx);
+    pub fn on_sweep_read(
+        &mut self,
+        read: SweepRead,
+        result: Result<Page, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        let sweeper = read.sweeper;
+        let Some(found) = result.map(|page| source::on_page(read, page, cx)).transpose() else {
+            return;
+        };
+        match sweeper {
+            Sweeper::Gc => self.driver.on_sweep_page(found, cx),
+            Sweeper::Expiry => self.expired.on_page(found, cx),
+        }
+    }
+
+    /// A rescan has added entries to the due index, from the time `first` on.
+    pub fn on_indexed(&mut self, partition: Partition, first: Wall, env: &mut Env) {
+        self.driver.suspect(partition, first);
+        self.expired.note_expiry((partition, None), first.max(FIRST_EXPIRY), env);
+    }
+
+    /// A partition has been scrubbed. The expiry sweep then checks even the entries of its tombstones.
+    pub fn on_scrubbed(&mut self, partition: Partition, env: &mut Env) {
+        if env.has_level(FeatureLevel::SCALE) {
+            self.expired.note_expiry((partition, None), Wall(0), env);
+        }
     }
 
     pub fn on_drain_page(

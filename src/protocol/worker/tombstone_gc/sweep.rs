@@ -1,4 +1,4 @@
-//! The sweep: scans partitions for collectable records, a page at a time.
+//! The sweep: finds collectable records, a page of its [source](super::source) at a time.
 //!
 //! Only *suspect* partitions are scanned. A partition becomes suspect when a record that may become
 //! collectable is written to it or found in it, and is scanned once the first of them is due.
@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::candidates::{Candidates, collectable, collectable_from};
+use super::candidates::{Candidates, after_skew, collectable, collectable_from};
+use super::source::{self, Found, Item, PAGE_BYTES};
+use crate::protocol::record::stored_hash;
 use crate::protocol::rounds::Ripe;
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::worker::continuation::{Reading, Timer};
-use crate::protocol::worker::services::{Context, Env, page_as_stored};
+use crate::protocol::step::ReadFailed;
+use crate::protocol::worker::continuation::{Sweeper, Timer};
+use crate::protocol::worker::services::{Context, Env};
 use crate::types::{Mono, Partition, Wall};
 
-/// Bytes of records read at a time.
-pub const PAGE_BYTES: u32 = 256 << 10;
 /// What a page costs besides its bytes. It spreads out the rounds of nearly empty partitions.
 const PAGE_OVERHEAD_BYTES: u64 = 16 << 10;
 /// Bytes that a dead byte pays for: a page that is a quarter dead needs no pause.
@@ -30,7 +30,7 @@ const WAIT_MS: u64 = 1_000;
 pub struct Sweep {
     /// For each suspect, the time before which none of its records is collectable.
     suspects: BTreeMap<Partition, Wall>,
-    /// The partitions left in this pass, each with the key after which its scan starts.
+    /// The partitions left in this pass, each with the cursor at which its scan starts.
     queue: VecDeque<(Partition, Bytes)>,
     current: Option<Scan>,
     /// Partitions with more dead records than their running round takes, and where those start.
@@ -47,7 +47,7 @@ pub struct Sweep {
 #[derive(Debug)]
 pub struct Scan {
     pub partition: Partition,
-    /// The last key that was examined.
+    /// The cursor after the last record that was examined.
     pub after: Bytes,
     pub found: Candidates,
 }
@@ -94,48 +94,58 @@ impl Sweep {
         false
     }
 
+    /// The scan that has just begun may miss the commits that are pending.
+    pub fn suspect_pending(&mut self, cx: &Context) {
+        let Some(partition) = self.current.as_ref().map(|scan| scan.partition) else { return };
+        let ids = cx.store.in_use().filter(|id| id.partition == partition && id.hint_for.is_none());
+        let times = ids.filter_map(|id| collectable_from(&*cx.store.record(id)?, &cx.env));
+        times.min().into_iter().for_each(|from| self.suspect(partition, from));
+    }
+
     pub fn read_page(&self, cx: &mut Context) {
         if let Some(Scan { partition, after, .. }) = &self.current {
-            cx.store.scan_records(*partition, after, PAGE_BYTES, Reading::GcSweep, &mut cx.env);
+            let now = cx.env.expiry_clock().earliest(cx.env.now);
+            let cutoff = Wall(now.0.saturating_sub(cx.env.config.tuning.skew_ms_max));
+            source::read(Sweeper::Gc, &(*partition, None), after, cutoff, cx);
         }
     }
 
     /// Returns the scan once the partition is exhausted or its candidates fill a cut.
-    pub fn on_page(&mut self, result: Result<Page, ReadFailed>, env: &Env) -> Option<Scan> {
+    pub fn on_page(&mut self, result: Result<Found, ReadFailed>, env: &Env) -> Option<Scan> {
         let mut scan = self.current.take()?;
         let partition = scan.partition;
-        let Some((entries, done)) = result.ok().and_then(page_as_stored) else {
+        let Ok(Found { items, next, later }) = result else {
             self.suspect(partition, Wall(0));
             self.cost = PAGE_BYTES.into();
             return None;
         };
+        later.into_iter().for_each(|expiry| self.suspect(partition, after_skew(expiry, env)));
         let (mut read, mut dead) = (PAGE_OVERHEAD_BYTES, 0);
-        for (key, sealed) in entries {
+        for item in items {
             if scan.found.is_full() {
                 break;
             }
-            let bytes = (key.bytes().len() + sealed.stored().len()) as u64;
-            read += bytes;
-            scan.after = key.bytes().clone();
+            let (bytes, Item { id, stored, cursor, .. }) = (item.bytes(), item);
+            (read, scan.after) = (read + bytes, cursor);
             // A read of the key detects and repairs corruption.
-            let Ok(record) = sealed.open(partition, &key) else { continue };
+            let (Some(hash), Ok(record)) = (stored_hash(&stored), id.open(stored)) else {
+                continue;
+            };
             if let Some(from) = collectable_from(&record, env) {
                 self.suspect(partition, from);
             }
             if let Some(kind) = collectable(&record, env) {
                 dead += if kind == Ripe::Dead { bytes } else { 0 };
-                scan.found.add(key, &record, sealed.hash(), kind);
+                scan.found.add(id.key, &record, hash, kind);
             }
         }
         self.cost = page_cost(read, dead);
-        if done || scan.found.is_full() {
-            return Some(scan);
-        }
-        self.current = Some(scan);
+        let Some(after) = next.filter(|_| !scan.found.is_full()) else { return Some(scan) };
+        self.current = Some(Scan { after, ..scan });
         None
     }
 
-    /// Continues the partition's scan behind the key `after`, once its round is over.
+    /// Continues the partition's scan at the cursor `after`, once its round is over.
     pub fn mark_unfinished(&mut self, partition: Partition, after: Bytes) {
         self.unfinished.insert(partition, after);
     }
@@ -193,6 +203,7 @@ mod tests {
     use super::*;
     use crate::protocol::record::{Content, Record, Sibling, VersionVector};
     use crate::protocol::rounds::CUT_ENTRIES_MAX;
+    use crate::protocol::worker::continuation::RecordId;
     use crate::types::{Actor, Dot, Key, Stamp};
 
     const PARTITION: Partition = Partition(0);
@@ -214,10 +225,17 @@ mod tests {
                 (Dot::new(Actor(1), Stamp(1)), Content::Value(vec![0; bytes].into()));
             let sibling = Sibling { dot, content, expiry, request: None };
             let record = Record::default().write(&VersionVector::default(), sibling);
-            let stored_key = Bytes::from([&[0, 0][..], key(number).bytes()].concat());
-            (stored_key, record.seal(PARTITION, &key(number)).stored().clone())
+            let (id, cursor) =
+                (RecordId::own(PARTITION, &key(number)), key(number).bytes().clone());
+            Item {
+                stored: record.seal(PARTITION, &id.key).stored().clone(),
+                id,
+                listed: None,
+                cursor,
+            }
         };
-        let page = Page { entries: expiries.iter().enumerate().map(entry).collect(), done };
+        let items = expiries.iter().enumerate().map(entry).collect();
+        let page = Found { items, next: (!done).then(Bytes::new), later: None };
         let mut sweep = Sweep::default();
         sweep.suspect(PARTITION, Wall(0));
         sweep.refill(env, |_| true);

@@ -1,0 +1,122 @@
+//! Recovers the Merkle trees at startup: reads the saved trees, and replays the change log on them.
+//!
+//! A tree is dropped if the log cannot vouch for it: an entry is corrupt, or builds on a commit
+//! that may have been refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::checkpoint::OldStream;
+use super::recent::RecentKeys;
+use super::saved_tree::{Summary, TREE_PREFIX};
+use crate::protocol::change_log::{Entry, LOG_PREFIX, Position, Slot, Stream};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::step::Page;
+use crate::protocol::worker::continuation::Reading;
+use crate::protocol::worker::services::{Context, Env};
+use crate::types::Partition;
+
+#[derive(Debug, Default)]
+pub struct Recovery {
+    /// Every partition with a saved tree or a later log entry, and its tree if that is valid so far.
+    pub trees: BTreeMap<Partition, Option<(Summary, Position)>>,
+    /// The partitions that must be saved before the old streams are deleted.
+    pub unsaved: BTreeSet<Partition>,
+    /// The streams of earlier processes that have some of this worker's lanes.
+    pub streams: Vec<OldStream>,
+    has_read_trees: bool,
+    /// The last key that was read.
+    cursor: Bytes,
+    /// The last sequence number in the current stream, and the last one before it that is missing.
+    sequence: u64,
+    missing: u64,
+}
+
+impl Recovery {
+    /// Reads the next page, or the last one again if it has failed.
+    pub fn read(&self, cx: &mut Context) {
+        let prefix = if self.has_read_trees { LOG_PREFIX } else { TREE_PREFIX };
+        cx.store.scan_meta(prefix, self.cursor.clone(), Reading::SavedTrees, &mut cx.env);
+    }
+
+    /// Returns whether everything has been read. `own` is this worker's stream.
+    pub fn on_page(&mut self, page: Page, own: Stream, recent: &mut RecentKeys, env: &Env) -> bool {
+        let next = page.entries.last().filter(|_| !page.done).map(|(key, _)| key.clone());
+        self.cursor = next.unwrap_or_default();
+        if !self.has_read_trees {
+            for (partition, saved) in env.entries(TREE_PREFIX, &page) {
+                let saved = Summary::decode(saved).ok();
+                self.trees.insert(partition, saved.filter(|it| it.1.generation < own.generation));
+            }
+            self.has_read_trees = self.cursor.is_empty();
+            return false;
+        }
+        for (key, value) in page.entries {
+            let Some((stream, slot)) = Stream::of_key(&key) else { continue };
+            if stream.generation >= own.generation {
+                return true;
+            } else if stream.lanes() & own.lanes() != 0 {
+                self.on_slot(stream, slot, value, recent, env);
+            } else if key == self.cursor {
+                self.cursor = stream.end();
+            }
+        }
+        self.cursor.is_empty()
+    }
+
+    fn on_slot(
+        &mut self,
+        stream: Stream,
+        slot: Slot,
+        value: Bytes,
+        recent: &mut RecentKeys,
+        env: &Env,
+    ) {
+        if self.streams.last().is_none_or(|last| last.stream != stream) {
+            self.streams.push(OldStream { stream, receipts: 0 });
+            (self.sequence, self.missing) = (0, 0);
+        }
+        match slot {
+            Slot::Receipt(lanes) => {
+                self.streams.last_mut().into_iter().for_each(|it| it.receipts |= lanes);
+            }
+            Slot::Entries(last) => match Entry::decode_all(value, last) {
+                Ok(entries) => entries.iter().for_each(|it| self.replay(stream, it, recent, env)),
+                Err(_) => {
+                    for (partition, saved) in &mut self.trees {
+                        if saved.take_if(|it| it.1 < stream.position(last)).is_some() {
+                            self.unsaved.insert(*partition);
+                        }
+                    }
+                }
+            },
+        }
+    }
+
+    fn replay(&mut self, stream: Stream, entry: &Entry, recent: &mut RecentKeys, env: &Env) {
+        if entry.sequence.saturating_sub(1) != self.sequence {
+            self.missing = entry.sequence.saturating_sub(1);
+        }
+        self.sequence = entry.sequence;
+        if !env.owns(entry.partition) {
+            return;
+        }
+        recent.push(entry.partition, &entry.key, None, env.config.recent_keys_bytes_max);
+        let saved = self.trees.entry(entry.partition).or_default();
+        if saved.as_ref().is_some_and(|it| it.1 >= stream.position(entry.sequence)) {
+            return;
+        }
+        self.unsaved.insert(entry.partition);
+        // A tree is not saved while a commit that builds on a refused one is pending.
+        let may_build_on_refused = |(_, position): &mut (Summary, Position)| {
+            self.missing >= entry.sequence.saturating_sub(entry.unreported)
+                && stream.position(self.missing) > *position
+                && !env.has(SeededDefect::ReplayAfterRefusal)
+        };
+        saved.take_if(may_build_on_refused);
+        if let Some((summary, _)) = saved.as_mut().filter(|_| !env.has(SeededDefect::StaleTree)) {
+            summary.tree.add_delta(&entry.key, entry.delta);
+        }
+    }
+}

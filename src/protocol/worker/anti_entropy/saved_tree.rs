@@ -1,0 +1,70 @@
+//! The stored form of a Merkle tree, and the dirty marker that invalidates it.
+//!
+//! ```text
+//!   format 1    1 ‖ scrub time (8) ‖ tree ‖ CRC32
+//!   format 2    2 ‖ scrub time (8) ‖ tree ‖ position (16) ‖ is indexed (1) ‖ CRC32     from level 5
+//! ```
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::protocol::change_log::Position;
+use crate::protocol::codec::{Checked, DecodeError, Reader, Write, checked};
+use crate::protocol::meta::partition_key;
+use crate::protocol::step::{Change, Space};
+use crate::protocol::tree::Tree;
+use crate::types::{Partition, Wall};
+
+/// Keys in [`Space::Meta`] are `prefix ‖ partition (2 bytes, big-endian)`.
+pub const TREE_PREFIX: &[u8] = b"tree/";
+pub const DIRTY_PREFIX: &[u8] = b"dirty/";
+
+/// What is known about the records of a partition.
+#[derive(Debug, Default)]
+pub struct Summary {
+    pub tree: Tree,
+    /// When every record was last verified. Zero means never.
+    pub scrubbed: Wall,
+    /// Whether the due index covers all records, including those from before feature level 5.
+    pub is_indexed: bool,
+}
+
+impl Summary {
+    /// The change that saves it. Below feature level 5, there is no position in the change log.
+    pub fn save(&self, partition: Partition, position: Option<Position>) -> Change {
+        let mut out = BytesMut::new();
+        out.put_u8(if position.is_some() { 2 } else { 1 });
+        out.put_u64_le(self.scrubbed.0);
+        self.tree.encode(&mut out);
+        if let Some(Position { generation, sequence }) = position {
+            out.put_u64_le(generation);
+            out.put_u64_le(sequence);
+            out.bool(self.is_indexed);
+        }
+        out.put_crc();
+        Change { value: Some(out.freeze()), ..delete_saved(partition) }
+    }
+
+    /// Also returns the last position of the change log that the tree counts.
+    pub fn decode(bytes: Bytes) -> Result<(Self, Position), DecodeError> {
+        let mut r = Reader::new(checked(bytes)?);
+        let format = r.u8()?;
+        let (scrubbed, tree) = (Wall(r.u64()?), Tree::decode(&mut r)?);
+        let (position, is_indexed) = match format {
+            1 => (Position::default(), false),
+            2 => (Position { generation: r.u64()?, sequence: r.u64()? }, r.bool()?),
+            other => return Err(DecodeError::Version(other)),
+        };
+        r.end()?;
+        Ok((Self { tree, scrubbed, is_indexed }, position))
+    }
+}
+
+pub fn delete_saved(partition: Partition) -> Change {
+    Change { space: Space::Meta, key: partition_key(TREE_PREFIX, partition), value: None }
+}
+
+/// Sets or removes the marker that says that a partition has changed in ways that were not logged.
+pub fn dirty_marker(partition: Partition, is_set: bool) -> Change {
+    let value = is_set.then(|| Bytes::from_static(&[1]));
+    Change { space: Space::Meta, key: partition_key(DIRTY_PREFIX, partition), value }
+}
