@@ -53,6 +53,7 @@ mod recovery;
 mod redis;
 mod register_tools;
 mod registers;
+mod restarts;
 mod reused_addresses;
 mod ring;
 mod shared_channel;
