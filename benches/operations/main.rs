@@ -1,7 +1,7 @@
 //! What repairs and changes of the ring cost, on real processes: the figures of `docs/performance.md`.
 //!
 //! ```text
-//!   cargo bench --bench operations                   all of them
+//!   cargo bench --bench operations                   all but sets and soak
 //!   cargo bench --bench operations -- ring --rate 2000
 //! ```
 //!
@@ -22,6 +22,7 @@ mod process;
 #[path = "../../tests/processes/turn.rs"]
 mod turn;
 
+mod background;
 mod backup;
 mod failover;
 mod goals;
@@ -30,6 +31,8 @@ mod pipelines;
 mod records;
 mod repair;
 mod ring;
+mod sets;
+mod soak;
 mod watch;
 
 use std::path::PathBuf;
@@ -40,10 +43,21 @@ use clap::{Parser, ValueEnum};
 use crate::goals::Goals;
 use crate::records::Records;
 
+/// `sets` needs a baseline, and `soak` takes over half an hour.
+const DEFAULT_PARTS: [Part; 7] = [
+    Part::Rebuild,
+    Part::Hints,
+    Part::Failover,
+    Part::Ring,
+    Part::Backup,
+    Part::Pipelines,
+    Part::Background,
+];
+
 #[derive(Parser)]
 struct Args {
     /// Benchmarks to run
-    #[arg(value_enum, default_values_t = Part::value_variants().to_vec())]
+    #[arg(value_enum, default_values_t = DEFAULT_PARTS)]
     parts: Vec<Part>,
     /// Requests per second during the ring changes and the failover
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
@@ -57,9 +71,12 @@ struct Args {
     /// Also print latencies for every two seconds of the ring benchmark
     #[arg(long)]
     timeline: bool,
-    /// Another build of coterie to compare the pipelines with
-    #[arg(long, value_name = "BINARY")]
+    /// Another build of coterie to compare the pipelines and the sets with
+    #[arg(long, value_name = "BINARY", required_if_eq("parts", "sets"))]
     baseline: Option<PathBuf>,
+    /// The build that background, sets and soak measure
+    #[arg(long, value_name = "BINARY", default_value = process::PROGRAM)]
+    program: PathBuf,
     /// Passed by Cargo; ignored
     #[arg(long, hide = true)]
     bench: bool,
@@ -79,6 +96,12 @@ enum Part {
     Backup,
     /// Send uniform and mixed Redis pipelines on one connection
     Pipelines,
+    /// Count the bytes that restarts, catch-up and GC read at two data sizes, and time a throttled rebuild
+    Background,
+    /// Compare the rate of Sets, with and without a TTL, with that of the baseline
+    Sets,
+    /// Overwrite 5 GiB a node for 30 minutes, through a rolling restart and a kill
+    Soak,
 }
 
 // The load runs on the worker thread, because starting and killing processes blocks this one.
@@ -86,6 +109,8 @@ enum Part {
 async fn main() -> ExitCode {
     let args = Args::parse();
     let mut goals = Goals::default();
+    let absolute = |path: &PathBuf| path.canonicalize().expect("cannot find the binary");
+    let (program, baseline) = (absolute(&args.program), args.baseline.as_ref().map(absolute));
     for part in args.parts {
         match part {
             Part::Rebuild => repair::start_and_rebuild(&mut goals).await,
@@ -93,6 +118,12 @@ async fn main() -> ExitCode {
             Part::Failover => failover::pause_kill_and_stop(args.rate, &mut goals).await,
             Part::Backup => backup::backup_and_restore(args.value_bytes, &mut goals).await,
             Part::Pipelines => pipelines::compare(args.baseline.as_deref(), &mut goals).await,
+            Part::Background => background::measure(&program, &mut goals).await,
+            Part::Sets => {
+                let baseline = baseline.as_deref().expect("sets needs --baseline");
+                sets::compare([&program, baseline], &mut goals).await;
+            }
+            Part::Soak => soak::run(&program, &mut goals).await,
             Part::Ring => {
                 let records = Records { count: args.records, value_bytes: args.value_bytes };
                 ring::grow_and_shrink(records, args.rate, args.timeline, &mut goals).await;
