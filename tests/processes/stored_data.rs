@@ -250,9 +250,17 @@ async fn data_directories_of_format_9_open_without_loss() {
     open_with_registers(9).await.assert_running();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_with_a_change_log_open_without_loss() {
+    open_fixture_with_registers(&Fixture::named("format-9-log"), 9).await.assert_running();
+}
+
 /// Opens the fixture of a format that has registers, and checks those too.
 async fn open_with_registers(format: u32) -> Cluster {
-    let fixture = Fixture::named(&format!("format-{format}"));
+    open_fixture_with_registers(&Fixture::named(&format!("format-{format}")), format).await
+}
+
+async fn open_fixture_with_registers(fixture: &Fixture, format: u32) -> Cluster {
     let cluster = fixture.open(format).await;
     // `open` has compared the export.
     let export = std::fs::read_to_string(fixture.export()).unwrap();
