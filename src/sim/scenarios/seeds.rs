@@ -60,6 +60,11 @@ fn nodes_that_restart_beside_a_paused_member_shorten_no_ttl() {
 }
 
 #[test]
+fn a_search_that_reads_an_unreported_commit_leaves_no_older_copy_cached() {
+    assert_eq!(run(7_002_065, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");

@@ -42,6 +42,12 @@ impl RecordId {
         Self { hint_for: Some(target.clone()), partition, key: key.clone() }
     }
 
+    /// Parses a key of [`Space::Records`].
+    pub fn from_record_key(bytes: &Bytes) -> Option<Self> {
+        let partition = Partition(u16::from_be_bytes(*bytes.first_chunk()?));
+        Some(Self { hint_for: None, partition, key: Key::new(bytes.slice(2..)).ok()? })
+    }
+
     /// Parses a key of [`Space::Hints`].
     pub fn from_hint_key(bytes: &Bytes) -> Option<Self> {
         let name_end = 1 + usize::from(*bytes.first()?);

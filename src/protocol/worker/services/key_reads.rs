@@ -51,6 +51,10 @@ impl KeyReads {
         wave
     }
 
+    pub fn key(&self, at: usize) -> &Bytes {
+        &self.entries[at].0
+    }
+
     pub fn on_read(&mut self, at: usize, result: Result<Option<Bytes>, ReadFailed>) {
         self.pending -= 1;
         self.has_failed |= result.is_err();
@@ -82,6 +86,9 @@ impl KeyReads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::worker::continuation::RecordId;
+    use crate::protocol::worker::services::Context;
+    use crate::types::{Key, Partition};
 
     /// Returns the sizes of the waves, and the length of the page and whether it has every key.
     fn read(sizes: &[usize]) -> (Vec<usize>, usize, bool) {
@@ -102,5 +109,20 @@ mod tests {
         assert_eq!(read(&[299; 20]), (vec![1, 2], 3, false));
         assert_eq!(read(&[5_000; 20]), (vec![1], 1, false));
         assert_eq!(read(&[9, 9, 5_000, 9]), (vec![1, 3], 2, false));
+    }
+
+    #[test]
+    fn reading_a_record_that_is_being_changed_drops_its_cached_copy() {
+        let Context { mut store, mut env, .. } = Context::for_test(3);
+        let keys = [Key::new("at rest").unwrap(), Key::new("changing").unwrap()];
+        let ids = keys.clone().map(|key| RecordId::own(Partition(0), &key));
+        for id in &ids {
+            store.cache.keep_committed(id, &"old".into());
+        }
+        store.load(&ids[1], None, None);
+        store.read_keys(Partition(0), &keys, 1_000, Reading::ChangeLog, &mut env);
+        assert!(store.on_listed_read((1, 0), Ok(Some("old".into())), &mut env).is_none());
+        assert!(store.on_listed_read((1, 1), Ok(Some("new".into())), &mut env).is_some());
+        assert_eq!(ids.map(|id| store.cache.get(&id)), [Some("old".into()), None]);
     }
 }
