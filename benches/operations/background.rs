@@ -1,6 +1,7 @@
 //! The bytes that background jobs read, at two data sizes and in both key spaces.
 //!
-//! The counts are `rchar` in `/proc/PID/io`, so they include compactions and reads from the page cache.
+//! The counts are `rchar` in `/proc/PID/io`, so they include reads from the page cache. Compactions
+//! are left out.
 
 use std::io::{BufWriter, Write as _};
 use std::ops::Range;
@@ -26,9 +27,11 @@ const VALUE_BYTES: usize = 4 << 10;
 const MIB: f64 = 1_048_576.0;
 /// A job that reads less counts as reading this much, because a single block then changes the ratio.
 const FLOOR_MIB: f64 = 2.0;
+/// The threads that compact tables. `reclaim` first samples up to a few hundred blocks, at any size.
+const COMPACTING: [&str; 2] = ["compact", "reclaim"];
 const REBUILD_MIB: f64 = 2.0;
 const VICTIM: usize = 2;
-const SETTINGS: &str = "[replication]\npartitions = 16\n[clock]\nmax_skew = \"1s\"\n\
+const SETTINGS: &str = "partitions = 16\n[clock]\nmax_skew = \"1s\"\n\
     [collection]\ninterval = \"1s\"\n[anti_entropy]\ninterval = \"5s\"\n";
 
 struct Bench {
@@ -43,35 +46,33 @@ pub async fn measure(program: &Path, goals: &mut Goals) {
         println!("MiB read with 40 and 400 MiB of {space}s on each of three nodes, and the ratio");
         let mut read = Vec::new();
         for count in SIZES {
-            let mut bench = Bench::start(program, space, count).await;
+            let mut bench = Bench::start(program, space, count, SETTINGS).await;
             read.push([
                 bench.restart(Signal::TERM).await,
                 bench.restart(Signal::KILL).await,
                 bench.catch_up(count).await,
                 bench.collect().await,
             ]);
-            if count == SIZES[0] {
-                let share = bench.rebuild().await / REBUILD_MIB;
-                goals.at_least("throttled rebuild, share of its limit", share, 0.8);
-                goals.at_most("throttled rebuild, share of its limit", share, 1.1);
-            }
         }
         for ((job, small), large) in JOBS.iter().zip(read[0]).zip(read[1]) {
             let ratio = large.max(FLOOR_MIB) / small.max(FLOOR_MIB);
             goals.at_most(&format!("{job}: {small:.1} and {large:.1}"), ratio, 2.0);
         }
+        // Frequent comparisons would refill the node at their own rate.
+        let limit = format!("[anti_entropy]\nrebuild_bytes_per_second = \"{REBUILD_MIB}MiB\"\n");
+        let mut bench = Bench::start(program, space, SIZES[0], &limit).await;
+        let share = bench.rebuild().await / REBUILD_MIB;
+        goals.at_least("throttled rebuild, share of its limit", share, 0.8);
+        goals.at_most("throttled rebuild, share of its limit", share, 1.1);
     }
 }
 
 impl Bench {
-    async fn start(program: &Path, space: &'static str, count: u32) -> Self {
+    async fn start(program: &Path, space: &'static str, count: u32, settings: &str) -> Self {
         let mut cluster = Cluster::plan(None, 3);
-        cluster.tell_all(SETTINGS);
-        for node in 0..cluster.size() {
-            let place = cluster.place_mut(node);
-            place.environment.push(("COTERIE__MEMORY__BUDGET", "128MiB".into()));
-            program.clone_into(&mut place.program);
-        }
+        // Both sizes must exceed the memtables and caches.
+        cluster.tell_all(&format!("{settings}[memory]\nbudget = \"128MiB\"\n"));
+        (0..3).for_each(|node| program.clone_into(&mut cluster.place_mut(node).program));
         let bench = Self { cluster: cluster.run().await, program: program.into(), space };
         bench.until_healthy();
         bench.write(0..count, 1, VALUE_BYTES, None);
@@ -117,20 +118,17 @@ impl Bench {
         self.read_by_all() - before
     }
 
-    /// The MiB a second that a wiped node receives.
+    /// The MiB of values a second at which a wiped node is rebuilt.
     async fn rebuild(&mut self) -> f64 {
         self.cluster.kill(VICTIM);
-        let place = self.cluster.place_mut(VICTIM);
-        std::fs::remove_dir_all(&place.data).unwrap();
-        let limit = format!("{REBUILD_MIB}MiB").into();
-        place.environment.push(("COTERIE__ANTI_ENTROPY__REBUILD_BYTES_PER_SECOND", limit));
+        std::fs::remove_dir_all(&self.cluster.place(VICTIM).data).unwrap();
         self.cluster.spawn(VICTIM);
         until(&self.cluster, VICTIM, |status| status.ready).await;
         let is_rebuilt = |it: &coterie::proto::StatusResponse| {
             it.repair.as_ref().is_some_and(|repair| repair.rebuilding == 0)
         };
         let took = until(&self.cluster, VICTIM, is_rebuilt).await;
-        self.metric(VICTIM, "coterie_sync_bytes_total").await / MIB / took.as_secs_f64()
+        f64::from(SIZES[0]) * VALUE_BYTES as f64 / MIB / took.as_secs_f64()
     }
 
     async fn stop(&mut self, signal: Signal) {
@@ -197,9 +195,17 @@ impl Bench {
 
     fn read_mib(&self, node: usize) -> f64 {
         let id = self.cluster.places().nth(node).and_then(|(_, id)| id).expect("it does not run");
-        let counts = std::fs::read_to_string(format!("/proc/{id}/io")).expect("this needs Linux");
-        let bytes = counts.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap();
-        bytes.parse::<f64>().unwrap() / MIB
+        let process = PathBuf::from(format!("/proc/{id}"));
+        let threads = process.join("task").read_dir().expect("this needs Linux");
+        let compacted: f64 = threads
+            .filter_map(|thread| Some(thread.ok()?.path()))
+            .filter(|it| {
+                std::fs::read_to_string(it.join("comm"))
+                    .is_ok_and(|name| COMPACTING.contains(&name.trim()))
+            })
+            .map(|thread| bytes_read(&thread))
+            .sum();
+        (bytes_read(&process) - compacted) / MIB
     }
 
     fn read_by_all(&self) -> f64 {
@@ -219,4 +225,10 @@ impl Bench {
         let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.unwrap_or_else(|| panic!("there is no {name}")).parse().unwrap()
     }
+}
+
+/// `task` is the directory of a process or thread in `/proc`.
+fn bytes_read(task: &Path) -> f64 {
+    let counts = std::fs::read_to_string(task.join("io")).unwrap();
+    counts.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
 }

@@ -138,7 +138,7 @@ async fn restart(cluster: &mut Cluster, node: usize, signal: Signal, outage: Dur
     process.signal(signal).unwrap();
     process.end_within(PATIENCE).await.expect("the node does not stop");
     tokio::time::sleep(outage).await;
-    start(cluster, node, &format!("{signal:?}")).await;
+    start(cluster, node, if signal == Signal::KILL { "a kill" } else { "a clean stop" }).await;
 }
 
 /// Starts a node, and reports how soon the cluster is healthy.
