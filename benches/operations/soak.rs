@@ -34,7 +34,8 @@ pub async fn run(program: &Path, goals: &mut Goals) {
     let mut cluster = Cluster::plan(None, 3);
     (0..3).for_each(|node| program.clone_into(&mut cluster.place_mut(node).program));
     let mut cluster = cluster.run().await;
-    let (client, numbers) = (cluster.client(Options::default()), Vec::from_iter(0..RECORDS.count));
+    let (client, numbers) =
+        (cluster.client(Options::default()), (0..RECORDS.count).collect::<Vec<_>>());
     let began = Instant::now();
     for batch in numbers.chunks(4 * BATCH) {
         let entries = || batch.iter().map(|&it| SetEntry::set(key(it), RECORDS.value(it)));
