@@ -1,4 +1,4 @@
-//! The sweep: finds collectable records, a page of its [source](super::source) at a time.
+//! The sweep: finds collectable records, a page of its [source] at a time.
 //!
 //! Only *suspect* partitions are scanned. A partition becomes suspect when a record that may become
 //! collectable is written to it or found in it, and is scanned once the first of them is due.
