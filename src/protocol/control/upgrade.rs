@@ -19,7 +19,9 @@
 //! and is rolled back before it prepares is never locked out.
 //!
 //! *Late arrivals.* A committed node states its level in its hello and in its rejections. A joining
-//! node or a replacement disk commits when it reads that, and connects again.
+//! node or a replacement disk commits when it reads that, and connects again. Such a node can also
+//! be the only one that has committed, while the members wait for it. A prepared member therefore
+//! follows the hello of any node of its cluster.
 //!
 //! *Bootstrap.* Initial members have no data to roll back. They skip the prepare step, and they
 //! create the cluster only after the level is active.
@@ -285,9 +287,10 @@ impl Upgrade {
         if hello.requirement == mine {
             return Ok(());
         }
-        if let Some(theirs) =
-            hello.requirement.filter(|_| speaks_for(cluster, hello.record.descriptor.id))
-        {
+        let is_credible = |theirs: &Requirement| {
+            speaks_for(cluster, hello.record.descriptor.id) || theirs.level <= self.durable.prepared
+        };
+        if let Some(theirs) = hello.requirement.filter(is_credible) {
             self.meet_requirement(env, theirs);
         }
         let Some(requirement) = mine else {
@@ -458,6 +461,25 @@ mod tests {
             let detail = Some(Detail::Level { by, requirement });
             Upgrade::default().on_rejection(env, Some(&cluster), detail, true);
             assert_eq!(env.persistence.complete(1).is_some(), commits);
+        }
+    }
+
+    #[test]
+    fn only_a_prepared_member_follows_a_newcomer_that_has_committed() {
+        let level = FeatureLevel::NEWEST;
+        for prepared in [FeatureLevel::BASE, level] {
+            let (env, mut upgrade) = (&mut fixtures::env(), Upgrade::default());
+            upgrade.restore(Steps { prepared, ..Steps::NONE }).unwrap();
+            let hello = Hello {
+                cluster_name: env.config.cluster_name.clone(),
+                cluster: None,
+                record: fixtures::record(9),
+                epoch: 1,
+                wall: env.now.wall,
+                requirement: Some(Requirement { level, envelope: message::FORMAT }),
+            };
+            assert!(upgrade.check_hello(env, Some(&fixtures::cluster()), &hello).is_err());
+            assert_eq!(upgrade.requested.committed, prepared);
         }
     }
 }
