@@ -114,10 +114,20 @@ impl ExpiryClock {
     }
 
     /// The range for a peer. A doubt that the members are about to settle must lengthen no TTL there.
+    /// Without a confirmed time, though, only the latest end can show the peer that it is behind.
     pub(crate) fn range(&self, now: Now) -> TimeRange {
         let earliest = self.earliest(now);
-        let is_settled = self.comparison().is_some() && !self.awaits_check(now);
-        TimeRange { earliest, latest: if is_settled { self.latest(now) } else { earliest } }
+        let is_in_doubt = self.is_confirmed() && self.awaits_check(now);
+        TimeRange { earliest, latest: if is_in_doubt { earliest } else { self.latest(now) } }
+    }
+
+    /// Whether a majority has confirmed a time since the process started.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        match self {
+            Self::Local => true,
+            Self::Unverified => false,
+            Self::Compared(it) => it.earliest != ClockBase::NEVER,
+        }
     }
 
     /// Replaces the wall clock's reading with the nearest time that may be right.
@@ -253,6 +263,7 @@ mod tests {
     fn an_unverified_clock_expires_nothing() {
         let clock = ExpiryClock::Unverified;
         assert_eq!((clock.earliest(START), clock.latest(START)), (Wall(0), START.wall));
+        assert_eq!(clock.range(START), TimeRange { earliest: Wall(0), latest: START.wall });
     }
 
     #[test]

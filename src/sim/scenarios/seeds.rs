@@ -55,6 +55,19 @@ fn a_node_whose_clock_is_ahead_and_disputed_still_notices_its_pause() {
 }
 
 #[test]
+fn a_replica_that_has_just_started_exposes_a_paused_coordinator() {
+    assert_eq!(run(8_007_631, &RunOptions::default()).violations, []);
+}
+
+/// The members waited for a replacement disk before they would commit, and refused it for its level.
+#[test]
+fn a_newcomer_that_commits_to_a_level_before_the_members_is_admitted() {
+    for seed in [8_003_919, 8_004_304] {
+        assert_eq!(run(seed, &RunOptions::default()).violations, []);
+    }
+}
+
+#[test]
 fn nodes_that_restart_beside_a_paused_member_shorten_no_ttl() {
     assert_eq!(run(5_001_071, &RunOptions::default()).violations, []);
 }

@@ -2,6 +2,7 @@
 //!
 //! The node cannot tell a wrong step from a suspension or from a correction of all clocks, and a
 //! guess would change TTLs. The check takes one round trip. The node serves as a replica meanwhile.
+//! During its first check it has no time at all, so it also delays the answers that must carry one.
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,7 @@ use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::message::{PeerMessage, RegisterMessage};
 use crate::protocol::op::Action;
 use crate::protocol::worker::interface::WorkerInput;
-use crate::types::{Mono, Now};
+use crate::types::{Mono, Now, Partition};
 
 /// The control core notices a step within half of this. Requests then run on the last known time.
 const HOLD_MS_MAX: u64 = 1_000;
@@ -28,6 +29,8 @@ pub(super) struct ClockGate {
 enum Doubt {
     /// No member has been heard yet. Only new TTLs wait, because reads check for this themselves.
     Unverified,
+    /// Members are being asked to confirm the first time.
+    Confirming,
     Checking,
 }
 
@@ -46,6 +49,11 @@ impl ClockGate {
             | WorkerInput::Register { deadline, .. }
             | WorkerInput::ScanPage { deadline, .. } => Some(deadline),
             WorkerInput::Message(_, _, message) if is_forwarded(message) => None,
+            WorkerInput::Message(_, partition, message)
+                if self.doubt == Some(Doubt::Confirming) && needs_time(*partition, message) =>
+            {
+                None
+            }
             _ => return Some(input),
         };
         if let Some(deadline) = deadline {
@@ -60,7 +68,8 @@ impl ClockGate {
     pub(super) fn update(&mut self, clock: Option<&ExpiryClock>, now: Now) {
         let doubt = match clock {
             Some(ExpiryClock::Unverified) => Some(Doubt::Unverified),
-            clock => clock.filter(|it| it.awaits_check(now)).map(|_| Doubt::Checking),
+            Some(clock) if clock.awaits_check(now) && clock.is_confirmed() => Some(Doubt::Checking),
+            clock => clock.filter(|it| it.awaits_check(now)).map(|_| Doubt::Confirming),
         };
         if std::mem::replace(&mut self.doubt, doubt) != doubt && self.held.is_empty() {
             self.until = now.mono.after_millis(HOLD_MS_MAX);
@@ -88,4 +97,15 @@ fn is_forwarded(message: &PeerMessage) -> bool {
             | PeerMessage::TwoZonePass(_)
             | PeerMessage::Register(RegisterMessage::Forward(_))
     )
+}
+
+/// Whether the sender relies on this node's time to check a TTL.
+fn needs_time(partition: Partition, message: &PeerMessage) -> bool {
+    match message {
+        PeerMessage::ReadDigest(_)
+        | PeerMessage::Offer(_)
+        | PeerMessage::Register(RegisterMessage::Ask(..)) => true,
+        PeerMessage::OpenSession(_) => partition.holds_registers(),
+        _ => false,
+    }
 }
