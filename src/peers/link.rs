@@ -1,19 +1,22 @@
 //! One stream to or from a peer: its queue, its writer, its reader.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
+use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::counters::Counters;
 use super::frame::{self, Decoder, Frame, FrameError};
 use super::inbox::PacketInbox;
+use super::liveness::{Liveness, SILENCE_MAX};
 use super::pool::Account;
 use super::queue::Queue;
 use crate::metrics::Limit;
@@ -23,11 +26,8 @@ use crate::security;
 use crate::sync::lock;
 use crate::types::NodeId;
 
-/// A stream over which nothing was sent for so long carries a ping.
-const PING_EVERY: Duration = Duration::from_secs(2);
-/// A stream from which nothing was heard for so long is dead: its peer's kernel is gone, or the
-/// network is. A process that was killed is noticed at once, by the end of the stream.
-const SILENCE_MAX: Duration = Duration::from_secs(9);
+/// How often a write that does not end looks for the peer's acknowledgements.
+const BLOCKED_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Of a peer's reason, so much is kept.
 const REASON_BYTES_MAX: usize = 4096;
 
@@ -73,8 +73,8 @@ pub(super) enum Ended {
     /// A message names another sender than the hello did.
     #[error("a message claims to be from {0}, which is not the peer of this connection")]
     Impostor(NodeId),
-    /// Nothing was heard for too long.
-    #[error("nothing was received for {SILENCE_MAX:?}")]
+    /// A message was not acknowledged in time.
+    #[error("the peer did not respond for {SILENCE_MAX:?}")]
     Silent,
 }
 
@@ -109,9 +109,7 @@ pub(super) struct Link {
     queue: Mutex<Queue>,
     account: Account,
     ready: Notify,
-    born: Instant,
-    /// Milliseconds from `born` until something was last heard.
-    heard_ms: AtomicU64,
+    pub(super) liveness: Liveness,
     silent: AtomicBool,
     draining: AtomicBool,
 }
@@ -147,6 +145,7 @@ impl Link {
         account: Account,
         closing: CancellationToken,
         presented: Option<Presented>,
+        liveness: Liveness,
     ) -> Self {
         Self {
             id,
@@ -157,8 +156,7 @@ impl Link {
             queue: Mutex::default(),
             account,
             ready: Notify::new(),
-            born: Instant::now(),
-            heard_ms: AtomicU64::new(0),
+            liveness,
             silent: AtomicBool::new(false),
             draining: AtomicBool::new(false),
         }
@@ -216,14 +214,25 @@ impl Link {
         self.enqueue(|queue| std::mem::swap(queue.frames(), batch));
     }
 
-    fn heard(&self) {
-        let ms = u64::try_from(self.born.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.heard_ms.store(ms, Ordering::Relaxed);
+    /// Waits until a ping or an answer may be due.
+    async fn await_deadline(&self, mut timer: Pin<&mut Sleep>) {
+        let Some(deadline) = self.liveness.next_deadline() else {
+            return std::future::pending().await;
+        };
+        if timer.deadline() != deadline {
+            timer.as_mut().reset(deadline);
+        }
+        timer.await;
     }
 
-    fn is_silent(&self) -> bool {
-        let heard = Duration::from_millis(self.heard_ms.load(Ordering::Relaxed));
-        self.born.elapsed().saturating_sub(heard) > SILENCE_MAX
+    /// Closes the stream if the peer has not answered in time, and returns whether it did.
+    fn close_if_dead(&self) -> bool {
+        let is_dead = self.liveness.is_dead();
+        if is_dead {
+            self.silent.store(true, Ordering::Relaxed);
+            self.closing.cancel();
+        }
+        is_dead
     }
 
     /// How this side came to close the stream.
@@ -234,10 +243,8 @@ impl Link {
 
 /// Writes what is queued until the stream ends, and pings. Closes the link when it fails.
 pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc<Counters>) {
-    let mut tick = tokio::time::interval(PING_EVERY);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut timer = std::pin::pin!(tokio::time::sleep(SILENCE_MAX));
     let mut batch = BytesMut::new();
-    let mut quiet = false;
     loop {
         batch.clear();
         if batch.capacity() > link.account.kept_bytes() {
@@ -251,21 +258,20 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
             link.closing.run_until_cancelled(shutdown).await;
             return;
         }
-        if batch.is_empty() {
+        let is_message = !batch.is_empty();
+        if !is_message {
             tokio::select! {
                 biased;
                 () = link.closing.cancelled() => return,
-                () = link.ready.notified() => {}
-                _ = tick.tick() => {
-                    if !check(&link) { return }
-                    if std::mem::replace(&mut quiet, true) {
-                        link.enqueue(|queue| frame::encode_ping(queue.frames()));
-                    }
-                }
+                () = link.ready.notified() => continue,
+                () = link.await_deadline(timer.as_mut()) => {}
             }
-            continue;
+            if link.close_if_dead() || !link.liveness.is_ping_due() {
+                continue;
+            }
+            frame::encode_ping(&mut batch);
         }
-        quiet = false;
+        link.liveness.on_write(is_message);
         counters.bytes_out.fetch_add(batch.len() as u64, Ordering::Relaxed);
         let writing = write(&mut socket, &batch);
         tokio::pin!(writing);
@@ -279,7 +285,10 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
                     break;
                 }
                 () = link.closing.cancelled() => return,
-                _ = tick.tick() => if !check(&link) { return },
+                () = tokio::time::sleep(BLOCKED_CHECK_EVERY) => {
+                    link.close_if_dead();
+                    link.liveness.on_write(is_message);
+                }
             }
         }
     }
@@ -289,16 +298,6 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
 pub(super) async fn write(socket: &mut Writer, bytes: &[u8]) -> std::io::Result<()> {
     socket.write_all(bytes).await?;
     socket.flush().await
-}
-
-/// Whether the peer has been heard lately; if not, the stream is closed.
-fn check(link: &Link) -> bool {
-    if link.is_silent() {
-        link.silent.store(true, Ordering::Relaxed);
-        link.closing.cancel();
-        return false;
-    }
-    true
 }
 
 /// Reads one direction of a stream.
@@ -339,6 +338,11 @@ impl ReadHalf {
         let mut batch = Vec::new();
         loop {
             let result = self.batch(peer, &mut batch, inbox, counters);
+            // Bytes that complete no frame belong to a long message, which needs acknowledgements too.
+            let is_ping = matches!(result, Ok(true)) && batch.is_empty();
+            if link.liveness.on_read(!is_ping) {
+                link.ready.notify_one();
+            }
             counters.received.fetch_add(batch.len() as u64, Ordering::Relaxed);
             if !batch.is_empty() {
                 inbox.packets(peer, &mut batch);
@@ -353,19 +357,21 @@ impl ReadHalf {
             }
             let read = self.read.len() - before;
             counters.bytes_in.fetch_add(read as u64, Ordering::Relaxed);
-            link.heard();
         }
     }
 
-    /// Decodes everything that has been read. What came before a fault is still handed over.
+    /// Decodes everything that has been read, and returns whether it ended with a ping. What came
+    /// before a fault is still handed over.
     fn batch(
         &mut self,
         peer: NodeId,
         batch: &mut Vec<Packet>,
         inbox: &dyn PacketInbox,
         counters: &Counters,
-    ) -> Result<(), Ended> {
+    ) -> Result<bool, Ended> {
+        let mut is_ping = false;
         while let Some(frame) = self.decoder.next(&mut self.read)? {
+            is_ping = frame == Frame::Ping && self.read.is_empty();
             let message = match frame {
                 Frame::Message(message) => message,
                 Frame::Ping => continue,
@@ -385,7 +391,7 @@ impl ReadHalf {
                 }
             }
         }
-        Ok(())
+        Ok(is_ping)
     }
 
     async fn more(&mut self) -> Result<(), Ended> {

@@ -39,6 +39,7 @@ pub(crate) mod free_ports;
 mod handshakes;
 mod inbox;
 mod link;
+mod liveness;
 mod pool;
 mod queue;
 pub(crate) mod quiet;

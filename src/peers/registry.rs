@@ -18,6 +18,7 @@ use super::frame::{self, FrameError};
 use super::handshakes::{Handshakes, Slot};
 use super::inbox::PacketInbox;
 use super::link::{self, Ended, Link, Presented, Queued, ReadHalf, Wake, Writer};
+use super::liveness::Liveness;
 use super::pool::Pool;
 use super::transport::{self, Socket, Tls};
 use crate::metrics::Limit;
@@ -120,6 +121,8 @@ struct Inner {
     next_conn: AtomicU64,
     /// Whether every peer reads several messages from one frame.
     shares_frames: AtomicBool,
+    /// Whether some peer may close an idle stream.
+    keeps_alive: Arc<AtomicBool>,
     stop: CancellationToken,
     /// Present on a secured node.
     sessions: Option<Arc<Sessions>>,
@@ -169,6 +172,7 @@ impl Peers {
             routes: RwLock::default(),
             next_conn: AtomicU64::new(1),
             shares_frames: AtomicBool::new(false),
+            keeps_alive: Arc::new(true.into()),
             stop: CancellationToken::new(),
             sessions: security.map(|security| Arc::new(Sessions::new(security))),
             recheck: Notify::new(),
@@ -273,6 +277,11 @@ impl Peers {
     /// Lets messages share frames from now on. The cluster must be at feature level 2.
     pub(crate) fn share_frames(&self) {
         self.0.shares_frames.store(true, Ordering::Relaxed);
+    }
+
+    /// Leaves idle streams silent from now on. The cluster must be at feature level 5.
+    pub(crate) fn stop_keep_alives(&self) {
+        self.0.keeps_alive.store(false, Ordering::Relaxed);
     }
 
     /// Queues a message for a peer. The writer must be woken if this says so.
@@ -507,7 +516,8 @@ impl Peers {
             tls.map(|Tls { own, peer }| (Presented { certificate: own, outdated }, peer)).unzip();
         let id = ConnId(self.0.next_conn.fetch_add(1, Ordering::Relaxed));
         let account = self.0.pool.open();
-        let link = Arc::new(Link::new(id, remote, dialled, account, closing, presented));
+        let liveness = Liveness::new(self.0.keeps_alive.clone());
+        let link = Arc::new(Link::new(id, remote, dialled, account, closing, presented, liveness));
         let mut read = ReadHalf::new(read);
         let forget = Forget { peers: self, link: &link };
         if dialled {
@@ -539,6 +549,14 @@ impl Peers {
             () = drained => Ended::Here,
         };
         pass_on_refusal(inbox.as_ref(), id, &ended);
+        if matches!(ended, Ended::Silent) {
+            // The peer's idle streams would each take another message and another timeout.
+            let streams = self.streams();
+            streams
+                .from(peer)
+                .filter(|it| it.liveness.is_quiet())
+                .for_each(|it| it.closing.cancel());
+        }
         drop(forget);
         // A peer closes a TLS stream cleanly only to drain it, and then still reads.
         if matches!(ended, Ended::Closed) && link.presented.is_some() {

@@ -193,7 +193,7 @@ async fn a_stopped_peer_is_reported_at_once_and_found_again_when_it_returns() {
     b.peers.stop();
     until("the end", || a.has_news(|news| matches!(news, ControlInput::Broken(_))).is_some()).await;
     let noticed = a.has_news(|news| matches!(news, ControlInput::Broken(_))).unwrap();
-    // Silence alone would end the stream 9 s after the last ping, which is at most 2 s old.
+    // Silence alone would end the stream 8 s after a message.
     assert!(noticed - stopped < Duration::from_secs(7), "it waited for the silence timeout");
     assert_eq!(routes(&a), 0);
     let refused = ControlInput::DialFailed(b.address);
@@ -346,4 +346,58 @@ async fn messages_of_an_unknown_format_are_counted_and_told_once_and_the_stream_
     assert_eq!(next(&mut at_a).await, (from, "x".into()));
     assert_eq!(a.peers.report().unreadable, 3);
     assert_eq!(*a.named.lock().unwrap(), [from]);
+}
+
+/// A node with two streams from a peer that has sent its hello and one ping, and then freezes.
+async fn with_frozen_peer(keeps_alive: bool) -> (Arc<Toy>, [TcpStream; 2]) {
+    let (toy, _) = Toy::start(1, "127.0.0.1:0").await;
+    if !keeps_alive {
+        toy.peers.stop_keep_alives();
+    }
+    let connect = async || {
+        let (mut stream, mut bytes) =
+            (TcpStream::connect(toy.address).await.unwrap(), bytes::BytesMut::new());
+        frame::encode_hello(&mut bytes, &2u128.to_le_bytes());
+        stream.write_all(&bytes).await.unwrap();
+        stream.read_exact(&mut bytes).await.unwrap();
+        bytes.clear();
+        frame::encode_ping(&mut bytes);
+        stream.write_all(&bytes).await.unwrap();
+        stream
+    };
+    let streams = [connect().await, connect().await];
+    (toy, streams)
+}
+
+#[tokio::test]
+async fn an_idle_stream_stays_open_and_carries_keep_alives_only_for_older_builds() {
+    let pings = async |keeps_alive| {
+        let (toy, _streams) = with_frozen_peer(keeps_alive).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let before = toy.peers.report().bytes_out;
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        (toy.peers.report().streams, toy.peers.report().bytes_out > before)
+    };
+    assert_eq!(tokio::join!(pings(true), pings(false)), ((2, true), (2, false)));
+}
+
+#[tokio::test]
+async fn one_unanswered_message_closes_all_idle_streams_of_its_peer() {
+    let (toy, _streams) = with_frozen_peer(false).await;
+    until("both pings", || toy.peers.report().bytes_in == 18).await;
+    toy.send(2, "anybody there?");
+    until("the end of both streams", || toy.peers.report().streams == 0).await;
+}
+
+#[tokio::test]
+async fn messages_that_get_no_reply_are_acknowledged() {
+    let (a, _at_a) = Toy::start(1, "127.0.0.1:0").await;
+    let (b, _at_b) = Toy::start(2, "127.0.0.1:0").await;
+    a.peers.stop_keep_alives();
+    b.peers.stop_keep_alives();
+    a.dial(&[&b]);
+    until("the first ping", || b.peers.report().bytes_in > 0).await;
+    a.send(2, "no reply");
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(a.has_news(|news| matches!(news, ControlInput::Broken(_))), None);
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 use super::gauges::LastGauges;
+use super::links;
 use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
 use crate::api::cache::Cache;
@@ -187,7 +188,7 @@ async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest
     let Collector { calls, mode, queries, .. } = node.collector();
     match member.node_id.parse() {
         Ok(id) if node.id() == id => {
-            Reply { direct: false, report: cluster::report(&node, request).await }
+            Reply { direct: false, report: links::report(&node, request).await }
         }
         Ok(id) if member.reachable && node.collector().answers_calls(id).await => {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }

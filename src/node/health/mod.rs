@@ -5,6 +5,7 @@ pub(super) mod collector;
 pub(super) mod directory_watch;
 pub(super) mod disk_watch;
 pub(super) mod gauges;
+mod links;
 pub(super) mod majority;
 pub(super) mod peer_answers;
 pub(super) mod peer_calls;

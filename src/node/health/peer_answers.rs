@@ -7,8 +7,8 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::collector::LocalNode;
+use super::links;
 use super::peer_calls::Answer;
-use crate::api::operator::cluster;
 use crate::health::ANSWER_WITHIN;
 use crate::node::requests::inspect_register;
 
@@ -29,7 +29,7 @@ pub(crate) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
                         Some(name) => {
                             inspect_register::own(&node, name).await.map(Answer::Register)
                         }
-                        None => cluster::report(&node, call.request.clone())
+                        None => links::report(&node, call.request.clone())
                             .await
                             .map(|it| Answer::Report(it.into())),
                     }

@@ -35,6 +35,9 @@ const QUEUED_MAX: usize = 256;
 /// then still fits into the same collection.
 const PROBE_WITHIN: Duration = Duration::from_secs(1);
 
+/// A link that carried a frame this recently is not tested.
+const HEARD_WITHIN: Duration = Duration::from_secs(8);
+
 /// What a peer was asked for.
 pub(crate) enum Answer {
     Report(Box<NodeReport>),
@@ -99,6 +102,8 @@ struct State {
     /// with may not have been judged yet.
     vitals: BTreeMap<NodeId, Bytes>,
     waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Frame>>,
+    /// When the last frame of each peer arrived.
+    heard: BTreeMap<NodeId, Instant>,
 }
 
 impl PeerCalls {
@@ -145,6 +150,24 @@ impl PeerCalls {
         }
     }
 
+    /// Probes those of `peers` that were not heard recently, and returns those that do not answer.
+    pub(crate) async fn silent(&self, outlet: &impl Outlet, peers: &[NodeId]) -> Vec<NodeId> {
+        let now = Instant::now();
+        let silent = || -> Vec<NodeId> {
+            let state = lock(&self.state);
+            let is_old =
+                |peer: &NodeId| state.heard.get(peer).is_some_and(|at| *at + HEARD_WITHIN < now);
+            peers.iter().copied().filter(is_old).collect()
+        };
+        silent().into_iter().for_each(|peer| outlet.send(peer, self.probe.clone()));
+        loop {
+            let (answered, silent) = (self.probe_answered.notified(), silent());
+            if silent.is_empty() || timeout_at(now + PROBE_WITHIN, answered).await.is_err() {
+                return silent;
+            }
+        }
+    }
+
     /// The peers that have said that they run in permissive mode.
     pub(crate) fn permissive(&self) -> Vec<NodeId> {
         let (state, permissive) = (lock(&self.state), Support::Proven { is_permissive: true });
@@ -165,7 +188,9 @@ impl PeerCalls {
 
     /// Forgets the vitals of all other peers.
     pub(crate) fn keep_vitals(&self, keep: impl Fn(NodeId) -> bool) {
-        lock(&self.state).vitals.retain(|id, _| keep(*id));
+        let mut state = lock(&self.state);
+        state.vitals.retain(|id, _| keep(*id));
+        state.heard.retain(|id, _| keep(*id));
     }
 
     /// Handles a control message. Returns false if it is for the control core.
@@ -177,6 +202,7 @@ impl PeerCalls {
         let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
         let Some(mut frame) = frame else { return false };
         let id = frame.id;
+        lock(&self.state).heard.insert(from, Instant::now());
         self.end_probe(from, frame.permissive);
         let mut state = lock(&self.state);
         if let Some(request) = frame.request {

@@ -297,6 +297,9 @@ impl<W: HostedWorker, K: ControlCore> Outlet for Switchboard<W, K> {
         if view.feature_level() >= FeatureLevel::LARGE_DATA {
             self.peers.share_frames();
         }
+        if view.feature_level() >= FeatureLevel::SCALE {
+            self.peers.stop_keep_alives();
+        }
         let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());
         self.bus.input(broadcast::Input::Members(members.collect()));
         let _ = self.news.send(News::View(view));

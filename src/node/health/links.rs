@@ -1,0 +1,27 @@
+//! Tests this node's links before an operator stops a node.
+//!
+//! An idle stream sends nothing, so a link can have failed long before either end notices. The report
+//! for `can-restart` therefore counts only the peers that were heard recently or answer a probe.
+
+use super::collector::LocalNode;
+use crate::api::operator::cluster;
+use crate::proto::{CollectRequest, NodeReport};
+
+/// This node's report.
+pub(super) async fn report(
+    node: &impl LocalNode,
+    request: CollectRequest,
+) -> Result<NodeReport, String> {
+    if request != CollectRequest::replicas() {
+        return cluster::report(node, request).await;
+    }
+    let reachable = cluster::status(node).members.into_iter().filter(|member| member.reachable);
+    let peers: Vec<_> = reachable.filter_map(|member| member.node_id.parse().ok()).collect();
+    let check = node.collector().calls.silent(node.outlet(), &peers);
+    let (report, silent) = tokio::join!(cluster::report(node, request), check);
+    let mut report = report?;
+    for member in report.status.iter_mut().flat_map(|status| &mut status.members) {
+        member.reachable &= !member.node_id.parse().is_ok_and(|id| silent.contains(&id));
+    }
+    Ok(report)
+}
