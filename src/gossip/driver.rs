@@ -215,8 +215,8 @@ impl<C: ControlCore> Driver<C> {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let next = self.turn_timers();
+            // Unbiased, or a backlog of control messages would leave SWIM's datagrams unread.
             tokio::select! {
-                biased;
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep_until(self.clock.instant(next)) => {}
                 mail = self.letters.next() => {

@@ -12,6 +12,7 @@
 //! Any node adopts the record from any member, except an initial member that the record omits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::cluster::Cluster;
 use super::connections::peers::Peers;
@@ -76,7 +77,7 @@ impl Bootstrap {
         }
         let members = &promise.founders;
         if members.is_empty() || first_placement(env, members).tag.hash != promise.hash {
-            promise.founders.clear();
+            promise.founders = Arc::default();
         }
         self.promises.insert(promise.name.clone(), promise);
     }
@@ -104,8 +105,16 @@ impl Bootstrap {
             None => true,
         };
         if is_newer {
-            self.promises.insert(promise.name.clone(), promise);
+            self.keep(promise);
         }
+    }
+
+    /// Shares the list of an equal promise, so that comparing the two again takes no time.
+    fn keep(&mut self, mut promise: Promise) {
+        if let Some(equal) = self.promises.values().find(|known| agree(known, &promise)) {
+            promise.founders = Arc::clone(&equal.founders);
+        }
+        self.promises.insert(promise.name.clone(), promise);
     }
 
     /// The known promises in order of name, until the cluster is bootstrapped.
@@ -123,9 +132,11 @@ impl Bootstrap {
         if !is_ready || all - self.missing(env).len() < needed {
             return None;
         }
-        let founders: Vec<Descriptor> = self.descriptors.values().cloned().collect();
         let mine = self.promises.get(name);
-        if mine.is_none_or(|mine| mine.founders != founders) {
+        let Some(Promise { founders, .. }) =
+            mine.filter(|mine| mine.founders.iter().eq(self.descriptors.values()))
+        else {
+            let founders: Arc<[Descriptor]> = self.descriptors.values().cloned().collect();
             let round = mine.map_or(0, |mine| mine.round) + 1;
             let hash = first_placement(env, &founders).tag.hash;
             let promise =
@@ -134,12 +145,12 @@ impl Bootstrap {
             let change = put(PROMISE_KEY, |out| promise.encode(out));
             env.persist(vec![change], Pending::Promise(promise));
             return None;
-        }
+        };
         if !may_finish || all - self.disagreeing(env).len() < needed {
             return None;
         }
         let record = Founded {
-            placement: first_placement(env, &founders).encode().into(),
+            placement: first_placement(env, founders).encode().into(),
             ids: founders.iter().map(|d| (d.name.clone(), d.id)).collect(),
         };
         let cluster = Cluster::read(record, &env.config.cluster_name)?;
@@ -152,7 +163,7 @@ impl Bootstrap {
             self.phase = Phase::Collecting;
         }
         peers.broadcast(env, &Push { promises: Some(vec![promise.clone()]), ..Push::default() });
-        self.promises.insert(promise.name.clone(), promise);
+        self.keep(promise);
     }
 
     /// Takes a bootstrap record from the peer `by`. `known` is this node's cluster.
@@ -239,7 +250,7 @@ impl Bootstrap {
 }
 
 fn agree(a: &Promise, b: &Promise) -> bool {
-    a.hash == b.hash && a.founders == b.founders
+    a.hash == b.hash && (Arc::ptr_eq(&a.founders, &b.founders) || a.founders == b.founders)
 }
 
 fn first_placement(env: &Env, members: &[Descriptor]) -> Placement {

@@ -13,6 +13,8 @@ use crate::types::{Boot, Mono, NodeId, Now, Wall};
 const DRIFT_PARTS: u64 = 50;
 /// The least time between two probes of a peer.
 const PROBE_EVERY_MS: u64 = 500;
+/// The time between two rounds, for each peer in them. Rounds therefore cost at most ten probes a second.
+const ROUND_PER_PEER_MS: u64 = 100;
 /// An older reading is dropped, because the clock may have been stepped since.
 const READING_LIFE_MS: u64 = 2_000;
 /// No process runs this long: 34 years.
@@ -39,7 +41,9 @@ pub(crate) struct Probes {
     readings: BTreeMap<NodeId, Reading>,
     /// Answers to earlier probes are ignored.
     valid_from: Mono,
-    next: Mono,
+    next_round: Mono,
+    /// When each peer was last probed, and when it was last probed or answered.
+    contacts: BTreeMap<NodeId, (Mono, Mono)>,
 }
 
 impl Interval {
@@ -81,22 +85,36 @@ impl Probes {
 
     /// Forgets all readings, also those that are under way, and allows a probe at once.
     pub(crate) fn restart(&mut self, now: Mono) {
-        *self = Self { readings: BTreeMap::new(), valid_from: now, next: now };
+        *self = Self { valid_from: now, ..Self::default() };
     }
 
-    /// Allows a probe at once.
+    /// Allows a round at once.
     pub(crate) fn hurry(&mut self) {
-        self.next = Mono::default();
+        self.next_round = Mono::default();
     }
 
-    /// The nonce of a probe by the process `me`, unless the last one was too recent.
-    pub(crate) fn start(&mut self, me: Boot, now: Mono) -> Option<Boot> {
-        if now < self.next {
+    /// Starts a round of probes unless the last one was too recent. Returns the peers to probe.
+    pub(crate) fn start_round(&mut self, mut peers: Vec<NodeId>, now: Mono) -> Option<Vec<NodeId>> {
+        if now < self.next_round || peers.is_empty() {
             return None;
         }
-        self.next = now.after_millis(PROBE_EVERY_MS);
+        let pause_ms = PROBE_EVERY_MS.max(ROUND_PER_PEER_MS * peers.len() as u64);
+        self.next_round = now.after_millis(pause_ms);
         self.readings.retain(|_, it| it.is_fresh(now));
-        Some(Boot(mask(me) ^ (now.0 / 1000)))
+        let is_recent = |(probed, _): &(Mono, Mono)| now < probed.after_millis(PROBE_EVERY_MS);
+        peers.retain(|id| !self.contacts.get(id).is_some_and(is_recent));
+        Some(peers)
+    }
+
+    /// Whether a message that arrived `at` is no part of the last probe of its sender.
+    pub(crate) fn is_unchecked(&self, id: NodeId, at: Mono) -> bool {
+        self.contacts.get(&id).is_none_or(|(_, last)| at >= last.after_millis(PROBE_EVERY_MS))
+    }
+
+    /// The nonce of a probe that the process `me` sends now.
+    pub(crate) fn nonce(&mut self, me: Boot, to: NodeId, now: Mono) -> Boot {
+        self.contacts.insert(to, (now, now));
+        Boot(mask(me) ^ (now.0 / 1000))
     }
 
     pub(crate) fn on_answer(
@@ -110,6 +128,7 @@ impl Probes {
         if sent.after_millis(1) <= self.valid_from || sent > now {
             return;
         }
+        self.contacts.entry(from).and_modify(|(_, last)| *last = now);
         let trip_ms = now.micros_since(sent) / 1000;
         let bounds = |wall| {
             let low = ClockBase::of(Now { mono: now, wall });

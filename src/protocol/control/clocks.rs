@@ -7,9 +7,10 @@
 //!
 //! Every hello and control message carries its sender's wall clock. Their delay is unknown, so they
 //! can confirm the local clock but not overrule it. Only [`Probes`] can, and none are sent while all
-//! clocks agree.
+//! clocks agree. A clock that seems behind may only have been delayed, so just its owner is probed. All
+//! members are probed once a clock provably differs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock_probes::{Interval, Probes, Reading};
 use super::cluster::Cluster;
@@ -62,11 +63,19 @@ struct Heard {
     clock: ClockBase,
 }
 
+/// How a member's clock compares with the local one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stance {
+    Agrees,
+    Differs,
+    /// A delay could explain the difference.
+    Unclear,
+}
+
 /// What the connected members say now.
 struct Poll {
-    /// How many of them disagree with the local clock.
-    dissenters: usize,
-    /// Whether a majority agrees with it.
+    stances: Vec<(NodeId, Stance)>,
+    /// Whether a majority agrees with the local clock.
     backs_local: bool,
     /// Bounds on the median clock, whatever the missing clocks show. It takes a majority's answers.
     median: Option<Interval>,
@@ -94,8 +103,10 @@ pub(crate) struct Clocks {
     is_inherited: bool,
     /// When the time was called into question, until the members have answered.
     doubted: Option<Mono>,
-    /// [`Poll::dissenters`] in the last comparison.
-    dissenters: usize,
+    /// The members whose clocks differed when that was last clear.
+    dissenters: BTreeSet<NodeId>,
+    /// The other members whose stance is unclear.
+    unclear: Vec<NodeId>,
     wants_probe: bool,
     /// How far the clocks of older builds were behind when last known, and until when that counts.
     lags_ms: BTreeMap<NodeId, (u64, Mono)>,
@@ -114,7 +125,8 @@ impl Clocks {
             may_be_tied: false,
             is_inherited: false,
             doubted: None,
-            dissenters: 0,
+            dissenters: BTreeSet::new(),
+            unclear: Vec::new(),
             wants_probe: false,
             lags_ms: BTreeMap::new(),
         }
@@ -164,17 +176,43 @@ impl Clocks {
             members.count = members.count.min(members.heard.len() + 2);
         }
         let clock = self.compare(env.now, &members);
-        if self.wants_probe
-            && members.connected().next().is_some()
-            && let Some(nonce) = self.probes.start(env.identity.boot, env.now.mono)
-        {
-            self.wants_probe = false;
-            for peer in members.connected() {
-                peers.send(env, peer.id, ControlMessage::Challenge(nonce));
-            }
-        }
+        self.probe(env, peers, &members);
         self.log_verdict(env);
         (clock != before).then_some(clock)
+    }
+
+    fn probe(&mut self, env: &mut Env, peers: &Peers, members: &Members) {
+        let (now, all) = (env.now.mono, || members.connected().map(|peer| peer.id).collect());
+        let round = self.wants_probe.then(|| self.probes.start_round(all(), now)).flatten();
+        self.wants_probe &= round.is_none();
+        let is_unchecked = |id: &NodeId| {
+            peers
+                .get(*id)
+                .and_then(|it| it.clock)
+                .is_some_and(|it| self.probes.is_unchecked(*id, it.at))
+        };
+        for id in
+            round.unwrap_or_else(|| self.unclear.iter().copied().filter(is_unchecked).collect())
+        {
+            let nonce = self.probes.nonce(env.identity.boot, id, now);
+            peers.send(env, id, ControlMessage::Challenge(nonce));
+        }
+    }
+
+    /// Updates the dissenters. Returns whether there is a new one.
+    fn note_stances(&mut self, poll: &Poll, members: &Members) -> bool {
+        self.dissenters.retain(|id| members.heard.iter().any(|peer| peer.id == *id));
+        self.unclear.clear();
+        let mut has_new = false;
+        for &(id, stance) in &poll.stances {
+            match stance {
+                Stance::Agrees => _ = self.dissenters.remove(&id),
+                Stance::Differs => has_new |= self.dissenters.insert(id),
+                Stance::Unclear if self.dissenters.contains(&id) => {}
+                Stance::Unclear => self.unclear.push(id),
+            }
+        }
+        has_new
     }
 
     fn compare(&mut self, now: Now, members: &Members) -> ExpiryClock {
@@ -200,13 +238,13 @@ impl Clocks {
             && (self.may_be_tied || are_all_connected && poll.is_complete);
 
         let Some(range) = self.range(local, members) else { return self.published };
-        let has_new_dissent = poll.dissenters > self.dissenters;
+        let has_new_dissent = self.note_stances(&poll, members);
         if has_new_dissent && self.time.is_none() {
             self.probes.hurry();
         }
-        self.dissenters = poll.dissenters;
+        let has_dissent = members.connected().any(|peer| self.dissenters.contains(&peer.id));
         self.wants_probe = range != Interval::at(local)
-            || poll.dissenters > 0 && (has_new_dissent || self.wants_probe || !poll.backs_local);
+            || has_dissent && (has_new_dissent || self.wants_probe || !poll.backs_local);
         self.publish(now, range, members, &poll)
     }
 
@@ -254,6 +292,10 @@ impl Clocks {
             None => Some(ClockFault::Unconfirmed),
             Some(_) if range.width_ms() <= width_ms_max => None,
             Some(_) if members.is_alone() => Some(ClockFault::Stepped),
+            // Slow answers have left the range wide, but no clock is known to differ.
+            Some(_) if self.dissenters.is_empty() && self.ahead.is_none() => {
+                Some(ClockFault::Unconfirmed)
+            }
             Some(_) => Some(ClockFault::Disputed),
         };
         let before = self.published.comparison().copied();
@@ -326,7 +368,9 @@ impl Poll {
     fn new(now: Now, members: &Members, probes: &Probes) -> Self {
         let (local, majority) = (ClockBase::of(now), majority(members.count));
         let answers = || members.connected().map(|peer| (peer, probes.reading(peer.id, now.mono)));
-        let agreeing = answers().filter(|(peer, answer)| peer.agrees(local, *answer)).count();
+        let stances: Vec<_> =
+            answers().map(|(peer, answer)| (peer.id, peer.stance(local, answer))).collect();
+        let agreeing = stances.iter().filter(|(_, stance)| *stance == Stance::Agrees).count();
         let own = members.includes_me.then(|| Interval::at(local));
         let clocks = answers().filter_map(|(_, answer)| Some(answer?.wall)).chain(own);
         let told = |level| {
@@ -334,7 +378,7 @@ impl Poll {
             answers.filter_map(|(_, answer)| answer?.cluster_time).max_by_key(|it| it.low)
         };
         Self {
-            dissenters: members.connected().count() - agreeing,
+            stances,
             backs_local: agreeing + usize::from(members.includes_me) >= majority,
             median: median(clocks, majority),
             told: told(None),
@@ -345,6 +389,18 @@ impl Poll {
 }
 
 impl Heard {
+    /// A delay makes a clock look slow, and never fast.
+    fn stance(&self, local: ClockBase, answer: Option<Reading>) -> Stance {
+        let is_ahead = self.clock > local.plus(TOLERANCE_MS);
+        if self.agrees(local, answer) {
+            Stance::Agrees
+        } else if is_ahead || answer.is_some_and(|it| it.wall.distance_ms(local) > TOLERANCE_MS) {
+            Stance::Differs
+        } else {
+            Stance::Unclear
+        }
+    }
+
     /// A probe corrects for the delay, but a later message may show that the clock has been stepped.
     fn agrees(&self, local: ClockBase, answer: Option<Reading>) -> bool {
         let trip_ms = answer.map_or(0, |it| it.wall.width_ms());

@@ -64,7 +64,13 @@ fn full_push() -> Push {
         records: Some(vec![peer("192.0.2.1:7401")]),
         founded: Some(Founded { placement: "first".into(), ids: vec![(name(), id)] }),
         admissions: Some(vec![admission()]),
-        promises: Some(vec![Promise { name: name(), id, round: 42, hash: 43, founders }]),
+        promises: Some(vec![Promise {
+            name: name(),
+            id,
+            round: 42,
+            hash: 43,
+            founders: founders.into(),
+        }]),
         trackers: Some(vec![Trackers {
             name: name(),
             id,

@@ -132,6 +132,8 @@ pub(crate) struct Roster<'a> {
     pub(crate) peers: &'a Peers,
     pub(crate) topology: &'a Topology,
     pub(crate) views: &'a Views,
+    /// This node's own.
+    pub(crate) incarnation: u16,
 }
 
 impl Roster<'_> {
@@ -172,7 +174,7 @@ impl Roster<'_> {
         let mut me = self.describe(&self.env.own_record());
         me.state = MemberState::Alive;
         me.since_ms = now.mono.micros_since(self.env.started_at) / 1000;
-        me.incarnation = self.views.incarnation_of(self.env.identity.id);
+        me.incarnation = self.incarnation;
         (me.reachable, me.me, me.clock_ahead_ms) = (true, true, Some(0));
         members.push(me);
         let expected: Vec<_> = match self.topology.cluster() {

@@ -436,9 +436,12 @@ fn other_members<'a>(
         .filter(|(_, id)| **id != env.identity.id)
         .map(|(name, id)| (name, peers.get(*id).filter(|peer| peer.is_connected())));
     let initial = if cluster.is_some() { &[][..] } else { &env.config.founders[..] };
-    let initial = initial.iter().filter(|name| **name != env.identity.name).map(|name| {
-        (name, peers.named(name).map(|(_, peer)| peer).find(|peer| peer.is_connected()))
-    });
+    let mut by_name = BTreeMap::new();
+    for (_, peer) in peers.iter().filter(|(_, peer)| cluster.is_none() && peer.is_connected()) {
+        by_name.entry(&peer.record.descriptor.name).or_insert(peer);
+    }
+    let initial = initial.iter().filter(|name| **name != env.identity.name);
+    let initial = initial.map(move |name| (name, by_name.get(name).copied()));
     members.chain(initial)
 }
 

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use rand::seq::IndexedRandom;
+
 use super::acceptor::Acceptor;
 use super::paxos::{ADMISSION_PREFIX, Bid, Progress};
 use crate::protocol::control::cluster::{Cluster, Standing};
@@ -36,6 +38,8 @@ const ROUND_MICROS: u64 = 8_000_000;
 const DEFER_MICROS: u64 = 1_500_000;
 /// How long a member's objection counts.
 const OBJECTION_MICROS: u64 = 10_000_000;
+/// A node that learns of an admission forwards it to this many random peers.
+const FORWARDED_TO: usize = 3;
 /// A rolled-back disk that votes for its predecessor starts its ballots here. No other proposer
 /// counts this far, so peers can tell it from an empty disk. To older builds it is a normal ballot.
 const STAND_IN_ROUND: u64 = 1 << 32;
@@ -60,6 +64,8 @@ pub(crate) struct Admissions {
     deferred_at: Option<Mono>,
     /// The instance that was last logged as delaying a placement version.
     logged_delay: Option<u64>,
+    /// The last instance that this proposer has decided.
+    decided: Option<u64>,
     writing: bool,
 }
 
@@ -381,7 +387,7 @@ impl Admissions {
                 self.request(env, peers, topology, &self.claim(topology, ballot, value, true));
             }
             Progress::Chosen(value) => {
-                self.round = None;
+                (self.round, self.decided) = (None, Some(value.number));
                 self.store(env, vec![value]);
             }
         }
@@ -441,6 +447,24 @@ impl Admissions {
                 admissions.iter().map(|it| put(key(it.number), |out| it.encode(out))).collect();
             env.persist(changes, Pending::Admissions(admissions));
         }
+    }
+
+    /// The peers that get the log from this node now that it has these admissions. Their proposer tells
+    /// everyone. The others tell a few, in case it cannot, and the nodes that they are about to evict.
+    pub(crate) fn recipients(
+        &self,
+        env: &mut Env,
+        peers: &Peers,
+        new: &[Admission],
+    ) -> Vec<NodeId> {
+        let connected = peers.connected();
+        if new.iter().any(|it| Some(it.number) == self.decided) {
+            return connected;
+        }
+        let is_named = |id: &NodeId| new.iter().any(|it| [it.id, it.predecessor].contains(id));
+        let (mut named, others): (Vec<_>, Vec<_>) = connected.into_iter().partition(is_named);
+        named.extend(others.sample(&mut env.rng, FORWARDED_TO));
+        named
     }
 
     pub(crate) fn on_durable(&mut self) {

@@ -151,6 +151,16 @@ fn messages_that_were_delayed_by_a_pause_do_not_change_a_ttl() {
 }
 
 #[test]
+fn slow_answers_start_no_round_of_probes_and_no_dispute() {
+    let mut running = Node { delay_ms: 3_000, ..Node::running(5) };
+    running.range(5, 0, &[0; 4]);
+    assert!(!running.clocks.wants_probe);
+    let mut starting = Node { delay_ms: 3_000, ..Node::starting(5) };
+    starting.range(5, 0, &[0; 4]);
+    assert_eq!(starting.clocks.expiry_clock().fault(), Some(ClockFault::Unconfirmed));
+}
+
+#[test]
 fn two_cluster_times_may_both_be_right_until_a_majority_decides() {
     let mut node = Node { are_peers_sure: true, ..Node::running(3) };
     assert_eq!([node.range(1, 0, &[90]), node.range(2, 0, &[90, 0])], [(0, 90), (0, 0)]);

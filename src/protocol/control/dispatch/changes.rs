@@ -75,10 +75,11 @@ impl Control {
         self.topology.install(&mut self.env, cluster.clone(), StoredRing::default());
         self.check_standing();
         self.refresh_view();
-        self.peers.broadcast(
-            &mut self.env,
-            &Push { founded: Some(cluster.record.clone()), ..Push::default() },
-        );
+        // Initial members compute the record from the promises, or else get it in an exchange.
+        for id in self.peers.connected().into_iter().filter(|id| !cluster.is_voter(*id)) {
+            let founded = Some(cluster.record.clone());
+            self.peers.push(&mut self.env, id, Push { founded, ..Push::default() });
+        }
         disconnect_misnamed(&mut self.env, &mut self.peers, &cluster);
     }
 
@@ -91,14 +92,16 @@ impl Control {
     fn on_admitted(&mut self, admitted: Vec<Admission>) {
         let Self { env, peers, topology, .. } = self;
         self.admissions.on_durable();
+        let recipients = self.admissions.recipients(env, peers, &admitted);
         for admission in admitted {
             if topology.admit(env, &admission) {
                 self.discovery.save_later(admission.name);
             }
         }
-        // A fenced node that is still connected gets the log too, before it is evicted.
-        let admissions = topology.cluster().map(|cluster| cluster.admissions.clone());
-        peers.broadcast(env, &Push { admissions, ..Push::default() });
+        for id in recipients {
+            let admissions = topology.cluster().map(|cluster| cluster.admissions.clone());
+            peers.push(env, id, Push { admissions, ..Push::default() });
+        }
         if !self.recovery.fencing.enforce(env, topology) {
             self.admissions.resume(env, topology);
             self.refresh_view();

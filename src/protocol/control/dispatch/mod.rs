@@ -10,6 +10,7 @@ use super::admission::proposer::Admissions;
 use super::bootstrap::Bootstrap;
 use super::clocks::Clocks;
 use super::connections::discovery::Discovery;
+use super::connections::link_check::LinkCheck;
 use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
@@ -21,6 +22,7 @@ use super::topology::planner::Planner;
 use super::topology::state::Topology;
 use super::topology::view::{LocalState, ViewPublisher};
 use super::upgrade::Upgrade;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::Conditions;
 use crate::types::Now;
 
@@ -31,6 +33,7 @@ pub struct Control {
     pub(super) topology: Topology,
     pub(super) upgrade: Upgrade,
     discovery: Discovery,
+    link_check: LinkCheck,
     detector: FailureDetector,
     clocks: Clocks,
     bootstrap: Bootstrap,
@@ -95,6 +98,7 @@ impl Control {
                 Timer::Propose => self.on_propose_timer(),
                 Timer::Exchange => self.on_exchange_timer(),
                 Timer::Notes => self.write_notes(),
+                Timer::Confirm => {}
             }
             self.detector.flush(&mut self.env, &mut self.peers);
         }
@@ -143,6 +147,10 @@ impl Control {
         self.upgrade.advance(&mut self.env, &self.peers, self.topology.cluster());
         self.advance_bootstrap();
         self.advance_ring();
+        // Older builds take a member that a view omits for unknown, and not for healthy.
+        let has_older_builds =
+            self.env.cluster_id.is_some() && self.upgrade.level() < FeatureLevel::SCALE;
+        self.detector.list_healthy_members(has_older_builds);
         self.detector.update_peers(&mut self.env, &mut self.peers);
         self.compare_clocks();
         self.expire_consent();

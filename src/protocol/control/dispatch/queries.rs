@@ -174,6 +174,12 @@ impl Control {
 
     fn roster(&self) -> Roster<'_> {
         let Self { env, peers, topology, detector, .. } = self;
-        Roster { env, peers, topology, views: detector.views() }
+        Roster {
+            env,
+            peers,
+            topology,
+            views: detector.views(),
+            incarnation: detector.swim().incarnation,
+        }
     }
 }

@@ -55,6 +55,10 @@ impl FailureDetector {
         &self.views
     }
 
+    pub(crate) fn list_healthy_members(&mut self, is_needed: bool) {
+        self.views.lists_healthy = is_needed;
+    }
+
     pub(crate) fn on_views(&mut self, peers: &Peers, views: Vec<NodeView>, now: Mono) {
         for view in views {
             let is_known = peers.get(view.version.observer).is_some();
@@ -209,7 +213,13 @@ impl FailureDetector {
             peers.observe(env, id, GossipState { state, incarnation, epoch, since: env.now.mono });
             Sight { id, state, incarnation, epoch, reachable: peers.is_reachable(id) }
         };
-        self.views.see(self.swim.members().into_iter().map(observe).collect());
+        let mut sights: Vec<Sight> = self.swim.members().into_iter().map(observe).collect();
+        for (id, _) in peers.iter().filter(|(_, peer)| peer.sight.is_none()) {
+            let state = MemberState::Unknown;
+            sights.push(Sight { id, state, incarnation: 0, epoch: 0, reachable: false });
+        }
+        sights.sort_by_key(|sight| sight.id);
+        self.views.see(sights);
     }
 
     fn find(&self, id: NodeId) -> Option<Sighting> {

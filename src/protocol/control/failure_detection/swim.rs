@@ -113,9 +113,13 @@ impl Codec<GossipId> for BoundedCodec {
     }
 }
 
+fn header(payload: &[u8]) -> Option<foca::Header<GossipId>> {
+    PostcardCodec.decode_header(payload).ok()
+}
+
 /// The sender of a message that says that its receiver is held for dead.
 fn told_dead(payload: &[u8]) -> Option<GossipId> {
-    let header: foca::Header<GossipId> = PostcardCodec.decode_header(payload).ok()?;
+    let header = header(payload)?;
     (header.message == foca::Message::TurnUndead).then_some(header.src)
 }
 
@@ -145,6 +149,8 @@ pub(crate) struct Swim {
     left: bool,
     /// Who said, in the datagram that is being handled, that this node is dead.
     told_dead_by: Option<GossipId>,
+    /// This node's incarnation, which foca shows only in the messages that it sends.
+    pub(crate) incarnation: u16,
     /// Messages that foca could not use.
     pub(crate) refused: u64,
 }
@@ -159,6 +165,7 @@ impl Swim {
             members_tuned_for: 3,
             left: false,
             told_dead_by: None,
+            incarnation: 0,
             refused: 0,
         }
     }
@@ -283,6 +290,7 @@ impl Swim {
         let mut wishes = Vec::new();
         let told_dead_by = self.told_dead_by.take();
         while let Some((to, payload)) = self.runtime.to_send() {
+            self.incarnation = header(&payload).map_or(self.incarnation, |it| it.src_incarnation);
             let is_echo = told_dead_by.is_some_and(|by| by.id == to.id);
             if !is_echo || told_dead(&payload).is_none() {
                 wishes.push(Wish::Send(to, payload));

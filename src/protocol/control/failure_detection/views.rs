@@ -2,8 +2,11 @@
 //!
 //! A node's view is numbered: the number rises when what it sees changes. Nodes compare a hash
 //! of all numbers, then the numbers, then send what is newer.
+//!
+//! From feature level 5, a view omits the members that are alive and reachable. Its size then follows
+//! the number of faults, and not that of the members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +21,9 @@ const VIEWS_MAX: usize = 1024;
 /// This node's view and the last heard view of every other.
 pub(crate) struct Views {
     mine: NodeView,
+    /// What this node sees, including what its view omits. Sorted by ID.
+    sights: Vec<Sight>,
+    pub(crate) lists_healthy: bool,
     others: BTreeMap<NodeId, HeardView>,
 }
 
@@ -56,11 +62,19 @@ pub struct Says {
 impl Views {
     pub(crate) fn new(observer: NodeId, generation: Generation) -> Self {
         let version = ViewVersion { observer, generation, count: 0 };
-        Self { mine: NodeView { version, entries: Vec::new() }, others: BTreeMap::new() }
+        let mine = NodeView { version, entries: Vec::new() };
+        Self { mine, sights: Vec::new(), lists_healthy: true, others: BTreeMap::new() }
     }
 
     /// What this node sees now.
-    pub(crate) fn see(&mut self, entries: Vec<Sight>) {
+    pub(crate) fn see(&mut self, sights: Vec<Sight>) {
+        let is_listed = |it: &&Sight| match it.state {
+            MemberState::Alive => self.lists_healthy || !it.reachable,
+            MemberState::Unknown => !self.lists_healthy,
+            MemberState::Suspect | MemberState::Down => true,
+        };
+        let entries: Vec<Sight> = sights.iter().filter(is_listed).copied().collect();
+        self.sights = sights;
         if self.mine.entries != entries {
             self.mine.entries = entries;
             self.mine.version.count += 1;
@@ -100,32 +114,19 @@ impl Views {
     /// Views that are newer here than by `versions`.
     pub(crate) fn newer_than(&self, versions: &[ViewVersion]) -> Vec<NodeView> {
         let all = self.others.values().map(|held| &held.view).chain([&self.mine]);
-        let newer = |view: &&NodeView| {
-            let theirs = versions.iter().find(|v| v.observer == view.version.observer);
-            theirs.is_none_or(|&theirs| is_newer(view.version, theirs))
-        };
-        all.filter(newer).cloned().collect()
+        all.filter(|view| is_news(view.version, versions)).cloned().collect()
     }
 
     /// Whether `versions` names a view that is newer than ours, or that we lack.
     pub(crate) fn lacks(&self, versions: &[ViewVersion]) -> bool {
         let mine = self.versions();
-        versions.iter().any(|&theirs| {
-            let held = mine.iter().find(|v| v.observer == theirs.observer);
-            held.is_none_or(|&held| is_newer(theirs, held))
-        })
+        versions.iter().any(|&theirs| is_news(theirs, &mine))
     }
 
     /// The highest epoch that anybody saw of `id`.
     pub(crate) fn epoch_of(&self, id: NodeId) -> u64 {
         let entries = self.others.values().flat_map(|held| &held.view.entries);
         entries.filter(|sight| sight.id == id).map(|sight| sight.epoch).max().unwrap_or(0)
-    }
-
-    /// The highest incarnation that anybody saw of `id`.
-    pub(crate) fn incarnation_of(&self, id: NodeId) -> u16 {
-        let entries = self.others.values().flat_map(|held| &held.view.entries);
-        entries.filter(|sight| sight.id == id).map(|sight| sight.incarnation).max().unwrap_or(0)
     }
 
     /// Every member on which two nodes differ. A node that is itself `gone` has no say.
@@ -135,20 +136,23 @@ impl Views {
         name: impl Fn(NodeId) -> String,
         gone: impl Fn(NodeId) -> bool,
     ) -> Vec<Difference> {
-        let mut by_member: BTreeMap<NodeId, Vec<(Sight, NodeId, u64)>> = BTreeMap::new();
         let others = self.others.values().map(|held| (&held.view, now.micros_since(held.heard)));
-        for (view, age) in others.chain([(&self.mine, 0)]) {
-            let observer = view.version.observer;
-            for &sight in view.entries.iter().filter(|sight| sight.id != observer) {
-                if !gone(observer) {
-                    by_member.entry(sight.id).or_default().push((sight, observer, age / 1000));
-                }
-            }
-        }
+        let views: Vec<_> = others
+            .chain([(&self.mine, 0)])
+            .filter(|(view, _)| !gone(view.version.observer))
+            .collect();
+        let listed: BTreeSet<NodeId> =
+            views.iter().flat_map(|(view, _)| &view.entries).map(|sight| sight.id).collect();
+        let says = |id| -> Vec<(Sight, NodeId, u64)> {
+            let say = |&(view, age): &(&NodeView, u64)| {
+                Some((self.sight_in(view, id)?, view.version.observer, age / 1000))
+            };
+            views.iter().filter_map(say).collect()
+        };
+        let mut by_member: BTreeMap<_, _> = listed.into_iter().map(|id| (id, says(id))).collect();
         let differ = |says: &Vec<(Sight, NodeId, u64)>| {
-            let first = says[0].0;
-            let same = |s: &Sight| (s.state, s.reachable) == (first.state, first.reachable);
-            !says.iter().all(|(sight, ..)| same(sight))
+            let state = |(sight, ..): &(Sight, NodeId, u64)| (sight.state, sight.reachable);
+            says.iter().any(|say| state(say) != state(&says[0]))
         };
         by_member.retain(|_, says| differ(says));
         let say = |(sight, observer, age_ms): (Sight, NodeId, u64)| Says {
@@ -167,6 +171,24 @@ impl Views {
             })
             .collect()
     }
+
+    /// What a view says of a member, if its observer knows that member.
+    fn sight_in(&self, view: &NodeView, id: NodeId) -> Option<Sight> {
+        let find = |all: &[Sight]| all.binary_search_by_key(&id, |it| it.id).ok().map(|at| all[at]);
+        let healthy = || {
+            let (incarnation, epoch) =
+                find(&self.sights).map_or((0, 0), |it| (it.incarnation, it.epoch));
+            Sight { id, state: MemberState::Alive, incarnation, epoch, reachable: true }
+        };
+        let sight = find(&view.entries).or_else(|| (!self.lists_healthy).then(healthy));
+        sight.filter(|it| it.state != MemberState::Unknown && id != view.version.observer)
+    }
+}
+
+/// Whether `known`, which is sorted by observer, lacks this version.
+fn is_news(version: ViewVersion, known: &[ViewVersion]) -> bool {
+    let at = known.binary_search_by_key(&version.observer, |it| it.observer).ok();
+    at.is_none_or(|at| is_newer(version, known[at]))
 }
 
 fn is_newer(a: ViewVersion, b: ViewVersion) -> bool {

@@ -59,7 +59,12 @@ impl Sections<'_> {
             }
             // A non-member may have an older log or another bootstrap record.
             Some(cluster) => Push { placements, ..cluster.to_push() },
-            None => Push { promises: Some(self.promises), ..Push::default() },
+            // Each promise lists all initial members, so the others are left to their own authors.
+            None => {
+                let is_own = |it: &Promise| it.id == self.own_record.descriptor.id;
+                let promises = self.promises.into_iter().filter(is_own).collect();
+                Push { promises: Some(promises), ..Push::default() }
+            }
         }
     }
 

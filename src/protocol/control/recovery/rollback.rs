@@ -8,23 +8,31 @@ use super::marks::Marks;
 use super::starts::Starts;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
-use crate::protocol::control::env::Env;
+use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::ControlEffect;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::messages::{ControlMessage, Mark};
 use crate::protocol::step::Change;
-use crate::types::{CommitNumber, NodeId};
+use crate::types::{CommitNumber, Mono, NodeId};
+
+/// Up to this many members ping each other all the time, so any majority knows of a node's last commits.
+const ALL_INFORMED_MAX: usize = 5;
+/// In a larger cluster, only a few peers may know. A node then waits this long for those outside the
+/// first majority.
+const STRAGGLERS_MS: u64 = 1_000;
 
 pub(crate) struct RollbackDetector {
     marks: Marks,
     starts: Starts,
     /// The operator's consent has taken the place of a majority: see [`super::lost_majority`].
     resumed: bool,
+    /// When the wait for the remaining members ends.
+    stragglers_until: Option<Mono>,
 }
 
 impl RollbackDetector {
     pub(crate) fn new(marks: Marks, starts: Starts) -> Self {
-        Self { marks, starts, resumed: false }
+        Self { marks, starts, resumed: false, stragglers_until: None }
     }
 
     pub(crate) fn marks(&self) -> &Marks {
@@ -107,13 +115,22 @@ impl RollbackDetector {
         let members = cluster.ids.values().copied();
         let confirmed = env.conditions().confirmed
             || self.resumed
-            || self.marks.confirm(env.identity.id, members.clone());
+            || self.marks.confirm(env.identity.id, members.clone())
+                && !self.awaits_stragglers(env, cluster);
         if confirmed
             && let Some(change) = self.marks.note_confirmed(env.identity.generation, members)
         {
             env.emit(ControlEffect::Note(vec![change]));
         }
         confirmed
+    }
+
+    fn awaits_stragglers(&mut self, env: &mut Env, cluster: &Cluster) -> bool {
+        let is_silent = |id: NodeId| id != env.identity.id && !self.marks.has_answered(id);
+        let may_know = cluster.ids.len() > ALL_INFORMED_MAX
+            && self.marks.known().any(|id| is_silent(id) && cluster.is_voter(id));
+        let start = || env.arm_jittered(STRAGGLERS_MS, 0, Timer::Confirm);
+        may_know && *self.stragglers_until.get_or_insert_with(start) > env.now.mono
     }
 }
 

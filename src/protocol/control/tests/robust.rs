@@ -52,7 +52,7 @@ prop_compose! {
         name in node_name(), id: u128, round: u64, hash: u64,
         founders in proptest::collection::vec(descriptor(), 0..4),
     ) -> Promise {
-        Promise { name, id: NodeId(id), round, hash, founders }
+        Promise { name, id: NodeId(id), round, hash, founders: founders.into() }
     }
 }
 

@@ -22,6 +22,7 @@
 //! Every decoder takes arbitrary bytes; every list is bounded.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -173,8 +174,8 @@ pub(crate) struct Promise {
     pub(crate) round: u64,
     /// The hash of the first placement version.
     pub(crate) hash: u64,
-    /// Sorted by name.
-    pub(crate) founders: Vec<Descriptor>,
+    /// Sorted by name. Promises that agree share one list.
+    pub(crate) founders: Arc<[Descriptor]>,
 }
 
 /// What every member learns of the founding.
@@ -388,7 +389,7 @@ impl Promise {
             id: NodeId(r.u128()?),
             round: r.u64()?,
             hash: r.u64()?,
-            founders: decode_list(r, 20, decode_descriptor)?,
+            founders: decode_list(r, 20, decode_descriptor)?.into(),
         })
     }
 }

@@ -1,0 +1,38 @@
+//! Tests all links once the periodic exchange has found one that does not answer.
+//!
+//! The transport closes a stream only if a message goes unanswered. A node that is cut off would
+//! otherwise need one exchange for each peer to notice it.
+
+use super::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::wire::messages::ControlMessage;
+use crate::types::{Mono, NodeId};
+
+/// The pause after a check, for each peer. Checks therefore cost at most four messages a second.
+const PAUSE_PER_PEER_MS: u64 = 250;
+
+#[derive(Default)]
+pub(crate) struct LinkCheck {
+    /// The partner of the last exchange, and when that began.
+    last_exchange: Option<(NodeId, Mono)>,
+    paused_until: Mono,
+}
+
+impl LinkCheck {
+    /// A new exchange begins. If the last one had no answer, this challenges every peer that has been
+    /// just as silent.
+    pub(crate) fn on_exchange(&mut self, env: &mut Env, peers: &Peers, partner: NodeId) {
+        let now = env.now.mono;
+        let Some((last, began)) = self.last_exchange.replace((partner, now)) else { return };
+        let is_silent = |id: &NodeId| {
+            peers.get(*id).is_some_and(|it| it.is_connected() && it.last_message < Some(began))
+        };
+        if is_silent(&last) && now >= self.paused_until {
+            let silent: Vec<NodeId> = peers.connected().into_iter().filter(is_silent).collect();
+            self.paused_until = now.after_millis(PAUSE_PER_PEER_MS * silent.len() as u64);
+            for id in silent {
+                peers.send(env, id, ControlMessage::Challenge(env.identity.boot));
+            }
+        }
+    }
+}
