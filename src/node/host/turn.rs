@@ -340,6 +340,11 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                     self.host.post(index, WorkerInput::SlowNodes(nodes.clone()));
                 }
             }
+            WorkerEffect::RegistersInUse => {
+                for index in 0..self.host.workers.len() {
+                    self.host.post(index, WorkerInput::RegistersInUse);
+                }
+            }
             WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),
         }
     }

@@ -101,6 +101,7 @@ fn released_input(input: WorkerInput, refusals: &mut Vec<WorkerEffect>) -> Optio
         | WorkerInput::DiskFull(_)
         | WorkerInput::Ran(..)
         | WorkerInput::Activity(_)
+        | WorkerInput::RegistersInUse
         | WorkerInput::SlowNodes(_) => return None,
     ))
 }
@@ -148,6 +149,7 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
         | WorkerEffect::Run(..)
         | WorkerEffect::Oversized(..)
         | WorkerEffect::Activity(_)
+        | WorkerEffect::RegistersInUse
         | WorkerEffect::SlowNodes(_) => return,
     );
     out.push(effect);

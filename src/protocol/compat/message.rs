@@ -131,6 +131,7 @@ impl DataMessage {
             PeerMessage::Search(call, SearchAsk::Snapshot) => Self::Sync(call, SyncAsk::Leaves),
             PeerMessage::Search(..) | PeerMessage::SearchReply(..) |
             PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
+            PeerMessage::OpenSessions(_) | PeerMessage::Sessions(_) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |
             PeerMessage::Register(_) | PeerMessage::Heartbeat(_) | PeerMessage::Oversized(..) => return None,
         ))

@@ -32,6 +32,7 @@ mod register;
 mod round;
 mod scan;
 mod search;
+mod sessions;
 mod sync;
 mod wire;
 
@@ -39,7 +40,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub(crate) use self::heartbeat::{Heartbeat, Pong};
+pub(crate) use self::heartbeat::{Gossip, Heartbeat, Pong, Report};
 pub(crate) use self::packet::{Body, Header, Packet};
 pub(crate) use self::peer::{Offer, OfferAnswer, PeerMessage};
 pub(crate) use self::register::{
@@ -48,6 +49,7 @@ pub(crate) use self::register::{
 pub use self::round::{Reached, RoundMessage};
 pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub(crate) use self::search::{Cursor, KeyList, SearchAnswer, SearchAsk};
+pub(crate) use self::sessions::{Lanes, OpenSessions, Sessions};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;
 pub use super::compat::{DataMessage, Envelope, Message};

@@ -2,6 +2,7 @@
 
 use super::heartbeat::Heartbeat;
 use super::register::RegisterMessage;
+use super::sessions::{OpenSessions, Sessions};
 use super::{
     CallId, OpenSession, Pass, PassAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
     RoundMessage, ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, SyncAnswer, SyncAsk,
@@ -36,6 +37,9 @@ pub enum PeerMessage {
     // Forwarding.
     OpenSession(OpenSession),
     Session(Session),
+    /// Sent from feature level 5.
+    OpenSessions(OpenSessions),
+    Sessions(Box<Sessions>),
     Pass(Box<Pass>),
     PassReply(CallId, PassAnswer),
 

@@ -7,6 +7,7 @@ use super::fields::{
 use super::heartbeat::Heartbeat;
 use super::register::{FIRST_TAG, RegisterMessage};
 use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
+use super::sessions::{OpenSessions, Sessions};
 use super::{
     CallId, Known, Offer, OfferAnswer, OpenSession, PartialRecord, PartialSibling, Pass,
     PassAnswer, PeerMessage, ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer,
@@ -61,6 +62,8 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             out.put_u64_le(session.nonce);
             out.put_u64_le(session.now.0);
         }
+        PeerMessage::OpenSessions(open) => open.encode(out),
+        PeerMessage::Sessions(sessions) => sessions.encode(out),
         PeerMessage::Pass(pass) => encode_pass(7, pass, out),
         PeerMessage::TwoZonePass(pass) => encode_pass(45, pass, out),
         PeerMessage::ZoneFailure(call, why, it) => encode_zone_failure(*call, *why, it, out),
@@ -122,7 +125,11 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         20 => PeerMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
         21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
         22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
-        Heartbeat::TAG => PeerMessage::Heartbeat(Heartbeat::decode(r)?),
+        Heartbeat::TAG | Heartbeat::GOSSIP_TAG => {
+            PeerMessage::Heartbeat(Heartbeat::decode(tag, r)?)
+        }
+        OpenSessions::TAG => PeerMessage::OpenSessions(OpenSessions::decode(r)?),
+        Sessions::TAG => PeerMessage::Sessions(Box::new(Sessions::decode(r)?)),
         43 => PeerMessage::Limited(Allowance(r.u32()?), decode_limited(r)?.into()),
         44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
         45 => PeerMessage::TwoZonePass(Box::new(decode_pass(r)?)),

@@ -42,6 +42,8 @@ pub struct Sender {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Activity {
     pub has_clients: bool,
+    /// Whether all members should keep their registers warm.
+    pub announces_registers: bool,
     /// The longest wait for a commit, if there was one.
     pub commit_micros: Option<u64>,
     /// The longest wait for a point read.
@@ -104,6 +106,8 @@ pub enum WorkerInput {
     Activity(Activity),
     /// From [`WorkerEffect::SlowNodes`].
     SlowNodes(Vec<NodeId>),
+    /// From [`WorkerEffect::RegistersInUse`].
+    RegistersInUse,
     /// A timer may be due.
     Tick,
 }
@@ -156,6 +160,8 @@ pub enum WorkerEffect {
     Activity(Activity),
     /// Tell every worker, and the operator, that just these nodes are slow now.
     SlowNodes(Vec<NodeId>),
+    /// Tell every worker that some member has register requests and a distant peer.
+    RegistersInUse,
     /// Log an event.
     Event(WorkerEvent),
 }

@@ -317,7 +317,9 @@ impl Cluster {
             | WorkerEffect::ZoneFailure(..) => {
                 unreachable!("the simulator tests registers and zones")
             }
-            WorkerEffect::Activity(_) | WorkerEffect::SlowNodes(_) => {}
+            WorkerEffect::Activity(_)
+            | WorkerEffect::SlowNodes(_)
+            | WorkerEffect::RegistersInUse => {}
             WorkerEffect::Event(event) => self.events.push((node, event)),
             WorkerEffect::ScanReply(_, page) => self.pages.push(page),
             WorkerEffect::ProbeReply(_, empty) => self.probes.push(empty),

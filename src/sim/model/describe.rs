@@ -155,6 +155,8 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("WriteReply refused: {why:?}, call {}", call.0)
         }
         PeerMessage::OpenSession(_) => "OpenSession".into(),
+        PeerMessage::OpenSessions(_) => "OpenSessions".into(),
+        PeerMessage::Sessions(sessions) => format!("{} Sessions", sessions.issued.len()),
         PeerMessage::Session(session) => format!("Session {:04x}", session.nonce & 0xffff),
         PeerMessage::Pass(pass) | PeerMessage::TwoZonePass(pass) => format!(
             "Pass {} {} {:?}, session {:04x} sequence {}, call {}",

@@ -19,7 +19,10 @@ fn one_request_warms_every_partition_and_then_all_is_idle() {
     let mut s = warm_cluster();
     s.run(60_000);
     s.world.tap = Some(Box::new(|_, _, message| {
-        let is_work = matches!(message, PeerMessage::Register(_) | PeerMessage::OpenSession(_));
+        let is_work = matches!(
+            message,
+            PeerMessage::Register(_) | PeerMessage::OpenSession(_) | PeerMessage::OpenSessions(_)
+        );
         assert!(!is_work, "{message:?}");
         Tap::Pass
     }));

@@ -339,6 +339,7 @@ impl World {
             }
             WorkerEffect::Activity(activity) => self.feed(at, 0, WorkerInput::Activity(activity)),
             WorkerEffect::SlowNodes(nodes) => self.find_slow(at, nodes),
+            WorkerEffect::RegistersInUse => self.feed_all(at, &WorkerInput::RegistersInUse),
             WorkerEffect::Event(event) => {
                 match event {
                     WorkerEvent::RoundOver(..) => self.counts.rounds += 1,

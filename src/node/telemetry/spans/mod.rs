@@ -403,6 +403,8 @@ fn part(message: &PeerMessage) -> Part {
         }
         PeerMessage::OpenSession(_)
         | PeerMessage::Session(_)
+        | PeerMessage::OpenSessions(_)
+        | PeerMessage::Sessions(_)
         | PeerMessage::Scan(_)
         | PeerMessage::ScanReply(..)
         | PeerMessage::FilteredScan(..)

@@ -171,9 +171,22 @@ impl Forwarder {
         open: OpenSession,
         cx: &mut Context,
     ) {
-        let nonce = self.inbound.issue((from, partition.lane()), open.boot, || cx.env.random());
-        let session = Session { boot: open.boot, nonce, now: cx.env.now.mono };
+        let session = self.issue_session((from, partition.lane()), open, &mut cx.env);
         cx.env.send(from, partition, None, PeerMessage::Session(session));
+    }
+
+    pub fn issue_session(
+        &mut self,
+        link: (NodeId, u16),
+        open: OpenSession,
+        env: &mut Env,
+    ) -> Session {
+        let nonce = self.inbound.issue(link, open.boot, || env.random());
+        Session { boot: open.boot, nonce, now: env.now.mono }
+    }
+
+    pub fn outbound(&mut self) -> &mut OutboundSessions {
+        &mut self.outbound
     }
 
     /// A peer forwards a write to this node.
@@ -419,8 +432,7 @@ impl Forwarder {
             }
             Permit::Queued => {}
             Permit::SessionNeeded => {
-                let open = OpenSession { boot: cx.env.config.boot };
-                cx.env.send(to, partition, None, PeerMessage::OpenSession(open));
+                self.outbound.request(to, partition, &mut cx.env);
                 let due = now.after_micros(cx.env.config.tuning.replica_timeout);
                 cx.env.arm(due, Timer::ForwardSession(to, partition.lane()));
             }

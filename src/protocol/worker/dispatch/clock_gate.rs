@@ -105,7 +105,7 @@ fn needs_time(partition: Partition, message: &PeerMessage) -> bool {
         PeerMessage::ReadDigest(_)
         | PeerMessage::Offer(_)
         | PeerMessage::Register(RegisterMessage::Ask(..)) => true,
-        PeerMessage::OpenSession(_) => partition.holds_registers(),
+        PeerMessage::OpenSession(_) | PeerMessage::OpenSessions(_) => partition.holds_registers(),
         _ => false,
     }
 }

@@ -96,6 +96,8 @@ impl Worker {
             PeerMessage::Session(session) => {
                 forwarder.on_session(from, partition, session, coordinator, cx);
             }
+            PeerMessage::OpenSessions(open) => self.on_open_sessions(from, partition, open),
+            PeerMessage::Sessions(answer) => self.on_sessions(from, partition, *answer),
             PeerMessage::Pass(write) | PeerMessage::TwoZonePass(write) => {
                 let write = (*write, if is_two_zone { MinZones::Two } else { MinZones::One });
                 forwarder.on_forwarded_write(sender, partition, write, allowance, coordinator, cx);

@@ -4,6 +4,7 @@ mod clock_gate;
 mod messages;
 mod queries;
 mod records;
+mod sessions;
 mod startup;
 mod views;
 
@@ -192,6 +193,7 @@ impl Worker {
                 self.slow_nodes.monitor.on_activity(activity, &mut cx.env);
             }
             WorkerInput::SlowNodes(nodes) => cx.rpc.peers.set_slow(nodes, &cx.env),
+            WorkerInput::RegistersInUse => self.registers.on_in_use(cx),
             WorkerInput::Tick => {}
         }
     }

@@ -25,8 +25,9 @@ impl Contact {
     }
 
     pub fn is_in_doubt(&self, route: &Route, cx: &Context) -> bool {
-        let is_old = |at| cx.env.now.mono.micros_since(at) >= cx.env.config.tuning.replica_timeout;
-        let is_quiet = |node| is_old(cx.rpc.peers.last_heard(node));
-        is_old(self.last_win) && (self.was_cut_off || route.others().flatten().any(is_quiet))
+        let is_old =
+            cx.env.now.mono.micros_since(self.last_win) >= cx.env.config.tuning.replica_timeout;
+        let is_quiet = |node| cx.rpc.peers.may_be_cut_off(node, &cx.env);
+        is_old && (self.was_cut_off || route.others().flatten().any(is_quiet))
     }
 }

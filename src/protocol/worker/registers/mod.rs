@@ -38,8 +38,10 @@ pub use self::stats::RegisterStats;
 use self::warming::Warming;
 use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
 use super::interface::JobId;
+use super::services::OutboundSessions;
 use super::services::{Context, RecordId, Sender};
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::expiry::TimeRange;
 use crate::protocol::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
 };
@@ -85,7 +87,7 @@ impl Registers {
         message: RegisterMessage,
         cx: &mut Context,
     ) {
-        let Self { router, proposer, acceptor, accepts, warming } = self;
+        let Self { router, proposer, acceptor, accepts, .. } = self;
         match message {
             RegisterMessage::Forward(forward) => {
                 router.on_forward(sender, partition, forward, acceptor, proposer, cx);
@@ -100,16 +102,14 @@ impl Registers {
                 router.on_unknown_session(sender, call, uptime, proposer, cx);
             }
             RegisterMessage::Session(session, time) => {
-                cx.env.on_peer_time(Some(time));
-                router.check_lost_time(proposer, cx);
-                router.on_session(sender.from, partition.lane(), session, proposer, cx);
+                self.on_peer_time(time, cx);
+                return self.on_session(sender.from, partition, session, cx);
             }
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
             }
             RegisterMessage::InUse { wants_echo } => {
-                warming.on_announcement(&mut cx.env);
-                router.outbound.keep_warm(cx);
+                self.on_in_use(cx);
                 if wants_echo {
                     let echo = RegisterMessage::InUse { wants_echo: false };
                     cx.env.send_register(sender.from, partition, None, echo);
@@ -155,8 +155,7 @@ impl Registers {
         open: OpenSession,
         cx: &mut Context,
     ) {
-        self.router.check_lost_time(&mut self.proposer, cx);
-        let session = self.router.inbound.issue((from, partition.lane()), open, &mut cx.env);
+        let session = self.issue_session((from, partition.lane()), open, cx);
         let answer = match (session, cx.env.time_for_peer()) {
             (Some(session), Some(time)) => {
                 PeerMessage::Register(RegisterMessage::Session(session, time))
@@ -165,6 +164,32 @@ impl Registers {
             (None, _) => PeerMessage::Register(RegisterMessage::SessionClosed),
         };
         cx.env.send(from, partition, None, answer);
+    }
+
+    /// Returns `None` if this node takes no requests now.
+    pub fn issue_session(
+        &mut self,
+        link: (NodeId, u16),
+        open: OpenSession,
+        cx: &mut Context,
+    ) -> Option<Session> {
+        self.router.check_lost_time(&mut self.proposer, cx);
+        self.router.inbound.issue(link, open, &mut cx.env)
+    }
+
+    pub fn outbound(&mut self) -> &mut OutboundSessions {
+        &mut self.router.outbound
+    }
+
+    pub fn on_peer_time(&mut self, time: TimeRange, cx: &mut Context) {
+        cx.env.on_peer_time(Some(time));
+        self.router.check_lost_time(&mut self.proposer, cx);
+    }
+
+    /// Some worker in the cluster has register requests and a distant peer.
+    pub fn on_in_use(&mut self, cx: &mut Context) {
+        self.warming.on_announcement(&mut cx.env);
+        self.router.outbound.keep_warm(cx);
     }
 
     pub fn on_session(

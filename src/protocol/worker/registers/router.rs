@@ -21,9 +21,7 @@ use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{
-    CallId, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
-};
+use crate::protocol::message::{CallId, Forward, RegisterMessage, Session};
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::{Reach, Ticket};
 use crate::protocol::worker::continuation::{OpId, Signal};
@@ -483,8 +481,7 @@ impl Router {
             }
             Permit::Queued => {}
             Permit::SessionNeeded => {
-                let open = OpenSession { boot: cx.env.config.boot };
-                cx.env.send(to, partition, None, PeerMessage::OpenSession(open));
+                self.outbound.request(to, partition, &mut cx.env);
             }
         }
     }

@@ -9,6 +9,7 @@ use super::proposer::Proposer;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::RegisterMessage;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
+use crate::protocol::worker::interface::{Activity, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env};
 use crate::types::{LANES, Mono, Partition};
 
@@ -91,8 +92,13 @@ impl Warming {
     }
 }
 
-/// Uses every lane, because peers may have any number of workers.
+/// The monitors spread the announcement by gossip. Below feature level 5 it goes to every lane of every
+/// peer, because peers may have any number of workers.
 fn announce(cx: &mut Context) {
+    if cx.env.has_level(FeatureLevel::SCALE) {
+        let activity = Activity { announces_registers: true, ..Activity::default() };
+        return cx.env.emit(WorkerEffect::Activity(activity));
+    }
     let Some(view) = cx.env.view().cloned() else { return };
     let mut wants_echo = true;
     for node in cx.rpc.peers.to_ask(view.ids.values().copied()) {

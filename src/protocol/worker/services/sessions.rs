@@ -7,14 +7,16 @@
 //!
 //! A session belongs to a peer and a lane, because a lane maps to one worker at each end.
 //!
-//! Opening a session costs a round trip. A worker with recent requests and a distant peer therefore
-//! keeps its sessions *warm*: it opens them all, and renews each halfway through its life.
+//! Opening a session costs a round trip. A worker that needs one therefore opens those of its other lanes
+//! too. While it has recent requests, it also keeps its sessions with distant peers *warm* by renewing them.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::context::Context;
-use super::peers::ping;
-use crate::protocol::message::{OpenSession, PeerMessage, Session};
+use super::env::Env;
+use super::peers::{DISTANT_WITNESSES, ping};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{Lanes, OpenSession, OpenSessions, PeerMessage, Session};
 use crate::protocol::worker::continuation::{OpId, Timer};
 use crate::types::{Boot, LANES, Mono, NodeId, Partition};
 
@@ -23,8 +25,11 @@ const SEEN_MAX: usize = 8192;
 /// How long a reading of the receiver's clock is trusted, in microseconds. After that the session
 /// is requested again, and the same session comes back with a new reading.
 const CLOCK_READING_TTL: u64 = 60_000_000;
-/// The same if deadlines allow for drift. The allowance grows with the age of the reading.
-const DRIFTING_READING_TTL: u64 = 10_000_000;
+/// The allowance for drift grows with the age of a reading. One that is older than this is used only if
+/// the allowance leaves a request half of its time.
+const FRESH_READING_TTL: u64 = 10_000_000;
+/// The time between two renewals with a peer, for each member, so that a worker sends about two a second.
+const RENEWAL_PER_MEMBER: u64 = 500_000;
 /// Two monotonic clocks differ in rate by at most one part in this many.
 const DRIFT_DIVISOR: u64 = 50;
 /// How long sessions are kept warm after a request, in milliseconds.
@@ -96,8 +101,10 @@ impl InboundSessions {
 #[derive(Debug, Default)]
 pub struct OutboundSessions {
     links: BTreeMap<Link, Outbound>,
-    /// When each unanswered renewal was sent. No write waits for one, so it needs no timeout.
-    renewals: BTreeMap<Link, Mono>,
+    /// When the last renewal was sent to each peer. No write waits for one, so it needs no timeout.
+    renewals: BTreeMap<NodeId, Mono>,
+    /// Counts the pings to distant peers, which go to each in turn.
+    pings: usize,
     warm_until: Mono,
     next_renewal: Mono,
     is_for_registers: bool,
@@ -116,7 +123,7 @@ pub enum Permit {
     Granted { session: u64, sequence: u64, deadline: Mono },
     /// It waits for a session that was already requested.
     Queued,
-    /// It waits for a session that the caller must request.
+    /// It waits for a session that the caller must [request](OutboundSessions::request).
     SessionNeeded,
 }
 
@@ -132,7 +139,7 @@ impl OutboundSessions {
         self.renew(cx);
     }
 
-    /// Requests the sessions that are missing or old, at most twice in a replica timeout.
+    /// Renews the sessions with distant peers that are due, at most twice in a replica timeout.
     pub fn renew(&mut self, cx: &mut Context) {
         let (now, peers) = (cx.env.now.mono, &cx.rpc.peers);
         if now < self.next_renewal || now >= self.warm_until {
@@ -141,37 +148,60 @@ impl OutboundSessions {
         self.next_renewal = now.after_micros(cx.env.config.tuning.replica_timeout / 2 + 1);
         let Some(view) = cx.env.view().filter(|_| peers.should_warm()).cloned() else { return };
         cx.env.arm(self.next_renewal, Timer::RenewSessions);
-        let lanes: Vec<Partition> = (0..LANES)
-            .map(Partition)
-            .map(|it| if self.is_for_registers { it.registers() } else { it })
-            .filter(|&it| cx.env.owns(it) && view.has_partition(it))
-            .collect();
-        for node in peers.to_ask(view.ids.values().copied()) {
-            for &partition in &lanes {
-                if self.start_renewal((node, partition.lane()), now) {
-                    let open = OpenSession { boot: cx.env.config.boot };
-                    cx.env.send(node, partition, None, PeerMessage::OpenSession(open));
-                }
-            }
-            // A proposer checks its term before a write if a replica has been quiet for a timeout.
-            if self.is_for_registers {
-                ping(node, &mut cx.env);
+        let (distant, near): (Vec<_>, Vec<_>) =
+            peers.to_ask(view.ids.values().copied()).partition(|&it| peers.should_warm_with(it));
+        distant.iter().for_each(|&node| self.renew_if_due(node, &mut cx.env));
+        // A proposer checks its term before a write if it may be cut off. That costs little if most
+        // quorums are near.
+        if self.is_for_registers && distant.len() >= near.len() {
+            for _ in 0..DISTANT_WITNESSES.min(distant.len()) {
+                self.pings += 1;
+                ping(distant[self.pings % distant.len()], &mut cx.env);
             }
         }
     }
 
+    /// Requests the session that a write waits for.
+    pub fn request(&mut self, node: NodeId, partition: Partition, env: &mut Env) {
+        let open = OpenSession { boot: env.config.boot };
+        env.send(node, partition, None, PeerMessage::OpenSession(open));
+        if env.has_level(FeatureLevel::SCALE) {
+            self.renew_if_due(node, env);
+        }
+    }
+
+    /// Requests the sessions of some lanes. Older builds need a message for each.
+    pub fn renew_lanes(&mut self, node: NodeId, lanes: Lanes, env: &mut Env) {
+        let mut partitions =
+            lanes.iter().map(|lane| lane_in(lane, self.is_for_registers)).peekable();
+        let (Some(&first), boot) = (partitions.peek(), env.config.boot) else { return };
+        if env.has_level(FeatureLevel::SCALE) {
+            env.send(node, first, None, PeerMessage::OpenSessions(OpenSessions { boot, lanes }));
+        } else {
+            let open = PeerMessage::OpenSession(OpenSession { boot });
+            partitions.for_each(|partition| env.send(node, partition, None, open.clone()));
+        }
+        self.renewals.insert(node, env.now.mono);
+    }
+
     /// Allocates a sequence number for a write, or queues the write until a session is open.
     pub fn acquire(&mut self, link: Link, op: OpId, deadline: Mono, now: Mono) -> Permit {
-        let ttl = self.ttl();
+        let drift = |received| {
+            if self.is_for_registers { deadline.micros_since(received) / DRIFT_DIVISOR } else { 0 }
+        };
+        let is_usable = |received| {
+            let is_exact = drift(received) <= deadline.micros_since(now) / 2;
+            now.micros_since(received)
+                < if is_exact { CLOCK_READING_TTL } else { FRESH_READING_TTL }
+        };
         match self.links.get_mut(&link) {
             Some(Outbound::Open { nonce, issued, received, last_sequence })
-                if now.micros_since(*received) < ttl =>
+                if is_usable(*received) =>
             {
                 // The receiver's clock read `issued` no later than ours read `received`, so it
                 // reaches the translated deadline no later than ours reaches the original.
-                let span = deadline.micros_since(*received);
-                let drift = if self.is_for_registers { span / DRIFT_DIVISOR } else { 0 };
-                let deadline = issued.after_micros(span - drift);
+                let deadline =
+                    issued.after_micros(deadline.micros_since(*received) - drift(*received));
                 *last_sequence += 1;
                 Permit::Granted { session: *nonce, sequence: *last_sequence, deadline }
             }
@@ -192,9 +222,9 @@ impl OutboundSessions {
         if session.boot != config.boot {
             return vec![];
         }
-        let renewed = self.renewals.get(&link).copied();
+        let renewed = self.renewals.get(&link.0).copied();
         // In the lane of pings, this may answer an earlier request.
-        if let Some(sent) = renewed.or(self.requested_at(link))
+        if let Some(sent) = self.requested_at(link).or(renewed)
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {
             cx.rpc.peers.latency_mut(link.0).on_round_trip(sent, now);
@@ -214,7 +244,6 @@ impl OutboundSessions {
 
     /// Forgets a session and returns the writes that waited for it.
     pub fn close(&mut self, link: Link) -> Vec<OpId> {
-        self.renewals.remove(&link);
         match self.links.remove(&link) {
             Some(Outbound::Requested { waiting, .. }) => waiting,
             Some(Outbound::Open { .. }) | None => vec![],
@@ -224,7 +253,7 @@ impl OutboundSessions {
     /// Makes the next write to `node` request its session again. Unless the peer has restarted, the same
     /// session comes back, so writes in flight are not affected.
     pub fn expire(&mut self, node: NodeId) {
-        self.renewals.retain(|link, _| link.0 != node);
+        self.renewals.remove(&node);
         self.links.retain(|link, it| link.0 != node || matches!(it, Outbound::Requested { .. }));
     }
 
@@ -249,24 +278,23 @@ impl OutboundSessions {
         links.filter(|link| self.requested_at(*link).is_some()).map(|(_, lane)| lane).collect()
     }
 
-    fn ttl(&self) -> u64 {
-        if self.is_for_registers { DRIFTING_READING_TTL } else { CLOCK_READING_TTL }
-    }
-
-    /// Returns whether a renewal must be sent. A lost one is repeated before the session expires.
-    fn start_renewal(&mut self, link: Link, now: Mono) -> bool {
-        let is_old = match self.links.get(&link) {
-            Some(Outbound::Open { received, .. }) => now.micros_since(*received) >= self.ttl() / 2,
-            Some(Outbound::Requested { .. }) => false,
-            None => true,
-        };
-        let is_lost = |sent: &Mono| now.micros_since(*sent) >= self.ttl() / 4;
-        let is_due = is_old && self.renewals.get(&link).is_none_or(is_lost);
-        if is_due {
-            self.renewals.insert(link, now);
+    fn renew_if_due(&mut self, node: NodeId, env: &mut Env) {
+        let Some(view) = env.view() else { return };
+        let interval = (view.ids.len() as u64 * RENEWAL_PER_MEMBER)
+            .clamp(FRESH_READING_TTL / 2, CLOCK_READING_TTL / 2);
+        if self.renewals.get(&node).is_none_or(|at| env.now.mono.micros_since(*at) >= interval) {
+            let is_own = |&lane: &u16| {
+                let partition = lane_in(lane, self.is_for_registers);
+                env.owns(partition) && view.has_partition(partition)
+            };
+            self.renew_lanes(node, (0..LANES).filter(is_own).collect(), env);
         }
-        is_due
     }
+}
+
+/// The partition to which the messages for a lane's sessions are addressed.
+pub fn lane_in(lane: u16, is_for_registers: bool) -> Partition {
+    if is_for_registers { Partition(lane).registers() } else { Partition(lane) }
 }
 
 #[cfg(test)]
@@ -291,16 +319,26 @@ mod tests {
         let write = |it: &mut OutboundSessions, now| it.acquire(LINK, OpId(1), at(99), at(now));
         let granted = |sequence| Permit::Granted { session: 7, sequence, deadline: at(99) };
         for (calls, sent, answered) in [(0, 0, 0), (1, 30, 35), (2, 45, 45)] {
-            assert!(sessions.start_renewal(LINK, at(sent)), "at {sent} s");
+            sessions.renewals.insert(LINK.0, at(sent));
             open(&mut sessions, session(sent), calls, at(answered));
-            assert!(!sessions.start_renewal(LINK, at(answered)), "at {answered} s");
             assert_eq!(write(&mut sessions, answered), granted(calls + 1));
         }
-        assert!(sessions.start_renewal(LINK, at(80)));
+        sessions.renewals.insert(LINK.0, at(80));
         assert_eq!(write(&mut sessions, 80), granted(4));
         sessions.expire(LINK.0);
         open(&mut sessions, session(80), 4, at(80));
         assert_eq!(write(&mut sessions, 80), Permit::SessionNeeded);
+    }
+
+    #[test]
+    fn an_old_clock_reading_serves_only_requests_with_time_to_spare() {
+        let mut sessions = OutboundSessions::allowing_for_drift();
+        sessions.acquire(LINK, OpId(1), Mono(0), Mono(0));
+        open(&mut sessions, Session { boot: Boot(1), nonce: 7, now: Mono(0) }, 0, Mono(0));
+        let at = |ms| Mono(0).after_millis(ms);
+        let granted = Permit::Granted { session: 7, sequence: 1, deadline: at(49_000) };
+        assert_eq!(sessions.acquire(LINK, OpId(1), at(50_000), at(45_000)), granted);
+        assert_eq!(sessions.acquire(LINK, OpId(1), at(46_000), at(45_000)), Permit::SessionNeeded);
     }
 
     #[test]

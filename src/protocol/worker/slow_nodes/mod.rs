@@ -1,20 +1,22 @@
 //! Finds the nodes that respond much more slowly than the others, whatever the cause.
 //!
 //! ```text
-//!   every worker ── Activity ──▶ monitor (worker 0) ◀── Ping, Pong ──▶ the monitors of all members
+//!   every worker ── Activity ──▶ monitor (worker 0) ◀── Ping, Pong ──▶ the monitors of a few peers
 //!   every worker ◀─ SlowNodes ─────┘
 //! ```
 //!
 //! A node's *response time* is the round trip of a ping beyond the shortest one, plus its current wait
-//! for the disk. Each monitor *suspects* the nodes whose times stand out, and all derive
-//! one verdict from everyone's suspects.
+//! for the disk. Each monitor *suspects* the watched nodes whose times stand out. Gossip on
+//! the pings spreads the suspects, and all monitors derive one verdict from them.
 //!
 //! A slow node remains a replica and gets every write. It is the last choice as a proposer, a coordinator
 //! and a source of reads, and nothing waits for it that can do without it. Safety does not depend on this.
 
 mod history;
 mod monitor;
+mod reports;
 mod verdict;
+mod watch_list;
 
 use std::mem;
 
@@ -50,6 +52,7 @@ impl SlowNodes {
         self.is_report_due = false;
         let activity = Activity {
             has_clients: mem::take(&mut self.has_clients),
+            announces_registers: false,
             commit_micros: cx.store.commit_watch.take_peak(cx.env.now.mono),
             read_micros: cx.store.take_read_peak(&cx.env),
         };

@@ -1,12 +1,14 @@
-//! Measures the response times of all members while the cluster has clients or a slow node.
+//! Measures the response times of a few peers while the cluster has clients or a slow node.
 
 use std::collections::BTreeMap;
 use std::mem;
 
 use super::history::History;
-use super::verdict::{Suspicion, slow_nodes};
+use super::reports::Reports;
+use super::verdict::slow_nodes;
+use super::watch_list::WatchList;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{Heartbeat, PeerMessage, Pong};
+use crate::protocol::message::{Gossip, Heartbeat, PeerMessage, Pong};
 use crate::protocol::placement::View;
 use crate::protocol::worker::continuation::{Timer, Waiter};
 use crate::protocol::worker::interface::{Activity, WorkerEffect};
@@ -15,7 +17,7 @@ use crate::types::{Boot, Mono, NodeId, Partition};
 
 /// The time between two samples.
 pub const INTERVAL_MS: u64 = 250;
-/// For how long a node measures after its last client request, and after the ping of a busy peer.
+/// For how long a node measures after its last client request, and after it has heard of a busy member.
 const BUSY_MS: u64 = 30_000;
 const AWAKE_MS: u64 = 3_000;
 /// A disk without commits for this long gets an empty one, so that no client has to discover a fault.
@@ -35,6 +37,11 @@ const CALM_SAMPLES: usize = 12;
 pub struct Monitor {
     /// This node is among them.
     members: BTreeMap<NodeId, Member>,
+    watched: WatchList,
+    reports: Reports,
+    /// See [`Gossip`].
+    activity_count: u64,
+    announcements: u64,
     /// What the workers have reported in this interval.
     activity: Activity,
     /// The longest wait for the disk in the last interval.
@@ -55,7 +62,8 @@ struct Member {
     pinged: Option<Mono>,
     /// By how much its last round trip exceeded its baseline.
     delay: Option<u64>,
-    suspects: Vec<NodeId>,
+    /// Whether its recent responses were late, even if too few for a suspicion.
+    is_late: bool,
 }
 
 impl Monitor {
@@ -63,6 +71,11 @@ impl Monitor {
         if activity.has_clients {
             self.busy_until = env.now.mono.after_millis(BUSY_MS);
             self.wake(env);
+        }
+        if activity.announces_registers {
+            self.activity_count = self.activity_count.saturating_add(1);
+            self.wake(env);
+            self.on_announcement(self.announcements.saturating_add(1), env);
         }
         if self.awake_until.is_some() {
             self.activity.commit_micros = self.activity.commit_micros.max(activity.commit_micros);
@@ -74,21 +87,28 @@ impl Monitor {
         let env = &mut cx.env;
         match message {
             _ if !env.has_level(FeatureLevel::RESILIENCE) => {}
-            Heartbeat::Ping { sent, is_busy } => {
+            Heartbeat::Ping { sent, is_busy, gossip } => {
                 if is_busy {
                     self.wake(env);
                 }
-                let (boot, suspects) = (env.config.boot, self.suspects.clone());
-                let pong = Pong { echo: sent, boot, disk_micros: self.disk_micros, suspects };
+                gossip.into_iter().for_each(|gossip| self.on_gossip(*gossip, env));
+                let (boot, suspects, gossip) =
+                    (env.config.boot, self.suspects.clone(), self.gossip(env));
+                let pong =
+                    Pong { echo: sent, boot, disk_micros: self.disk_micros, suspects, gossip };
                 send(from, Heartbeat::Pong(pong), env);
             }
-            Heartbeat::Pong(pong) => {
+            Heartbeat::Pong(mut pong) => {
                 // A scan's own calls all wait for the disk, which would pass for distance.
                 if pong.echo <= env.now.mono {
                     cx.rpc.peers.latency_mut(from).on_round_trip(pong.echo, env.now.mono);
                 }
+                match pong.gossip.take() {
+                    Some(gossip) => self.on_gossip(*gossip, env),
+                    None => self.reports.set(from, &pong.suspects, env.now),
+                }
                 if let Some(member) = self.members.get_mut(&from) {
-                    member.on_pong(from, pong, &mut cx.rpc.peers, env);
+                    member.on_pong(from, &pong, &mut cx.rpc.peers, env);
                 }
             }
         }
@@ -100,16 +120,19 @@ impl Monitor {
         let is_busy = now < self.busy_until || !self.slow.is_empty();
         if self.awake_until.take_if(|until| !is_busy && *until <= now).is_some() {
             self.members.values_mut().for_each(|member| member.pinged = None);
-            return self.suspects.clear();
+            self.suspects.clear();
+            return self.reports.set(view.me, &[], cx.env.now);
         }
         cx.env.arm(now.after_millis(INTERVAL_MS), Timer::Monitor);
-        self.members.retain(|id, _| view.name_of(*id).is_some());
+        self.activity_count = self.activity_count.saturating_add(is_busy.into());
         self.measure_self(view.me, cx);
-        for &node in view.ids.values().filter(|&&node| node != view.me) {
-            self.members.entry(node).or_default().ping(node, is_busy, cx);
+        self.judge(view.me, &cx.rpc.peers, &cx.env);
+        self.choose_watched(&view, &cx.rpc.peers, &cx.env);
+        let ping = Heartbeat::Ping { sent: now, is_busy, gossip: self.gossip(&cx.env) };
+        for &node in self.watched.nodes() {
+            self.members.entry(node).or_default().ping(node, &ping, cx);
         }
-        let mut slow =
-            slow_nodes(self.suspicions(&view, &cx.rpc.peers, &cx.env), self.members.len());
+        let mut slow = slow_nodes(self.reports.suspicions(now).collect(), view.ids.len());
         if include_all_replicas(&slow, &view) {
             slow.clear();
         }
@@ -118,6 +141,55 @@ impl Monitor {
             self.slow.clone_from(&slow);
             cx.env.emit(WorkerEffect::SlowNodes(slow));
         }
+    }
+
+    fn gossip(&self, env: &Env) -> Option<Box<Gossip>> {
+        env.has_level(FeatureLevel::SCALE).then(|| {
+            let reports = self.reports.current(env.now.mono).cloned().collect();
+            let (activity, announcements) = (self.activity_count, self.announcements);
+            Box::new(Gossip { activity, announcements, reports })
+        })
+    }
+
+    fn on_gossip(&mut self, gossip: Gossip, env: &mut Env) {
+        if gossip.activity > self.activity_count {
+            self.activity_count = gossip.activity;
+            self.wake(env);
+        }
+        self.on_announcement(gossip.announcements, env);
+        for report in gossip.reports.into_iter().filter(|it| !env.is_unknown_peer(it.by)) {
+            self.reports.learn(report, env.now.mono);
+        }
+    }
+
+    fn on_announcement(&mut self, count: u64, env: &mut Env) {
+        if count > self.announcements {
+            self.announcements = count;
+            env.emit(WorkerEffect::RegistersInUse);
+        }
+    }
+
+    /// A visit lasts while this node may become or remain a witness. The next goes to any peer that
+    /// suspects this node, because a single bad link needs the word of both ends.
+    fn choose_watched(&mut self, view: &View, peers: &Peers, env: &Env) {
+        if env.has_level(FeatureLevel::SCALE) {
+            let is_open = |node: &NodeId| {
+                let is_awaited = |it: &Member| it.pinged.is_some() || it.is_late;
+                let may_be_slow = self.members.get(node).is_some_and(is_awaited)
+                    && peers.should_ask(*node)
+                    && !self.slow.contains(node);
+                may_be_slow || self.suspects.contains(node)
+            };
+            let accusers = self.reports.suspicions(env.now.mono).filter(|it| it.of == view.me);
+            let wanted = self.watched.visited().filter(is_open).into_iter();
+            self.watched.advance(wanted.chain(accusers.map(|it| it.by)), view, peers);
+        } else {
+            self.watched.watch_all(view);
+        }
+        self.members.retain(|id, member| {
+            member.pinged.take_if(|_| !self.watched.nodes().contains(id));
+            view.name_of(*id).is_some()
+        });
     }
 
     fn wake(&mut self, env: &mut Env) {
@@ -141,23 +213,28 @@ impl Monitor {
                 cx.store.commit(Vec::new(), Waiter::None, &mut cx.env);
             }
         }
-        let reachable = self.members.iter().filter(|(id, _)| cx.rpc.peers.should_ask(**id));
-        let nearest = reachable.filter_map(|(_, member)| member.delay).min().unwrap_or(0);
+        let reachable = cx.rpc.peers.to_ask(self.watched.nodes().iter().copied());
+        let nearest =
+            reachable.filter_map(|node| self.members.get(&node)?.delay).min().unwrap_or(0);
         self.members.entry(me).or_default().history.add(now, nearest + self.disk_micros);
     }
 
-    /// Judges every member against the median of the others. Returns the suspicions of all that answer.
-    fn suspicions(&mut self, view: &View, peers: &Peers, env: &Env) -> Vec<Suspicion> {
+    /// Judges this node and each watched one against the median of the others, and reports the suspects.
+    fn judge(&mut self, me: NodeId, peers: &Peers, env: &Env) {
         let now = env.now.mono;
-        self.members.values_mut().for_each(|member| member.history.forget_old(now));
-        let tails = self.rank(History::tail);
-        let calm = self.rank(|history| history.at_best(CALM_SAMPLES).or_else(|| history.tail()));
+        let is_judged = |node: NodeId| node == me || self.watched.nodes().contains(&node);
+        let all = self.members.iter_mut().map(|(node, member)| (*node, member));
+        let mut judged: Vec<_> = all.filter(|(node, _)| is_judged(*node)).collect();
+        judged.iter_mut().for_each(|(_, member)| member.history.forget_old(now));
+        let tails = rank(&judged, History::tail);
+        let calm =
+            rank(&judged, |history| history.at_best(CALM_SAMPLES).or_else(|| history.tail()));
         let mut distances: Vec<u64> =
-            self.members.keys().filter_map(|&it| peers.baseline(it, env)).collect();
+            judged.iter().filter_map(|it| peers.baseline(it.0, env)).collect();
         distances.sort_unstable();
         let detour = distances.get(distances.len() / 2).copied().unwrap_or(0);
         self.suspects.clear();
-        for (&node, member) in &mut self.members {
+        for (node, member) in judged {
             // Long links vary more, and avoiding a node must be worth the way to another.
             let margin = peers.baseline(node, env).unwrap_or(0).max(detour);
             let limit = |times| {
@@ -166,28 +243,19 @@ impl Monitor {
             // A brief stall raises the others' tails for a whole window, and must not excuse a steady fault.
             let is_steady = member.history.is_full(now)
                 && member.history.at_best(STEADY_SAMPLES) > Some(limit(&calm));
-            if member.history.judge(limit(if is_steady { &calm } else { &tails }), now) {
+            let limit = limit(if is_steady { &calm } else { &tails });
+            member.is_late = member.history.tail() > Some(limit);
+            if member.history.judge(limit, now) {
                 self.suspects.push(node);
             }
         }
-        let raised_by = |&(_, by): &(u64, NodeId)| {
-            let suspects = if by == view.me { &self.suspects } else { &self.members[&by].suspects };
-            suspects.iter().map(move |&of| Suspicion { by, of })
-        };
-        tails.iter().flat_map(raised_by).collect()
-    }
-
-    /// A statistic of each member that has it, in ascending order.
-    fn rank(&self, statistic: impl Fn(&History) -> Option<u64>) -> Vec<(u64, NodeId)> {
-        let times = self.members.iter().filter_map(|(id, it)| Some((statistic(&it.history)?, *id)));
-        let mut times: Vec<_> = times.collect();
-        times.sort_unstable();
-        times
+        self.reports.forget_old(now);
+        self.reports.set(me, &self.suspects, env.now);
     }
 }
 
 impl Member {
-    fn ping(&mut self, node: NodeId, is_busy: bool, cx: &mut Context) {
+    fn ping(&mut self, node: NodeId, ping: &Heartbeat, cx: &mut Context) {
         let now = cx.env.now.mono;
         if !cx.rpc.peers.should_send(node) {
             self.pinged = None;
@@ -198,10 +266,10 @@ impl Member {
         if waited >= 2 * cx.env.config.tuning.replica_timeout {
             cx.rpc.peers.check_alive(node, &mut cx.env);
         }
-        send(node, Heartbeat::Ping { sent: now, is_busy }, &mut cx.env);
+        send(node, ping.clone(), &mut cx.env);
     }
 
-    fn on_pong(&mut self, node: NodeId, pong: Pong, peers: &mut Peers, env: &Env) {
+    fn on_pong(&mut self, node: NodeId, pong: &Pong, peers: &mut Peers, env: &Env) {
         let now = env.now.mono;
         let since = match self.pinged {
             Some(since) if (since..=now).contains(&pong.echo) => since,
@@ -218,8 +286,18 @@ impl Member {
         let delay = micros - peers.baseline(node, env).unwrap_or(0);
         self.delay = Some(delay);
         self.history.add(now, delay.saturating_add(pong.disk_micros));
-        self.suspects = pong.suspects;
     }
+}
+
+/// A statistic of each member that has it, in ascending order.
+fn rank(
+    members: &[(NodeId, &mut Member)],
+    statistic: impl Fn(&History) -> Option<u64>,
+) -> Vec<(u64, NodeId)> {
+    let times = members.iter().filter_map(|(id, it)| Some((statistic(&it.history)?, *id)));
+    let mut times: Vec<_> = times.collect();
+    times.sort_unstable();
+    times
 }
 
 fn median_without(node: NodeId, ranked: &[(u64, NodeId)]) -> u64 {

@@ -13,6 +13,9 @@ use crate::types::NodeId;
 const WAIT_AFTER_BREAK: u64 = 3;
 const WAIT_AFTER_SILENCE: u64 = 12;
 
+/// A worker with register requests pings this many distant peers at a time, which stand for all of them.
+pub const DISTANT_WITNESSES: usize = 2;
+
 /// How to order peers of equal health. Ties keep their order.
 #[derive(Clone, Copy, Debug)]
 pub enum Prefer<'a> {
@@ -184,6 +187,20 @@ impl Peers {
     /// Whether round trips cost enough to open sessions and win ballots before they are needed.
     pub fn should_warm(&self) -> bool {
         self.to_ask(self.by_id.keys().copied()).any(|node| self.distance(node) > 0)
+    }
+
+    /// Whether to keep sessions with a peer open. An unknown distance is measured that way.
+    pub fn should_warm_with(&self, node: NodeId) -> bool {
+        self.by_id.get(&node).is_some_and(|it| !it.latency.is_near())
+    }
+
+    /// Whether a link may have failed unnoticed within the last replica timeout.
+    pub fn may_be_cut_off(&self, node: NodeId, env: &Env) -> bool {
+        let is_heard = |node| {
+            env.now.mono.micros_since(self.last_heard(node)) < env.config.tuning.replica_timeout
+        };
+        let witnesses = self.by_id.keys().filter(|&&it| is_heard(it) && self.distance(it) > 0);
+        !is_heard(node) && (self.distance(node) == 0 || witnesses.count() < DISTANT_WITNESSES)
     }
 
     /// The part of a round trip that is no sign of a fault, because the peer has always been that far away.

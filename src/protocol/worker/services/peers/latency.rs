@@ -4,8 +4,9 @@ use crate::types::Mono;
 
 /// A peer is distant if no round trip is shorter than this.
 const DISTANT_MIN: u64 = 10_000;
-/// The distance is taken over two windows of this many milliseconds.
-const WINDOW_MS: u64 = 10_000;
+/// The distance is taken over two windows of this many milliseconds. They outlast a burst of load,
+/// whose queues would pass for distance.
+const WINDOW_MS: u64 = 120_000;
 
 #[derive(Debug, Default)]
 pub struct Latency {
@@ -22,6 +23,11 @@ impl Latency {
     /// does not grow with load.
     pub fn distance(&self) -> u64 {
         self.shortest.into_iter().flatten().min().filter(|&it| it >= DISTANT_MIN).unwrap_or(0)
+    }
+
+    /// Whether the peer was measured, and is not distant.
+    pub(super) fn is_near(&self) -> bool {
+        self.shortest[0].is_some() && self.distance() == 0
     }
 
     /// The shortest ping since either node started. It has no window, or a link that has become slow

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use rustc_hash::FxHashMap;
 
-pub use self::decisions::Prefer;
+pub use self::decisions::{DISTANT_WITNESSES, Prefer};
 use self::latency::Latency;
 use super::env::Env;
 use crate::protocol::defect::SeededDefect;

@@ -1,0 +1,45 @@
+//! Issues and receives the forwarding sessions of many lanes at once, in either key space.
+
+use super::Worker;
+use crate::protocol::message::{OpenSession, OpenSessions, PeerMessage, Sessions};
+use crate::protocol::worker::services::lane_in;
+use crate::types::{NodeId, Partition};
+
+impl Worker {
+    pub(super) fn on_open_sessions(&mut self, from: NodeId, first: Partition, open: OpenSessions) {
+        let Self { cx, forwarder, registers, .. } = self;
+        let (own, rest): (Vec<u16>, Vec<u16>) =
+            open.lanes.iter().partition(|&lane| cx.env.owns(Partition(lane)));
+        let issue = |lane| {
+            let open = OpenSession { boot: open.boot };
+            let session = if first.holds_registers() {
+                registers.issue_session((from, lane), open, cx)?
+            } else {
+                forwarder.issue_session((from, lane), open, &mut cx.env)
+            };
+            Some((lane, session))
+        };
+        let issued = own.into_iter().filter_map(issue).collect();
+        let time = cx.env.expiry_clock().range(cx.env.now);
+        let answer = Sessions { issued, rest: rest.into_iter().collect(), time };
+        cx.env.send(from, first, None, PeerMessage::Sessions(Box::new(answer)));
+    }
+
+    pub(super) fn on_sessions(&mut self, from: NodeId, first: Partition, answer: Sessions) {
+        let Self { cx, coordinator, forwarder, registers, .. } = self;
+        let is_for_registers = first.holds_registers();
+        if is_for_registers {
+            registers.on_peer_time(answer.time, cx);
+        }
+        for (lane, session) in answer.issued {
+            let partition = lane_in(lane, is_for_registers);
+            if is_for_registers {
+                registers.on_session(from, partition, session, cx);
+            } else {
+                forwarder.on_session(from, partition, session, coordinator, cx);
+            }
+        }
+        let outbound = if is_for_registers { registers.outbound() } else { forwarder.outbound() };
+        outbound.renew_lanes(from, answer.rest, &mut cx.env);
+    }
+}

@@ -1,0 +1,57 @@
+//! Chooses the few peers that a monitor pings.
+//!
+//! A node always watches its [`SUCCESSORS`] in the order of node IDs, so each node has as many watchers.
+//! It also *visits* one other peer at a time. The visits give every link a baseline, find single bad
+//! links, and carry gossip across the ring.
+
+use crate::protocol::placement::View;
+use crate::protocol::worker::services::Peers;
+use crate::types::NodeId;
+
+/// A verdict takes two witnesses, and one watcher may itself be slow.
+const SUCCESSORS: usize = 3;
+
+#[derive(Debug, Default)]
+pub struct WatchList {
+    /// The successors, and then the visited peer if there is one.
+    nodes: Vec<NodeId>,
+    /// The last peer that was visited in its turn.
+    turn: Option<NodeId>,
+}
+
+impl WatchList {
+    pub fn nodes(&self) -> &[NodeId] {
+        &self.nodes
+    }
+
+    pub fn visited(&self) -> Option<NodeId> {
+        self.nodes.get(SUCCESSORS).copied()
+    }
+
+    /// Watches every peer, as builds below feature level 5 expect.
+    pub fn watch_all(&mut self, view: &View) {
+        self.nodes = view.ids.values().copied().filter(|&node| node != view.me).collect();
+    }
+
+    /// Visits the first of `wanted` that is no successor, or else the peer whose turn it is.
+    pub fn advance(
+        &mut self,
+        mut wanted: impl Iterator<Item = NodeId>,
+        view: &View,
+        peers: &Peers,
+    ) {
+        let offset = |node: &NodeId| node.0.wrapping_sub(view.me.0);
+        let is_peer = |&node: &NodeId| node != view.me && peers.should_send(node);
+        self.nodes.clear();
+        self.nodes.extend(view.ids.values().copied().filter(is_peer));
+        self.nodes.sort_unstable_by_key(offset);
+        let others = self.nodes.split_off(SUCCESSORS.min(self.nodes.len()));
+        let visited = wanted.find(|node| others.contains(node)).or_else(|| {
+            let last = self.turn.as_ref().map(offset);
+            self.turn =
+                others.iter().find(|it| Some(offset(it)) > last).or(others.first()).copied();
+            self.turn
+        });
+        self.nodes.extend(visited);
+    }
+}
