@@ -46,6 +46,8 @@ mod report;
 #[cfg(test)]
 mod round_trips;
 mod run;
+#[cfg(test)]
+mod scale;
 mod scenarios;
 mod shrink;
 mod sick;

@@ -21,15 +21,17 @@ const PARTITIONS: u16 = 256;
 const REQUESTS: u32 = 60;
 const TIMEOUT: Time = 5 * SECOND;
 
-/// A name, a request, its group of keys, and the most round trips on three and on six nodes.
-const ROWS: [(&str, Kind, usize, [f64; 2]); 7] = [
-    ("first SET", Kind::RegisterSet, 0, [2.0, 2.0]),
-    ("SET", Kind::RegisterSet, 0, [2.0, 2.0]),
-    ("GET", Kind::RegisterGet, 0, [1.3, 1.6]),
-    ("GET, absent", Kind::RegisterGet, 1, [1.3, 1.6]),
-    ("SET NX", Kind::RegisterCreate, 2, [2.0, 2.0]),
-    ("Set", Kind::Set, 0, [1.3, 1.3]),
-    ("Get", Kind::Get, 0, [1.1, 1.1]),
+/// Numbers of nodes.
+const COLUMNS: [usize; 3] = [3, 6, 48];
+/// A name, a request, its group of keys, and the most round trips in each column.
+const ROWS: [(&str, Kind, usize, [f64; 3]); 7] = [
+    ("first SET", Kind::RegisterSet, 0, [2.0, 2.0, 2.0]),
+    ("SET", Kind::RegisterSet, 0, [2.0, 2.0, 2.0]),
+    ("GET", Kind::RegisterGet, 0, [1.3, 1.6, 2.0]),
+    ("GET, absent", Kind::RegisterGet, 1, [1.3, 1.6, 2.0]),
+    ("SET NX", Kind::RegisterCreate, 2, [2.0, 2.0, 2.0]),
+    ("Set", Kind::Set, 0, [1.3, 1.3, 1.3]),
+    ("Get", Kind::Get, 0, [1.1, 1.1, 1.1]),
 ];
 /// The group of keys that other clients use.
 const BACKGROUND: usize = 3;
@@ -151,9 +153,20 @@ impl Cluster {
 
 #[test]
 fn requests_stay_within_their_round_trips() {
+    check_round_trips(&COLUMNS[..2]);
+}
+
+#[test]
+#[ignore = "soak: simulates 48 nodes for minutes"]
+fn requests_stay_within_their_round_trips_in_a_large_cluster() {
+    check_round_trips(&COLUMNS[2..]);
+}
+
+fn check_round_trips(sizes: &[usize]) {
     let (mut table, mut holds) = (Vec::new(), true);
     for (millis, is_busy) in [(60, false), (60, true), (200, false)] {
-        for (column, nodes) in [3, 6].into_iter().enumerate() {
+        for &nodes in sizes {
+            let column = COLUMNS.iter().position(|&it| it == nodes).unwrap();
             let mut cluster = Cluster::start(nodes, millis * 1_000, is_busy);
             table.push(format!("{nodes} nodes, {millis} ms, busy: {is_busy}"));
             for (name, kind, group, limits) in ROWS {
@@ -170,7 +183,8 @@ fn requests_stay_within_their_round_trips() {
             table.push(format!("  {hedges} hedges, at most 6; {hints} hints; {violations:?}"));
         }
     }
-    assert!(holds, "mean round trips:\n{}", table.join("\n"));
+    println!("mean round trips:\n{}", table.join("\n"));
+    assert!(holds);
 }
 
 #[test]
@@ -187,7 +201,9 @@ fn an_idle_cluster_stops_renewing_sessions() {
     cluster.is_busy = false;
     cluster.pass(70 * SECOND);
     cluster.world.tap = Some(Box::new(|from, to, message| {
-        assert!(!matches!(message, PeerMessage::OpenSession(_)), "from node-{from} to node-{to}");
+        let is_renewal =
+            matches!(message, PeerMessage::OpenSession(_) | PeerMessage::OpenSessions(_));
+        assert!(!is_renewal, "from node-{from} to node-{to}");
         Tap::Pass
     }));
     cluster.pass(40 * SECOND);

@@ -17,6 +17,8 @@ pub(crate) enum Brain {
 pub(crate) struct Mind {
     pub(crate) control: Control,
     pub(crate) connect: BTreeSet<SocketAddr>,
+    /// The last stream that it opened to each address.
+    pub(crate) dialled: BTreeMap<SocketAddr, u64>,
     /// The newest accepted stream of each peer.
     pub(crate) streams: BTreeMap<NodeId, ConnId>,
     /// The highest commit that each peer has said to have synced.

@@ -100,6 +100,7 @@ impl World {
         let mind = Mind {
             control,
             connect: BTreeSet::new(),
+            dialled: BTreeMap::new(),
             streams: BTreeMap::new(),
             synced: BTreeMap::new(),
         };
@@ -194,6 +195,7 @@ impl World {
     fn send_datagram(&mut self, from: usize, to: SocketAddr, bytes: &Bytes) {
         let Some(to) = self.nodes.iter().position(|node| node.address == to) else { return };
         let source = self.nodes[from].address;
+        self.sent.count(bytes);
         for fate in self.network.fates(self.time, from, to, &mut self.rng) {
             let (after, bytes) = match fate {
                 Fate::Arrives(after) => (after, bytes.clone()),

@@ -15,7 +15,6 @@
 //! `scenarios` for scripts), which [`World::next`] tells what happened.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -155,6 +154,20 @@ pub struct Counts {
     pub collected: u64,
 }
 
+/// What all nodes have sent to each other: data messages, control messages and datagrams.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sent {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+}
+
+impl Sent {
+    pub(super) fn count(&mut self, message: &[u8]) {
+        self.messages += 1;
+        self.bytes += message.len() as u64;
+    }
+}
+
 /// Everything that there is.
 pub(crate) struct World {
     pub(crate) time: Time,
@@ -169,6 +182,7 @@ pub(crate) struct World {
     pub(crate) observer: Observer,
     pub(crate) history: History,
     pub(crate) counts: Counts,
+    pub(crate) sent: Sent,
     took_effect: FaultCounts,
     /// The offer counts of the workers that have ended.
     pub(super) past_offers: Vec<[u64; 3]>,
@@ -202,7 +216,6 @@ pub(super) struct End {
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
     pub(super) ends: [End; 2],
-    pub(super) address: SocketAddr,
     pub(super) stalled: Option<Time>,
     pub(super) patience: Time,
 }
@@ -212,6 +225,8 @@ pub(super) struct Stream {
 pub(crate) struct Streams {
     pub(super) open: BTreeMap<u64, Stream>,
     pub(super) count: u64,
+    /// The pairs of nodes, the lower first, that have sent each other something since the last look.
+    pub(super) used: BTreeSet<(usize, usize)>,
 }
 
 #[cfg(test)]
@@ -278,6 +293,7 @@ impl World {
             observer: Observer::new(placement, config.nodes),
             history: History::default(),
             counts: Counts::default(),
+            sent: Sent::default(),
             took_effect: FaultCounts::default(),
             past_offers: Vec::new(),
             tap: None,
@@ -322,6 +338,8 @@ impl World {
         self.counts.messages += 1;
         let mut bytes = Vec::with_capacity(128);
         packet.encode(&mut bytes);
+        self.sent.count(&bytes);
+        self.use_streams(from, to);
         self.trace.event(self.time, from, b'S', &bytes);
         let bytes = Bytes::from(bytes);
         let tap = match (&mut self.tap, &packet.body) {

@@ -30,7 +30,7 @@ use crate::types::{CommitNumber, NodeId};
 const DIAL: Time = 500_000;
 /// How often streams are looked after.
 const LOOK: Time = 250_000;
-/// A stream that stands still breaks after a time between these: keep-alives find out.
+/// A stream that stands still breaks after a time between these, counted from its first unanswered message.
 const STALL: std::ops::RangeInclusive<Time> = 1_000_000..=6_000_000;
 /// A lost segment is sent again after about this long.
 const RESEND: Time = 200_000;
@@ -55,10 +55,8 @@ impl World {
             return;
         };
         let Some(mind) = process.brain.mind() else { return };
-        let is_own = |stream: &&Stream| (stream.ends[0].node, stream.ends[0].process) == (at, boot);
-        let open = self.streams.open.values().filter(is_own);
-        let open: Vec<SocketAddr> = open.map(|stream| stream.address).collect();
-        let wanted = mind.connect.iter().filter(|address| !open.contains(address));
+        let is_open = |id: &u64| self.streams.open.contains_key(id);
+        let wanted = mind.connect.iter().filter(|it| !mind.dialled.get(it).is_some_and(is_open));
         let wanted: Vec<SocketAddr> = wanted.copied().collect();
         self.schedule(self.paced(DIAL), Event::Dial { node: at, boot });
         for address in wanted {
@@ -89,7 +87,10 @@ impl World {
         };
         let patience = self.rng.random_range(STALL) / self.config.pace;
         let ends = [end(from), end(to)];
-        self.streams.open.insert(id, Stream { ends, address, stalled: None, patience });
+        self.streams.open.insert(id, Stream { ends, stalled: None, patience });
+        if let Some(mind) = self.nodes[from.0].process.as_mut().and_then(|it| it.brain.mind_mut()) {
+            mind.dialled.insert(address, id);
+        }
         self.control(from.0, ControlInput::Dialled(conn(id, 0), address));
         for (sender, receiver) in [(from.0, 1), (to.0, 0)] {
             let now = self.nodes[sender].clock.now(self.time);
@@ -100,11 +101,17 @@ impl World {
         }
     }
 
+    /// Notes a data message, which a stalled stream would leave unanswered.
+    pub(super) fn use_streams(&mut self, from: usize, to: usize) {
+        self.streams.used.insert((from.min(to), from.max(to)));
+    }
+
     /// Sends a frame to an end of a stream.
     fn send_frame(&mut self, to: ConnId, frame: Frame) {
         let (id, end) = end_of(to);
         let Some(stream) = self.streams.open.get_mut(&id) else { return };
         let (from, at) = (stream.ends[1 - end].node, stream.ends[end].node);
+        self.streams.used.insert((from.min(at), from.max(at)));
         if self.network.drops(from, at) || !stream.ends[end].waiting.is_empty() {
             return stream.ends[end].waiting.push_back(frame);
         }
@@ -188,6 +195,7 @@ impl World {
         };
         let mut encoded = Vec::with_capacity(128);
         Packet { header, body: Body::Control(bytes) }.encode(&mut encoded);
+        self.sent.count(&encoded);
         let (id, end) = end_of(mine);
         self.send_frame(conn(id, 1 - end), Frame::Said(encoded.into()));
     }
@@ -269,16 +277,21 @@ impl World {
     pub(crate) fn look_after_streams(&mut self) {
         self.schedule(self.paced(LOOK), Event::Streams);
         let ids: Vec<u64> = self.streams.open.keys().copied().collect();
+        let used = std::mem::take(&mut self.streams.used);
         for id in ids {
             let Some(stream) = self.streams.open.get(&id) else { continue };
             let [a, b] = &stream.ends;
             let (open, gone) = (self.network.is_open(a.node, b.node), self.is_gone(stream));
             let rejected = stream.stalled.is_some() && a.accepted.is_none() && b.accepted.is_none();
+            let is_awaited = stream.stalled.is_some()
+                || used.contains(&(a.node.min(b.node), a.node.max(b.node)));
             let Some(stream) = self.streams.open.get_mut(&id) else { continue };
             if open && !gone && !rejected {
                 stream.stalled = None;
                 self.flush(id);
-            } else if *stream.stalled.get_or_insert(self.time) + stream.patience <= self.time {
+            } else if is_awaited
+                && *stream.stalled.get_or_insert(self.time) + stream.patience <= self.time
+            {
                 self.close_stream(id);
             }
         }
