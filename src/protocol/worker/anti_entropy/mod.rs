@@ -315,6 +315,7 @@ impl AntiEntropy {
         result: Result<Option<Bytes>, ReadFailed>,
         cx: &mut Context,
     ) {
+        cx.store.on_uncached_read(&asked.id);
         serve::on_key_read(asked, result, cx);
     }
 

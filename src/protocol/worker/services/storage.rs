@@ -280,13 +280,18 @@ impl Storage {
         env: &mut Env,
     ) -> Option<(Reading, Result<Page, ReadFailed>)> {
         let mut reads = self.key_reads.remove(&list)?;
-        // The read bypassed the cache, so it may show a commit that the cached copy still lacks.
-        let id = RecordId::from_record_key(reads.key(at));
-        if let Some(id) = id.filter(|id| self.loaded(id).is_some()) {
-            self.cache.forget(&id);
+        if let Some(id) = RecordId::from_record_key(reads.key(at)) {
+            self.on_uncached_read(&id);
         }
         reads.on_read(at, result);
         self.read_wave(list, reads, env).map(KeyReads::finish)
+    }
+
+    /// A read that bypassed the cache may show a commit that the cached copy still lacks.
+    pub fn on_uncached_read(&mut self, id: &RecordId) {
+        if self.loaded(id).is_some() {
+            self.cache.forget(id);
+        }
     }
 
     /// Returns the list if nothing is left to read.
