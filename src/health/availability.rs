@@ -52,6 +52,8 @@ pub(crate) struct Counts {
 pub(crate) struct Availability {
     nodes: Vec<Node>,
     versions: Vec<Version>,
+    /// See [`alike_coordinators`].
+    alike: Vec<Vec<usize>>,
     states: Vec<PartitionState>,
     spare: isize,
     causes: Causes,
@@ -105,7 +107,8 @@ impl Availability {
     ) -> Self {
         let causes = Causes::new(view, vitals);
         let Nodes { nodes, versions } = Nodes::new(view, layouts, vitals, &causes);
-        let mut this = Self { lag: Lag::new(&nodes), nodes, versions, causes, ..Self::default() };
+        let (lag, alike) = (Lag::new(&nodes), alike_coordinators(&nodes));
+        let mut this = Self { nodes, versions, alike, causes, lag, ..Self::default() };
         let spares: Vec<isize> = this.quorums(Standard::Serving, &[]).map(Quorums::spare).collect();
         let state = |(partition, &spare): (usize, &isize)| {
             if spare < 0 {
@@ -304,11 +307,16 @@ impl Availability {
 
 /// A *spare* is how many more replicas answer than a quorum needs. It is negative if too few do.
 impl Quorums<'_> {
-    /// The smallest spare of any live node.
+    /// The smallest spare of any live node. Of the other nodes than the replicas, one stands for all
+    /// that are alike.
     fn spare(self) -> isize {
-        let live = (0..self.cluster.nodes.len())
-            .filter(|&at| !self.stopped.contains(&at) && self.node(at).takes_requests());
-        live.map(|at| self.spare_through(at)).min().unwrap_or(-1)
+        let Availability { versions, alike, .. } = self.cluster;
+        let replicas = versions.iter().flat_map(|it| it.replicas(self.partition));
+        let is_live = |at: &&usize| !self.stopped.contains(at) && self.node(**at).takes_requests();
+        let is_other = |at: &&usize| is_live(at) && replicas.clone().all(|it| it != *at);
+        let others = alike.iter().filter_map(|group| group.iter().find(is_other));
+        let live = replicas.clone().filter(is_live).chain(others);
+        live.map(|&at| self.spare_through(at)).min().unwrap_or(-1)
     }
 
     /// The spare of quorum reads and strict writes that clients send to one node.
@@ -407,7 +415,97 @@ impl Quorums<'_> {
     }
 }
 
+/// Groups the nodes that take requests by everything that [`Quorums::spare_through`] reads of a node
+/// that is not a replica. A cluster has few groups unless many links are cut.
+fn alike_coordinators(nodes: &[Node]) -> Vec<Vec<usize>> {
+    let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    for (at, node) in nodes.iter().enumerate().filter(|(_, node)| node.takes_requests()) {
+        let reached_by: Vec<bool> = nodes.iter().map(|other| other.reaches[at]).collect();
+        let is_strict = node.coordinates == Coordinates::Everything;
+        let role = (is_strict, node.is_confirmed, node.needs_two_zones, node.reads, &node.writes);
+        groups.entry((role, &node.reaches, reached_by)).or_default().push(at);
+    }
+    groups.into_values().collect()
+}
+
 /// A number of partitions, as the API carries it.
 pub(super) fn narrow(partitions: usize) -> u32 {
     u32::try_from(partitions).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::ChaCha8Rng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::health::vitals::ReplicaState;
+    use crate::proto::{Change, MemberStatus, NodeReport, StatusResponse};
+    use crate::protocol::placement::Member;
+    use crate::types::NodeName;
+
+    /// A cluster in three zones during a ring change. Each link and each node has a fault with this chance.
+    fn cluster(size: usize, chance: f64, seed: u64) -> Availability {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut is_faulty = || random.random_bool(chance);
+        let members = (0..size).map(|at| Member {
+            name: NodeName::new(&format!("node-{at}")).unwrap(),
+            zone: (at % 3).to_string(),
+            weight: 1,
+        });
+        let members: Vec<Member> = members.collect();
+        let placements = [1, 0].map(|first| Placement::found(members[first..].to_vec(), 3, 32));
+        let tags = placements.each_ref().map(|it| it.tag.to_string());
+        let (mut statuses, mut vitals) = (Vec::new(), BTreeMap::new());
+        for name in members.iter().map(|it| it.name.to_string()) {
+            let seen = members.iter().map(|it| MemberStatus {
+                name: it.name.to_string(),
+                node_id: it.name.to_string(),
+                home: true,
+                reachable: !is_faulty(),
+                ..MemberStatus::default()
+            });
+            let members = seen.collect();
+            let live = tags[..2 - usize::from(is_faulty())].to_vec();
+            let reads = live[usize::from(is_faulty()) % live.len()].clone();
+            let replica = Some(ReplicaState { is_confirmed: !is_faulty(), ..Default::default() });
+            let own = Vitals { replica, needs_two_zones: is_faulty(), ..Vitals::default() };
+            vitals.insert(name.clone(), own);
+            let change = Some(Change { live, reads, ..Change::default() });
+            let (node_id, ready) = (name.clone(), !is_faulty());
+            statuses.push(StatusResponse {
+                name,
+                node_id,
+                ready,
+                members,
+                change,
+                ..Default::default()
+            });
+        }
+        let mut view = ClusterView::pending(statuses[0].clone());
+        for (node, status) in view.nodes.iter_mut().zip(statuses) {
+            node.report = Some(NodeReport { status: Some(status), ..NodeReport::default() });
+        }
+        Availability::new(&view, &placements.each_ref().map(Layout::new), &vitals)
+    }
+
+    #[test]
+    fn a_partition_has_the_smallest_spare_of_all_live_nodes() {
+        for seed in 0..200 {
+            let cluster = cluster(9, 0.04, seed);
+            for standard in [Standard::Serving, Standard::InSync] {
+                for it in cluster.quorums(standard, &[]).chain(cluster.quorums(standard, &[0, 3])) {
+                    let live = cluster.positions(Node::takes_requests).into_iter();
+                    let live = live.filter(|at| !it.stopped.contains(at));
+                    let smallest = live.map(|at| it.spare_through(at)).min().unwrap_or(-1);
+                    assert_eq!(it.spare(), smallest, "seed {seed}, partition {}", it.partition);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_hundred_healthy_nodes_are_judged_as_one() {
+        assert_eq!(cluster(100, 0.0, 0).alike.len(), 1);
+    }
 }

@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rustc_hash::FxHashSet;
+
 use super::causes::Causes;
 use super::slow;
 use super::vitals::{DiskFault, PeerLag, ReplicaState, Vitals};
-use crate::proto::{ClusterView, MemberStatus, NodeView, RingResponse, StatusResponse};
+use crate::proto::{ClusterView, NodeView, RingResponse, StatusResponse};
 use crate::protocol::control::Cause;
 use crate::protocol::expiry::ClockFault;
 use crate::protocol::feature::FeatureLevel;
@@ -214,9 +216,12 @@ impl Nodes {
         };
         let members: Vec<_> = names.iter().map(|name| view.ring_member(name)).collect();
         let reports = Reports { view, layouts, vitals, causes, members: &members };
-        let node = |(name, member): (&&str, Option<&NodeView>)| reports.node(name, member);
+        let node = |((name, member), reaches): ((&&str, &Option<&NodeView>), _)| Node {
+            reaches,
+            ..reports.node(name, *member)
+        };
         Self {
-            nodes: names.iter().zip(members.iter().copied()).map(node).collect(),
+            nodes: names.iter().zip(&members).zip(links(&members)).map(node).collect(),
             versions: layouts.iter().map(version).collect(),
         }
     }
@@ -241,7 +246,6 @@ impl Reports<'_> {
     fn node(&self, name: &str, member: Option<&NodeView>) -> Node {
         let own = member.and_then(NodeView::status);
         let (reads, writes) = self.versions_of(own.unwrap_or(self.view.asked()));
-        let reaches = |other: Option<&NodeView>| member.zip(other).is_some_and(reaches);
         let zone = self.layouts.iter().rev().find_map(|layout| layout.zone_of(name));
         let mut node = Node {
             name: name.to_owned(),
@@ -254,7 +258,6 @@ impl Reports<'_> {
             },
             is_confirmed: true,
             pending_hints: self.pending_hints(name),
-            reaches: self.members.iter().copied().map(reaches).collect(),
             is_isolated: member.is_some_and(|member| self.view.is_isolated(member.member())),
             reads,
             writes,
@@ -391,14 +394,23 @@ pub(super) fn needs_two_zones(node: &NodeView, vitals: &BTreeMap<String, Vitals>
     vitals.get(&node.member().node_id).map(|it| it.needs_two_zones)
 }
 
-/// Whether one node reaches another. If it has not reported, the other end's view of the link is
+/// Whether each node reaches each other. If it has not reported, the other end's view of the link is
 /// used. A link between two nodes that have not reported is assumed to work.
-fn reaches((from, to): (&NodeView, &NodeView)) -> bool {
-    let sees = |observer: &NodeView, other: &NodeView| {
-        let is_reached = |it: &MemberStatus| it.reachable && it.node_id == other.member().node_id;
-        observer.status().map(|status| status.members.iter().any(is_reached))
+fn links(members: &[Option<&NodeView>]) -> Vec<Vec<bool>> {
+    let reached = members.iter().map(|&node| {
+        let seen = node?.status()?.members.iter().filter(|it| it.reachable);
+        Some(seen.map(|it| it.node_id.as_str()).collect())
+    });
+    let reached: Vec<Option<FxHashSet<&str>>> = reached.collect();
+    let sees = |from: usize, to: usize| {
+        Some(reached[from].as_ref()?.contains(members[to]?.member().node_id.as_str()))
     };
-    std::ptr::eq(from, to) || sees(from, to).or_else(|| sees(to, from)).unwrap_or(true)
+    let reaches = |from: usize, to: usize| {
+        members[from].and(members[to]).is_some()
+            && (from == to || sees(from, to).or_else(|| sees(to, from)).unwrap_or(true))
+    };
+    let all = 0..members.len();
+    all.clone().map(|from| all.clone().map(|to| reaches(from, to)).collect()).collect()
 }
 
 /// What is said about the target of hints.

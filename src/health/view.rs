@@ -76,7 +76,8 @@ impl ClusterView {
 
     /// Whether other members answered and none of them can reach `member`.
     pub(super) fn is_isolated(&self, member: &MemberStatus) -> bool {
-        self.observers(member).map(|(_, reaches)| reaches).max() == Some(false)
+        let mut observers = self.observers(member).peekable();
+        observers.peek().is_some() && observers.all(|(_, reaches)| !reaches)
     }
 }
 

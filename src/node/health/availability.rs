@@ -16,8 +16,12 @@ use crate::proto::{ClusterView, NodeReport, StatusResponse};
 
 /// The time between two collections while a partition is not fully replicated.
 const REST_MIN: Duration = Duration::from_secs(1);
-/// In a large cluster, each node then answers at most ten of these calls a second.
+/// In a large cluster, each node then answers about ten of these calls a second.
 const REST_PER_NODE: Duration = Duration::from_millis(100);
+/// Every report lists every member. Each node then sends and judges about 500 such entries a second.
+const REST_PER_ENTRY: Duration = Duration::from_millis(2);
+/// Nodes that start together must not all collect together.
+const SPREAD: std::ops::Range<f64> = 0.75..1.25;
 /// While every partition is fully replicated, the rest is this many times longer.
 const HEALTHY_FACTOR: u32 = 5;
 
@@ -36,10 +40,16 @@ pub(crate) async fn watch(node: impl LocalNode, end: CancellationToken) {
             let is_healthy = gauges.as_ref().is_some_and(|it| it.cluster == Counts::default());
             node.collector().gauges.set(view.asked(), gauges);
             let factor = if is_healthy { HEALTHY_FACTOR } else { 1 };
-            tokio::time::sleep(REST_MIN.max(REST_PER_NODE * nodes) * factor).await;
+            let rest = rest(nodes).mul_f64(rand::random_range(SPREAD)).max(REST_MIN);
+            tokio::time::sleep(rest * factor).await;
         }
     };
     end.run_until_cancelled(run).await;
+}
+
+/// The rest that keeps a node's work the same in a cluster of any size.
+fn rest(nodes: u32) -> Duration {
+    REST_PER_NODE.max(REST_PER_ENTRY * nodes) * nodes
 }
 
 /// The gauges of the node with this status. `None` before it knows the placement.
