@@ -33,3 +33,14 @@ pub fn grouped(n: u64) -> String {
 pub fn count(n: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(n), if n == 1 { "" } else { "s" })
 }
+
+/// The first ten items, and the number of the others.
+#[cfg(feature = "server")]
+pub(crate) fn some_of(items: &[String], separator: &str) -> String {
+    match items.split_at_checked(10) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{}{separator}and {} more", first.join(separator), rest.len())
+        }
+        Some(_) | None => items.join(separator),
+    }
+}

@@ -13,9 +13,12 @@ use crate::harness::cluster::{
     Cluster, Durability, POLL_INTERVAL, Place, Plan, RedisPorts, SecurityFiles,
 };
 use crate::term::{self, Output};
+use crate::text::some_of;
 
 /// Nodes on one machine find each other in a second or two; recovery of much data takes longer.
 const READY_WITHIN: Duration = Duration::from_secs(120);
+/// The nodes share the CPUs, so each adds to that time.
+const READY_PER_NODE: Duration = Duration::from_secs(3);
 /// The only source of `listen.redis` for this command, which rewrites the nodes' files.
 const REDIS_VARIABLE: &str = "COTERIE__LISTEN__REDIS";
 
@@ -44,7 +47,7 @@ Examples:
   coterie set greeting hello                     in another terminal")]
 pub struct LocalArgs {
     /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=25))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     nodes: u16,
     /// Spread the nodes of a new cluster over this many zones, named a, b, c and so on
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=25))]
@@ -169,7 +172,7 @@ impl RedisAddresses {
         anyhow::ensure!(
             plan.extras.redis == RedisPorts::Auto || found.taken.is_empty(),
             "Redis ports are not available: {}. Choose others with {REDIS_VARIABLE}",
-            found.taken.join(", ")
+            some_of(&found.taken, ", ")
         );
         Ok(found)
     }
@@ -194,7 +197,7 @@ async fn run(
         (Output::Text, None) | (Output::Json, _) => {}
     }
     if !redis.taken.is_empty() {
-        let ports = redis.taken.join(", ");
+        let ports = some_of(&redis.taken, ", ");
         term::note(format_args!("Running without these Redis ports, which are in use: {ports}."));
     }
     let replicas = u64::from(cluster.layout().replicas());
@@ -214,7 +217,8 @@ async fn run(
 
 /// Reports readiness and every node that exits. Returns only with an error.
 async fn supervise(cluster: &mut Cluster, output: Output) -> anyhow::Result<()> {
-    let took = cluster.wait_ready(READY_WITHIN).await?;
+    let limit = READY_WITHIN + READY_PER_NODE * cluster.layout().nodes.into();
+    let took = cluster.wait_ready(limit).await?;
     let told = format!("ready after {}. Press Ctrl-C to stop.", term::span(took));
     match output {
         Output::Text => term::line(told)?,

@@ -9,11 +9,15 @@ use super::plan::Plan;
 use super::process::{Process, Signal};
 use crate::client::{Client, Options};
 use crate::proto::{MemberStatus, StatusResponse};
+use crate::text::some_of;
 
 /// How often a condition is polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long nodes may take to stop before they are killed.
+/// Polling many nodes must leave them the CPUs, so each adds this to the pause.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
+/// How long nodes may take to stop before they are killed, and what each adds to that.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
+const STOP_PER_NODE: Duration = Duration::from_millis(500);
 /// The timeout of a status request.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
 /// How many log lines are shown for a node that exits unexpectedly.
@@ -90,9 +94,10 @@ impl Cluster {
             process.close_stdin();
         }
         let (started, mut killed) = (Instant::now(), Vec::new());
+        let limit = STOP_WITHIN + STOP_PER_NODE * self.plan.nodes.into();
         for (place, process) in &mut self.nodes {
             let Some(mut process) = process.take() else { continue };
-            if process.end_within(STOP_WITHIN.saturating_sub(started.elapsed())).await.is_none() {
+            if process.end_within(limit.saturating_sub(started.elapsed())).await.is_none() {
                 killed.push(place.name.clone());
             }
         }
@@ -138,13 +143,16 @@ impl Cluster {
     ) -> anyhow::Result<Duration> {
         let started = Instant::now();
         loop {
-            let mut reasons = Vec::new();
+            let (mut reasons, is_late) = (Vec::new(), started.elapsed() > limit);
             for node in self.running() {
                 let reason = match self.client.status(&self.address(node)).await {
                     Ok(status) => pending(self, &status),
                     Err(error) => Some(format!("is not responding ({error})")),
                 };
                 reasons.extend(reason.map(|reason| format!("{} {reason}", self.place(node).name)));
+                if !reasons.is_empty() && !is_late {
+                    break;
+                }
             }
             if reasons.is_empty() {
                 return Ok(started.elapsed());
@@ -152,14 +160,14 @@ impl Cluster {
             if let Some(exit) = self.unexpected_exit() {
                 bail!(exit);
             }
-            if started.elapsed() > limit {
+            if is_late {
                 let (seconds, dir) = (limit.as_secs(), self.plan.dir.display());
                 bail!(
                     "{failure} within {seconds} s: {}. The logs are in {dir}",
-                    reasons.join("; ")
+                    some_of(&reasons, "; ")
                 );
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL.max(PAUSE_PER_NODE * self.plan.nodes.into())).await;
         }
     }
 

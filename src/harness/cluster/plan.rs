@@ -13,10 +13,11 @@ use super::secure::SecurityFiles;
 use crate::client::{Client, ClientBuilder};
 use crate::security::Directory;
 use crate::store::DataFolder;
+use crate::text::some_of;
 use crate::types::NodeName;
 
-/// More nodes than this on one machine are a mistake.
-pub const NODES_MAX: u16 = 25;
+/// The limit of `bootstrap.expect`, because all nodes are initial members.
+pub const NODES_MAX: u16 = 100;
 
 /// What an acknowledgement waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
@@ -159,7 +160,7 @@ impl Plan {
         bail!(
             "ports are in use: {}. Stop the process that uses them (possibly another cluster), or \
              choose other ports with --port",
-            busy.join(", ")
+            some_of(&busy, ", ")
         )
     }
 
@@ -271,6 +272,15 @@ mod tests {
             assert_eq!(settings.memory.bytes(), fifth.unwrap().memory.bytes());
             assert_eq!(settings.storage.durability, crate::store::Durability::Buffered);
         }
+    }
+
+    #[test]
+    fn the_largest_cluster_has_a_valid_configuration() {
+        let mut plan = plan(NODES_MAX, 7400).unwrap();
+        plan.extras = Extras { redis: RedisPorts::Auto, zones: 3 };
+        let last = plan.places().pop().unwrap();
+        let settings = Config::from_text(&last.config_text(), "test").unwrap();
+        assert_eq!((settings.bootstrap.founders.len(), settings.node.zone.as_str()), (100, "a"));
     }
 
     #[test]
