@@ -14,11 +14,11 @@ use base64::engine::general_purpose::STANDARD;
 use coterie::harness::cluster::Signal;
 use serde_json::json;
 
-use crate::cluster::{Cluster, http_get};
+use crate::cluster::Cluster;
 use crate::common::PATIENCE;
 use crate::goals::Goals;
 use crate::records::{Records, key};
-use crate::watch::until;
+use crate::watch::{total, until, until_healthy};
 
 const JOBS: [&str; 4] = ["clean restart", "kill", "catching up 1,000", "collecting 1,000"];
 /// 40 and 400 MiB. The larger size fills each partition as 100 GiB do with the default count.
@@ -30,6 +30,7 @@ const FLOOR_MIB: f64 = 2.0;
 /// The threads that compact tables. `reclaim` first samples up to a few hundred blocks, at any size.
 const COMPACTING: [&str; 2] = ["compact", "reclaim"];
 const REBUILD_MIB: f64 = 2.0;
+const COLLECTED: &str = "coterie_collection_records_total";
 const VICTIM: usize = 2;
 const SETTINGS: &str = "partitions = 16\n[clock]\nmax_skew = \"1s\"\n\
     [collection]\ninterval = \"1s\"\n[anti_entropy]\ninterval = \"5s\"\n";
@@ -74,7 +75,7 @@ impl Bench {
         cluster.tell_all(&format!("{settings}[memory]\nbudget = \"128MiB\"\n"));
         (0..3).for_each(|node| program.clone_into(&mut cluster.place_mut(node).program));
         let bench = Self { cluster: cluster.run().await, program: program.into(), space };
-        bench.until_healthy();
+        until_healthy(&bench.cluster, 0);
         bench.write(0..count, 1, VALUE_BYTES, None);
         bench.settle().await;
         bench
@@ -108,10 +109,10 @@ impl Bench {
 
     /// What all nodes read until they have collected expired records.
     async fn collect(&mut self) -> f64 {
-        let (before, collected) = (self.read_by_all(), self.collected().await);
+        let (before, collected) = (self.read_by_all(), total(&self.cluster, COLLECTED).await);
         self.write(3_000_000..3_001_000, 1, 128, Some(Duration::from_secs(5)));
         let began = Instant::now();
-        while self.collected().await < collected + 3_000.0 {
+        while total(&self.cluster, COLLECTED).await < collected + 3_000.0 {
             assert!(began.elapsed() < 20 * PATIENCE, "the records are not collected");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
@@ -148,7 +149,7 @@ impl Bench {
 
     /// Waits until the cluster is healthy, and no node has read much for a whole comparison interval.
     async fn settle(&self) {
-        self.until_healthy();
+        until_healthy(&self.cluster, 0);
         loop {
             let before = self.read_by_all();
             tokio::time::sleep(Duration::from_secs(7)).await;
@@ -156,11 +157,6 @@ impl Bench {
                 return;
             }
         }
-    }
-
-    fn until_healthy(&self) {
-        let mut status = self.command(&["status", "--exit-when-healthy", "--timeout", "10m"]);
-        assert!(status.status().unwrap().success(), "the cluster is not healthy");
     }
 
     fn write(&self, numbers: Range<u32>, step: u32, value_bytes: usize, ttl: Option<Duration>) {
@@ -210,20 +206,6 @@ impl Bench {
 
     fn read_by_all(&self) -> f64 {
         (0..self.cluster.size()).map(|node| self.read_mib(node)).sum()
-    }
-
-    async fn collected(&self) -> f64 {
-        let mut sum = 0.0;
-        for node in 0..self.cluster.size() {
-            sum += self.metric(node, "coterie_collection_records_total").await;
-        }
-        sum
-    }
-
-    async fn metric(&self, node: usize, name: &str) -> f64 {
-        let (_, page) = http_get(self.cluster.place(node).admin, "/metrics").await.unwrap();
-        let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        value.unwrap_or_else(|| panic!("there is no {name}")).parse().unwrap()
     }
 }
 

@@ -17,16 +17,20 @@ pub struct Access {
     number: u32,
 }
 
-/// Starts `rate` requests per second. The client follows the members and retries once elsewhere.
+/// Starts `rate` requests per second.
 pub fn start(addresses: Vec<String>, records: Records, rate: u32) -> Load<Access, Vec<Request>> {
+    Load::open(rate.into(), accesses(addresses, records)).unwrap()
+}
+
+/// Makes requests of one client, which follows the members and retries once elsewhere.
+pub fn accesses(addresses: Vec<String>, records: Records) -> impl FnMut() -> Access {
     let client = Client::connect(addresses, Options { attempts: 2, ..Options::default() }).unwrap();
     let (mut random, mut new) = (ChaCha8Rng::seed_from_u64(1), records.count);
-    let access = move || {
+    move || {
         new += 1;
         let number = if random.random() { new } else { random.random_range(0..records.count) };
         Access { client: client.clone(), records, number }
-    };
-    Load::open(rate.into(), access).unwrap()
+    }
 }
 
 impl Operation for Access {

@@ -1,7 +1,7 @@
 //! What repairs and changes of the ring cost, on real processes: the figures of `docs/performance.md`.
 //!
 //! ```text
-//!   cargo bench --bench operations                   all but sets and soak
+//!   cargo bench --bench operations                   all but nodes, sets and soak
 //!   cargo bench --bench operations -- ring --rate 2000
 //! ```
 //!
@@ -27,6 +27,8 @@ mod backup;
 mod failover;
 mod goals;
 mod load;
+mod nodes;
+mod overload;
 mod pipelines;
 mod records;
 mod repair;
@@ -43,7 +45,7 @@ use clap::{Parser, ValueEnum};
 use crate::goals::Goals;
 use crate::records::Records;
 
-/// `sets` needs a baseline, and `soak` takes over half an hour.
+/// `nodes` needs 8 GiB of memory, `sets` needs a baseline, and `soak` takes over half an hour.
 const DEFAULT_PARTS: [Part; 7] = [
     Part::Rebuild,
     Part::Hints,
@@ -59,7 +61,7 @@ struct Args {
     /// Benchmarks to run
     #[arg(value_enum, default_values_t = DEFAULT_PARTS)]
     parts: Vec<Part>,
-    /// Requests per second during the ring changes and the failover
+    /// Requests per second during the ring changes, the failover and nodes
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Number of records loaded before the ring changes
@@ -74,9 +76,11 @@ struct Args {
     /// Another build of coterie to compare the pipelines and the sets with
     #[arg(long, value_name = "BINARY", required_if_eq("parts", "sets"))]
     baseline: Option<PathBuf>,
-    /// The build that background, sets and soak measure
+    /// The build that background, nodes, sets and soak measure
     #[arg(long, value_name = "BINARY", default_value = process::PROGRAM)]
     program: PathBuf,
+    #[command(flatten)]
+    nodes: nodes::Args,
     /// Passed by Cargo; ignored
     #[arg(long, hide = true)]
     bench: bool,
@@ -98,6 +102,8 @@ enum Part {
     Pipelines,
     /// Count the bytes that restarts, catch-up and GC read at two data sizes, and time a throttled rebuild
     Background,
+    /// Measure what each node costs, and how soon the cluster is healthy, by the number of nodes
+    Nodes,
     /// Compare the rate of Sets, with and without a TTL, with that of the baseline
     Sets,
     /// Overwrite 5 GiB a node for 30 minutes, through a rolling restart and a kill
@@ -119,6 +125,7 @@ async fn main() -> ExitCode {
             Part::Backup => backup::backup_and_restore(args.value_bytes, &mut goals).await,
             Part::Pipelines => pipelines::compare(args.baseline.as_deref(), &mut goals).await,
             Part::Background => background::measure(&program, &mut goals).await,
+            Part::Nodes => nodes::measure(&program, &args.nodes, args.rate, &mut goals).await,
             Part::Sets => {
                 let baseline = baseline.as_deref().expect("sets needs --baseline");
                 sets::compare([&program, baseline], &mut goals).await;

@@ -7,7 +7,7 @@ use coterie::client::{Consistency, Options};
 use crate::cluster::Cluster;
 use crate::goals::Goals;
 use crate::records::Records;
-use crate::watch::{processor_seconds, until};
+use crate::watch::{CPU_SECONDS, until};
 
 /// The node to which it happens, of three.
 const VICTIM: usize = 2;
@@ -68,7 +68,7 @@ async fn rebuild(mut cluster: Cluster, records: Records) -> f64 {
     until(&cluster, VICTIM, |status| status.repair.as_ref().is_some_and(|it| it.rebuilding == 0))
         .await;
     println!("  a wiped node was rebuilt {:.1?} after it rejoined", admitted.elapsed());
-    let seconds = processor_seconds(&cluster, VICTIM).await;
+    let seconds = cluster.metric(VICTIM, CPU_SECONDS).await.unwrap();
     assert_whole(cluster, records).await;
     f64::from(records.count) / seconds
 }

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use crate::cluster::Cluster;
 use crate::goals::Goals;
 use crate::records::{Records, key};
-use crate::watch::processor_seconds;
+use crate::watch::{CPU_SECONDS, total};
 
 const RECORDS: Records = Records { count: 100_000, value_bytes: 128 };
 const IN_FLIGHT: usize = 50;
@@ -29,14 +29,18 @@ pub async fn compare(builds: [&Path; 2], goals: &mut Goals) {
         clusters.push(cluster);
     }
     for (ttl, goal) in [(None, 0.95), (Some(Duration::from_secs(3_600)), 0.85)] {
-        let (mut sets, before) = ([0.0; 2], [cpu(&clusters[0]).await, cpu(&clusters[1]).await]);
+        let (mut sets, before) = (
+            [0.0; 2],
+            [total(&clusters[0], CPU_SECONDS).await, total(&clusters[1], CPU_SECONDS).await],
+        );
         for build in ORDER.repeat(2) {
             sets[build] += turn(&clusters[build].client(Options::default()), ttl).await;
         }
         let name = if ttl.is_some() { "with a TTL" } else { "without a TTL" };
         let mut micros = [0.0; 2];
         for build in 0..2 {
-            micros[build] = (cpu(&clusters[build]).await - before[build]) * 1e6 / sets[build];
+            micros[build] =
+                (total(&clusters[build], CPU_SECONDS).await - before[build]) * 1e6 / sets[build];
         }
         let [own, other] = sets.map(|sets| sets / TURN.as_secs_f64() / ORDER.len() as f64);
         goals.at_least(&format!("{name}: {own:.0}/s, baseline {other:.0}/s"), own / other, goal);
@@ -58,8 +62,4 @@ async fn turn(client: &Client, ttl: Option<Duration>) -> f64 {
         sets
     };
     join_all((0..IN_FLIGHT).map(writer)).await.iter().sum()
-}
-
-async fn cpu(cluster: &Cluster) -> f64 {
-    join_all((0..cluster.size()).map(|node| processor_seconds(cluster, node))).await.iter().sum()
 }

@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::common::PATIENCE;
 use crate::goals::Goals;
 use crate::records::{Records, key};
+use crate::watch::until_healthy;
 
 const RECORDS: Records = Records { count: 82_000, value_bytes: 64 << 10 };
 const MINUTES: u64 = 30;
@@ -146,16 +147,8 @@ async fn restart(cluster: &mut Cluster, node: usize, signal: Signal, outage: Dur
 async fn start(cluster: &mut Cluster, node: usize, after: &str) {
     let began = Instant::now();
     cluster.start_nodes([node]).await;
-    let (ready, mut status) = (began.elapsed(), Command::new(&cluster.place(node).program));
-    status.args([
-        "status",
-        "--exit-when-healthy",
-        "--timeout",
-        "10m",
-        "--addr",
-        &cluster.address(node),
-    ]);
-    assert!(status.output().unwrap().status.success(), "the cluster is not healthy");
+    let ready = began.elapsed();
+    until_healthy(cluster, node);
     println!(
         "  node-{node}, after {after}: ready in {ready:.1?}, healthy in {:.1?}",
         began.elapsed()

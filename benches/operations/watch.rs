@@ -1,11 +1,15 @@
 //! What nodes say of themselves.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coterie::proto::StatusResponse;
+use futures_util::future::join_all;
 
-use crate::cluster::{Cluster, LOOK_EVERY, http_get};
+use crate::cluster::{Cluster, LOOK_EVERY};
 
+/// The CPU time of a node since it started. Only Linux has it.
+pub const CPU_SECONDS: &str = "process_cpu_seconds_total";
 /// Nothing that is measured here takes as long, even at the least pace of transfers.
 const PATIENCE: Duration = Duration::from_secs(1_200);
 
@@ -27,10 +31,24 @@ pub async fn until(
     }
 }
 
-/// The processor time that a node has used since it was started, in seconds.
-pub async fn processor_seconds(cluster: &Cluster, node: usize) -> f64 {
-    let (_, page) =
-        http_get(cluster.place(node).admin, "/metrics").await.expect("no response from /metrics");
-    let seconds = page.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
-    seconds.expect("CPU time is available only on Linux").parse().unwrap()
+/// Whether `coterie status` of a node's own build finds the cluster healthy within `limit`.
+pub fn is_healthy_within(cluster: &Cluster, node: usize, limit: Duration) -> bool {
+    let mut status = Command::new(&cluster.place(node).program);
+    status.args(["status", "--exit-when-healthy", "--addr", &cluster.address(node)]);
+    let output = status.arg(format!("--timeout={}s", limit.as_secs().max(1))).output().unwrap();
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stdout);
+        eprintln!("  {:.300}", said.lines().next().unwrap_or("no node answers"));
+    }
+    output.status.success()
+}
+
+pub fn until_healthy(cluster: &Cluster, node: usize) {
+    assert!(is_healthy_within(cluster, node, PATIENCE), "the cluster is not healthy");
+}
+
+/// The sum of a series over all nodes.
+pub async fn total(cluster: &Cluster, series: &str) -> f64 {
+    let values = join_all((0..cluster.size()).map(|node| cluster.metric(node, series))).await;
+    values.into_iter().map(Result::unwrap).sum()
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use coterie::client::{Client, Options};
 use coterie::harness::cluster::{self as launcher, Durability, Plan, temporary_dir};
 pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
@@ -269,6 +269,13 @@ impl Cluster {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         panic!("{} does not answer", self.place(node).name)
+    }
+
+    /// The value of one series, which is a metric's name with its labels.
+    pub async fn metric(&self, node: usize, series: &str) -> anyhow::Result<f64> {
+        let (_, page) = http_get(self.place(node).admin, "/metrics").await.context("no metrics")?;
+        let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        Ok(value.with_context(|| format!("there is no {series}"))?.parse()?)
     }
 
     /// Waits until a node's status satisfies `holds`. No node may exit meanwhile.

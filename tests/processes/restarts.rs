@@ -1,9 +1,9 @@
 //! A restarted node recovers its Merkle trees from the change log, without reading its records.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use coterie::client::{Consistency, Options, SetEntry};
 
-use crate::cluster::{Cluster, http_get};
+use crate::cluster::Cluster;
 use crate::common::{PATIENCE, eventually};
 use crate::process::{Signal, coterie};
 use crate::turn;
@@ -12,13 +12,7 @@ use crate::turn;
 const SLOW_RESCANS: &str = "[anti_entropy]\nbytes_per_second = \"64KiB\"\n";
 const VALUE_BYTES: usize = 64 << 10;
 const VALUES: usize = 256;
-const LANES_OF_BOTH_SPACES: u64 = 128;
-
-async fn metric(cluster: &Cluster, node: usize, name: &str) -> anyhow::Result<u64> {
-    let (_, page) = http_get(cluster.place(node).admin, "/metrics").await.context("no metrics")?;
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.with_context(|| format!("there is no {name}"))
-}
+const LANES_OF_BOTH_SPACES: f64 = 128.0;
 
 /// Overwrites some keys, and adds others to both key spaces, on both nodes.
 async fn write(cluster: &Cluster, round: usize) {
@@ -65,15 +59,15 @@ async fn trees_survive_kills_and_changes_of_the_number_of_workers() {
         coterie(&healthy).await.exits(0);
         // Node 0 has never restarted, so a whole pass of equal comparisons proves the trees right.
         let count = async |result: &str| {
-            metric(&cluster, 0, &format!("coterie_syncs_total{{result=\"{result}\"}}")).await
+            cluster.metric(0, &format!("coterie_syncs_total{{result=\"{result}\"}}")).await
         };
         let mut before = None;
         eventually(PATIENCE, async || {
-            ensure!(metric(&cluster, 1, "coterie_trees_unknown").await? == 0, "trees are unknown");
+            ensure!(cluster.metric(1, "coterie_trees_unknown").await? == 0.0, "trees are unknown");
             let now = (count("equal").await?, count("mended").await?);
             let (equal, _) =
-                *before.insert(before.filter(|it: &(u64, u64)| it.1 == now.1).unwrap_or(now));
-            ensure!(now.0 >= equal + 2 * LANES_OF_BOTH_SPACES, "round {round}: the trees differ");
+                *before.insert(before.filter(|it: &(f64, f64)| now.1 <= it.1).unwrap_or(now));
+            ensure!(now.0 >= equal + 2.0 * LANES_OF_BOTH_SPACES, "round {round}: the trees differ");
             Ok(())
         })
         .await;
