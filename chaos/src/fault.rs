@@ -37,6 +37,8 @@ pub enum Fault {
     Join,
     /// A member is told to leave, and ends by itself once it has handed over what it holds.
     Leave,
+    /// A member is killed for good, and then force-removed.
+    Remove,
     /// A backup, during which a node is killed. It happens once, and is restored after the run.
     Backup,
     /// Two rolling restarts, from plaintext through permissive to enforced mode. It happens once.
@@ -62,6 +64,7 @@ impl fmt::Display for Fault {
             Self::Upgrade => "upgrade",
             Self::Join => "join",
             Self::Leave => "leave",
+            Self::Remove => "remove",
             Self::Backup => "backup",
             Self::EnableSecurity => "enable-security",
             Self::RotateSecrets => "rotate-secrets",

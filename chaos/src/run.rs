@@ -75,6 +75,7 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         zones: scenario.zones,
         min_zones: scenario.min_zones,
         threads: scenario.threads.clone(),
+        background_seconds: scenario.background_seconds,
         own_disks: scenario.has(Fault::FullDisk) || scenario.has(Fault::SlowDisk),
         volume_mib: scenario.volume_mib(),
         own_network: scenario.has(Fault::Network) || scenario.network.is_some(),
@@ -297,7 +298,7 @@ async fn start(job: &Job, target: &mut impl Target) -> anyhow::Result<Arc<Nodes>
         target.set_security_mode("enforced")?;
     }
     // Nodes remember their shortest round trips, so zones are distant from the start.
-    if job.scenario.zones.is_some() {
+    if job.scenario.zones.is_some() && job.scenario.target == TargetKind::Netns {
         target.shape(job.scenario.network).await?;
     }
     target.start_all().await?;

@@ -19,8 +19,10 @@ use crate::spelling::{keyword, some_keyword, span, weights};
 
 /// The most replicas that a key has.
 pub const REPLICAS: usize = 3;
-/// More nodes than this on one machine are a mistake.
-const NODES_MAX: usize = 25;
+/// The limit of `bootstrap.expect`.
+const NODES_MAX: usize = 100;
+/// A block of ports has room for these too.
+const SPARES_MAX: usize = 20;
 /// The limit of `runtime.threads`.
 const THREADS_MAX: u16 = 256;
 
@@ -64,6 +66,9 @@ pub struct Scenario {
     /// `runtime.threads` of the first node, the second and so on; the list repeats. Pods ignore it.
     #[serde(default = "default_threads")]
     pub threads: Vec<u16>,
+    /// The interval of anti-entropy and tombstone GC on the local and netns targets. The default of 2 s
+    /// saturates a machine that runs many nodes.
+    pub background_seconds: Option<u32>,
     /// Which workloads, and how often each relative to the others.
     #[serde(default = "default_workloads", deserialize_with = "weights")]
     pub workloads: BTreeMap<WorkloadKind, u32>,
@@ -192,7 +197,7 @@ pub enum Order {
     Given,
     /// Each round in another order, which the seed decides.
     Random,
-    /// As they are written, once each.
+    /// As they are written, once each. The load continues until the last one has ended.
     Once,
 }
 
@@ -224,18 +229,19 @@ impl Scenario {
     /// Says what it is.
     pub fn check(&self) -> anyhow::Result<()> {
         let all = self.nodes.saturating_add(self.spares);
-        if self.nodes == 0 || all > NODES_MAX {
+        if !(1..=NODES_MAX).contains(&self.nodes) || all > NODES_MAX + SPARES_MAX {
             bail!(
-                "nodes = {}, spares = {}: need at least 1 node, and at most {NODES_MAX} in total",
+                "nodes = {}, spares = {}: need 1 to {NODES_MAX} nodes, and at most {} in total",
                 self.nodes,
-                self.spares
+                self.spares,
+                NODES_MAX + SPARES_MAX
             );
         }
         if self.clients == 0 || self.clients > CLIENTS_MAX {
             bail!("clients = {}: must be from 1 to {CLIENTS_MAX}", self.clients);
         }
-        if self.seconds == 0 || self.rate == 0 {
-            bail!("seconds and rate must be above 0");
+        if self.seconds == 0 || self.rate == 0 || self.background_seconds == Some(0) {
+            bail!("seconds, background_seconds and rate must be above 0");
         }
         if self.threads.is_empty() || self.threads.iter().any(|&threads| threads > THREADS_MAX) {
             bail!("threads must list at least one number, each from 0 to {THREADS_MAX}");
@@ -271,8 +277,9 @@ impl Scenario {
         if self.has(Fault::ZoneLoss) && self.nemesis.len() > 1 {
             bail!("zone-loss must be the only fault");
         }
-        if self.target != TargetKind::Netns || self.has(Fault::Network) {
-            bail!("zones require the netns target, and do not allow the network fault");
+        let is_local = matches!(self.target, TargetKind::Local | TargetKind::Netns);
+        if !is_local || self.has(Fault::Network) {
+            bail!("zones require the local or netns target, and do not allow the network fault");
         }
         Ok(())
     }
@@ -329,13 +336,14 @@ impl Scenario {
 
     /// Somebody must be able to come, and to go, at some time.
     fn check_ring(&self) -> anyhow::Result<()> {
-        let (joins, leaves) = (self.has(Fault::Join), self.has(Fault::Leave));
+        let (joins, leaves) =
+            (self.has(Fault::Join), self.has(Fault::Leave) || self.has(Fault::Remove));
         let many = self.nodes > self.replicas();
         if joins && self.spares == 0 && !(leaves && many) {
             bail!("join: no node can join; set `spares`");
         }
         if leaves && !many && !(joins && self.spares > 0) {
-            bail!("leave: {} nodes are the minimum for the replication factor", self.nodes);
+            bail!("leave, remove: {} nodes are the minimum for the replication factor", self.nodes);
         }
         Ok(())
     }
@@ -520,7 +528,12 @@ mod tests {
             ("color = 'red'", "color"),
             ("clients = 0", "clients"),
             ("zones = 0", "zones must be"),
-            ("zones = 3", "netns"),
+            (
+                "zones = 3\n[[nemesis]]\nfault = 'network'\nnetwork = { delay = '1ms' }",
+                "zones require",
+            ),
+            ("background_seconds = 0", "background_seconds"),
+            ("[[nemesis]]\nfault = 'remove'", "minimum"),
             ("[[nemesis]]\nfault = 'zone-loss'", "require `zones`"),
             ("threads = []", "threads"),
             ("threads = [1, 257]", "threads"),
@@ -575,7 +588,7 @@ mod tests {
             of(3, 1, &["join"]) && of(3, 1, &["leave", "join"]) && of(5, 0, &["leave", "join"])
         );
         assert!(of(5, 0, &["leave"]) && !of(3, 1, &["leave"]) && !of(5, 0, &["join"]));
-        assert!(!of(3, 0, &["join", "leave"]) && !of(20, 6, &[]));
+        assert!(!of(3, 0, &["join", "leave"]) && !of(100, 21, &[]) && !of(101, 0, &[]));
     }
 
     #[test]

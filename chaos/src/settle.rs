@@ -33,6 +33,8 @@ const READS: u32 = 4;
 const READ_AGAIN: Duration = Duration::from_millis(500);
 /// Reads under way at a time.
 const READERS: usize = 32;
+/// Up to this many nodes, every one is asked for every key.
+const ASKED_MAX: usize = 10;
 
 /// What is needed to look at everything.
 #[derive(Clone)]
@@ -205,9 +207,23 @@ impl Settle {
         }
     }
 
+    /// The nodes to ask for their copy of a key. A large cluster is first asked where it is. Those nodes
+    /// must still confirm that they are its replicas.
+    async fn holders(&self, key: &str) -> Vec<usize> {
+        let mut members = self.nodes.members();
+        if members.len() > ASKED_MAX {
+            let (client, address) =
+                self.nodes.client(members[rand::random_range(0..members.len())]);
+            if let Ok(found) = client.locate(address, key.to_owned()).await {
+                members.retain(|&at| found.homes.iter().any(|it| it.name == self.nodes.name(at)));
+            }
+        }
+        members
+    }
+
     async fn inspect(self, key: String) -> Copies {
         let mut told = Copies { key, homes: Vec::new(), unanswered: Vec::new() };
-        for node in self.nodes.members() {
+        for node in self.holders(&told.key).await {
             let (client, address) = self.nodes.client(node);
             let name = self.nodes.name(node).to_owned();
             let Ok(seen) = client.inspect(address, told.key.clone()).await else {

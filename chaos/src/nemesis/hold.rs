@@ -1,6 +1,9 @@
 //! How each fault is brought about and held, and what must be seen of it.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, bail};
+use coterie::proto::RemoveRequest;
 use tokio::time::{Instant, sleep_until};
 
 use super::clock::{Probes, reported_skew};
@@ -8,6 +11,10 @@ use super::{Director, Health, Strike};
 use crate::fault::Fault;
 use crate::partition::Wire;
 use crate::target::Target;
+
+/// The cluster refuses to remove a node until it has declared it down.
+const REMOVABLE_WITHIN: Duration = Duration::from_secs(90);
+const RETRY_EVERY: Duration = Duration::from_secs(1);
 
 impl<T: Target> Director<'_, T> {
     /// Brings it about, and answers with what was seen of it after its time.
@@ -59,6 +66,7 @@ impl<T: Target> Director<'_, T> {
             Fault::RotateSecrets => self.hold_rotation(strike).await,
             Fault::Join => self.hold_join(nodes[0], until).await,
             Fault::Leave => self.hold_leave(nodes[0], until).await,
+            Fault::Remove => self.hold_remove(nodes[0], until).await,
         }
     }
 
@@ -157,6 +165,30 @@ impl<T: Target> Director<'_, T> {
         sleep_until(until).await;
         let took = took.as_secs_f64();
         Ok(format!("{name} joined and was in sync after {took:.1} s (ring version {after})"))
+    }
+
+    /// The node stays a dead member until `until`.
+    async fn hold_remove(&mut self, node: usize, until: Instant) -> anyhow::Result<String> {
+        let mut others = self.nodes.members();
+        others.retain(|member| *member != node);
+        let killed = self.target.kill(&[node]).await?;
+        sleep_until(until).await;
+        let name = self.nodes.name(node).to_owned();
+        let request = RemoveRequest { name: name.clone(), force: true, accept_loss: false };
+        let (client, address) = self.nodes.client(others[0]);
+        while let Err(error) = client.remove(address, request.clone()).await {
+            // An attempt that timed out may still have had its effect.
+            if !self.watch.in_ring(&others[..1], node).await {
+                break;
+            }
+            if until.elapsed() > REMOVABLE_WITHIN {
+                return Err(error).with_context(|| format!("cannot remove {name}"));
+            }
+            tokio::time::sleep(RETRY_EVERY).await;
+        }
+        self.nodes.set_member(node, false);
+        let took = self.watch.well(&others, Health::Whole).await?.as_secs_f64();
+        Ok(format!("{killed} and removed; the other nodes were in sync after {took:.1} s"))
     }
 
     async fn hold_leave(&mut self, node: usize, until: Instant) -> anyhow::Result<String> {

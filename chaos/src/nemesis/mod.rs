@@ -35,7 +35,7 @@ use crate::target::Target;
 impl Fault {
     /// How well the cluster must be before it: one disk after the other may be taken, and no sooner.
     fn wants(self) -> Option<Health> {
-        matches!(self, Self::Wipe | Self::Leave).then_some(Health::Quiet)
+        matches!(self, Self::Wipe | Self::Leave | Self::Remove).then_some(Health::Quiet)
     }
 
     /// Whether another process runs afterwards on every node that it strikes.
@@ -56,7 +56,7 @@ impl Fault {
     /// How well the cluster must be again after it.
     fn leads_to(self) -> Health {
         match self {
-            Self::Wipe | Self::ZoneLoss | Self::Join | Self::Leave => Health::Whole,
+            Self::Wipe | Self::ZoneLoss | Self::Join | Self::Leave | Self::Remove => Health::Whole,
             Self::Kill
             | Self::Pause
             | Self::Partition
@@ -187,7 +187,7 @@ impl<'a, T: Target> Director<'a, T> {
             let nemesis = round.remove(next);
             let begin = Instant::now() + nemesis.pause;
             // A fault that would only just begin tells nothing.
-            if begin + nemesis.lasts > until {
+            if begin + nemesis.lasts > until && scenario.order != Order::Once {
                 return self.wait(until).await;
             }
             self.wait(begin).await;
@@ -210,7 +210,7 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::Backup => !self.has_backed_up,
             Fault::EnableSecurity => !self.has_enabled_security,
             Fault::RotateSecrets => self.nodes.credentials().is_some(),
-            Fault::Leave => members > self.replicas,
+            Fault::Leave | Fault::Remove => members > self.replicas,
             Fault::Kill
             | Fault::Pause
             | Fault::Partition
@@ -285,6 +285,7 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::FullDisk
             | Fault::SlowDisk
             | Fault::Wipe
+            | Fault::Remove
             | Fault::Backup => nodes.clone(),
             Fault::Partition => {
                 let shape = nemesis
@@ -377,7 +378,8 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::EnableSecurity
             | Fault::RotateSecrets
             | Fault::Join
-            | Fault::Leave => Ok(()),
+            | Fault::Leave
+            | Fault::Remove => Ok(()),
         }
     }
 

@@ -17,6 +17,12 @@ const READY_WITHIN: Duration = Duration::from_secs(90);
 const WHOLE_WITHIN: Duration = Duration::from_secs(240);
 /// How often something is looked at that is waited for.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The nodes share a machine, so each adds to those times.
+const WITHIN_PER_NODE: Duration = Duration::from_secs(1);
+/// Polling many nodes must leave them the CPUs.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(20);
+/// An error names this many of the nodes that are not well.
+const NAMED_MAX: usize = 10;
 /// Round trips, of which the median counts.
 const ROUND_TRIPS: usize = 5;
 
@@ -129,7 +135,8 @@ impl Watch {
     /// # Errors
     /// If they are not, and get no better for a certain time: with what each lacks.
     pub async fn well(&self, members: &[usize], health: Health) -> anyhow::Result<Duration> {
-        let (began, limit) = (Instant::now(), health.within());
+        let size = u32::try_from(members.len())?;
+        let (began, limit) = (Instant::now(), health.within() + WITHIN_PER_NODE * size);
         let mut standstill = Standstill { since: began, left: 0 };
         loop {
             let (mut waiting, mut left) = (Vec::new(), Some(0));
@@ -147,12 +154,13 @@ impl Watch {
             }
             if standstill.lasts(Instant::now(), left) > limit {
                 bail!(
-                    "the cluster was not {} within {limit:?}: {}",
+                    "the cluster was not {} within {limit:?}: {}{}",
                     health.label(),
-                    waiting.join("; ")
+                    waiting[..waiting.len().min(NAMED_MAX)].join("; "),
+                    if waiting.len() > NAMED_MAX { "; and more" } else { "" }
                 );
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(LOOK_EVERY.max(PAUSE_PER_NODE * size)).await;
         }
     }
 

@@ -82,6 +82,7 @@ fn plan(job: &Job, number: usize, way: Way) -> Plan {
         zones: None,
         min_zones: None,
         threads: vec![0],
+        background_seconds: None,
         own_disks: way == Way::FullDisk,
         volume_mib: None,
         own_clocks: matches!(way, Way::ClockAhead | Way::ClockBehind),

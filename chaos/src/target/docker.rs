@@ -175,9 +175,11 @@ impl Target for Docker {
             | Fault::Wipe
             | Fault::Join
             | Fault::Leave => Ok(()),
-            Fault::Upgrade | Fault::Backup | Fault::EnableSecurity | Fault::RotateSecrets => {
-                Err("use the local or netns target".to_owned())
-            }
+            Fault::Upgrade
+            | Fault::Remove
+            | Fault::Backup
+            | Fault::EnableSecurity
+            | Fault::RotateSecrets => Err("use the local or netns target".to_owned()),
             Fault::ZoneLoss => Err("use the netns target".to_owned()),
             Fault::Partition if is_root() => Ok(()),
             Fault::Network if is_root() => self.worse.clone(),

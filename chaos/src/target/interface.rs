@@ -45,6 +45,8 @@ pub struct Plan {
     pub min_zones: Option<usize>,
     /// `runtime.threads` of the first nodes; the list repeats and is never empty.
     pub threads: Vec<u16>,
+    /// Replaces [`ANTI_ENTROPY`] and [`COLLECTION`] for processes.
+    pub background_seconds: Option<u32>,
     /// Whether disks must be able to fill up and to stall.
     pub own_disks: bool,
     /// The size of each node's volume, if clients are to fill it.

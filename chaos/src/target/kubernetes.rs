@@ -308,6 +308,7 @@ impl Target for Kubernetes {
             }
             Fault::Pause
             | Fault::Upgrade
+            | Fault::Remove
             | Fault::Backup
             | Fault::EnableSecurity
             | Fault::RotateSecrets

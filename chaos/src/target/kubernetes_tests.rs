@@ -51,6 +51,7 @@ fn plan() -> Plan {
         zones: None,
         min_zones: None,
         threads: vec![1],
+        background_seconds: None,
         own_disks: false,
         volume_mib: None,
         own_clocks: false,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::backup_tool::BackupTool;
 use super::disk::disks_can_be_made;
-use super::interface::{Build, Plan, Target, linux_only, not_here};
+use super::interface::{ANTI_ENTROPY, Build, Plan, Target, linux_only, not_here};
 use super::netns::Netns;
 use super::ports::Ports;
 use super::processes::{Place, Processes, clocks_can_jump};
@@ -13,6 +13,7 @@ use super::volume::Volume;
 use crate::fault::Fault;
 use crate::partition::Wire;
 use crate::scenario::Network;
+use crate::spelling::parse_span;
 
 /// See the module.
 #[derive(Debug)]
@@ -85,7 +86,8 @@ impl Target for Local {
             | Fault::RotateSecrets
             | Fault::Wipe
             | Fault::Join
-            | Fault::Leave => Ok(()),
+            | Fault::Leave
+            | Fault::Remove => Ok(()),
             Fault::Partition | Fault::ZoneLoss | Fault::Network => match &self.netns {
                 Some(netns) if fault == Fault::Network => netns.worse.clone(),
                 Some(_) => Ok(()),
@@ -97,6 +99,10 @@ impl Target for Local {
             Fault::FillVolumes => linux_only("a private mount namespace"),
             Fault::ClockJump => clocks_can_jump(),
         }
+    }
+
+    async fn compares_every(&self) -> anyhow::Result<Duration> {
+        parse_span(&self.processes.interval(ANTI_ENTROPY)).map_err(anyhow::Error::msg)
     }
 
     async fn start_all(&mut self) -> anyhow::Result<()> {

@@ -7,9 +7,9 @@ use anyhow::Context as _;
 /// Blocks lie below the ephemeral ports of Linux and macOS, so that no outgoing connection takes the
 /// port of a node while the node is down.
 const FIRST: u16 = 12_000;
-const BLOCKS: u16 = 64;
-/// Enough for the lock and four ports for each of 25 nodes.
-const BLOCK_PORTS: u16 = 125;
+const BLOCKS: u16 = 16;
+/// Enough for the lock and four ports for each of 120 nodes.
+const BLOCK_PORTS: u16 = 500;
 /// Client, internal, admin and Redis.
 const NODE_PORTS: u16 = 4;
 
@@ -53,8 +53,8 @@ mod tests {
 
     #[test]
     fn a_reserved_block_is_not_handed_out_again() {
-        let ports = Ports::reserve(25).unwrap();
-        assert_eq!((ports.clients.len(), ports.clients[1] - ports.clients[0]), (25, 4));
+        let ports = Ports::reserve(120).unwrap();
+        assert_eq!((ports.clients.len(), ports.clients[1] - ports.clients[0]), (120, 4));
         assert!(Ports::try_block(ports.clients[0] - 1, 1).is_none());
     }
 }

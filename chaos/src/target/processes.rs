@@ -222,10 +222,12 @@ impl Processes {
         if !self.plan.default_settings {
             let _ = write!(
                 text,
-                "[anti_entropy]\ninterval = \"{ANTI_ENTROPY}\"\n\
-                 [collection]\ninterval = \"{COLLECTION}\"\n\
+                "[anti_entropy]\ninterval = \"{}\"\n\
+                 [collection]\ninterval = \"{}\"\n\
                  [membership]\nsettle = \"{SETTLE}\"\n\
                  [runtime]\nthreads = {}\n",
+                self.interval(ANTI_ENTROPY),
+                self.interval(COLLECTION),
                 self.plan.threads_of(number),
             );
         }
@@ -238,6 +240,11 @@ impl Processes {
             let _ = write!(text, "[security]\nmode = \"{mode}\"\ndir = {dir:?}\n");
         }
         text
+    }
+
+    /// The interval of a background job, as a setting.
+    pub fn interval(&self, usual: &str) -> String {
+        self.plan.background_seconds.map_or_else(|| usual.to_owned(), |it| format!("{it}s"))
     }
 
     /// Keeps the security files beside the nodes' data directories.
