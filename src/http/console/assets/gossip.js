@@ -30,6 +30,8 @@ const EVENTS = {
 const FINDINGS_MAX = 8;
 /** A larger matrix has small cells and takes the whole width. */
 const SMALL_NODES_MAX = 6;
+/** More do not fit the page. */
+const MATRIX_NODES_MAX = 32;
 
 /** @type {(state: State) => Content} */
 export function gossip(state) {
@@ -41,17 +43,27 @@ export function gossip(state) {
     badge(...(EVENTS[kind] ?? ["none", kind])),
     names(seen_by.toSorted(byName)),
   ]);
+  const shown = nodes.length > MATRIX_NODES_MAX ? mostTroubled(nodes) : nodes;
+  const part = shown !== nodes && ` The matrix has the ${shown.length} of ${nodes.length} nodes with the most problems, worst first.`;
   const cards = [
     card(
       "Who sees whom",
       h("ul", { class: "findings" }, findings(nodes).map((finding) => h("li", {}, finding))),
-      muted("Each row shows how one node sees the nodes in the columns."),
-      scrolling("Who sees whom", matrix(nodes)),
+      muted("Each row shows how one node sees the nodes in the columns.", part),
+      scrolling("Who sees whom", matrix(shown)),
       h("ul", { class: "legend" }, legend, h("li", {}, h("span", { class: "cell one-way" }, "\u00a0"), " one-way")),
     ),
     card("Membership events", table("Membership events", ["Time", "Node", "Event", "Seen by"], events)),
   ];
   return nodes.length > SMALL_NODES_MAX ? cards : h("div", { class: "columns" }, cards);
+}
+
+/** @type {(nodes: Placed[]) => Placed[]} */
+function mostTroubled(nodes) {
+  /** @type {(observer: Placed, subject: Placed) => boolean} */
+  const misses = (observer, subject) => (observer.sees[subject.at] ?? "alive") !== "alive";
+  const scored = nodes.map((node) => ({ node, problems: nodes.filter((other) => !node.report || misses(node, other) || misses(other, node)).length }));
+  return scored.sort((a, b) => b.problems - a.problems).slice(0, MATRIX_NODES_MAX).map(({ node }) => node);
 }
 
 /**
@@ -101,5 +113,5 @@ function findings(nodes) {
   const silent = nodes.filter((node) => !node.report);
   const all = [...oneWay, ...(silent.length ? [[badge("none", "no report"), ` ${named(silent)} did not answer.`]] : []), ...others];
   if (!all.length) return [[badge("good", "agreed"), " Every node sees every other node as alive."]];
-  return all.length > FINDINGS_MAX ? [...all.slice(0, FINDINGS_MAX), `The matrix shows ${all.length - FINDINGS_MAX} more.`] : all;
+  return all.length > FINDINGS_MAX ? [...all.slice(0, FINDINGS_MAX), `There are ${all.length - FINDINGS_MAX} more.`] : all;
 }

@@ -2,20 +2,18 @@
 
 import { h } from "./dom.js";
 import { downNodes } from "./down.js";
-import { UNKNOWN, byName, bytes, duration, latency, number } from "./format.js";
-import { badge, bar, card, muted, table, tile, verdict } from "./parts.js";
+import { UNKNOWN, brief, bytes, duration, latency, number } from "./format.js";
+import { badge, bar, byAttention, card, muted, table, tile, verdict } from "./parts.js";
 
 /** @import { History, Kind } from "./history.js" */
 /** @import { ClusterNode, Content, State, Tone } from "./types" */
 
-/** The worst first. @type {Record<ClusterNode["grade"], [Tone, string]>} */
+/** @type {Record<ClusterNode["grade"], [Tone, string]>} */
 const GRADES = { down: ["bad", "down"], impaired: ["warn", "warning"], fine: ["good", "healthy"] };
 
 /** @type {(state: State, history: History) => Content} */
 export function overview(state, history) {
-  /** @type {(node: ClusterNode) => number} */
-  const rank = (node) => Object.keys(GRADES).indexOf(node.grade);
-  const nodes = state.nodes.toSorted((a, b) => rank(a) - rank(b) || byName(a.name, b.name));
+  const nodes = state.nodes.toSorted(byAttention);
   /** @type {(title: string, series: string, detail: string) => Element} */
   const figure = (title, series, detail) => tile(title, number(history.series(series).at(-1)?.value), detail, history.series(series));
   /** @type {(kind: Kind) => string} */
@@ -46,16 +44,17 @@ export function overview(state, history) {
 
 /** These do not change the verdict. @type {(state: State) => Content} */
 function security({ security_warnings }) {
-  const items = security_warnings.map(({ nodes, message }) => h("li", {}, badge("warn", "warning"), " ", nodes.length > 0 && h("strong", {}, `${nodes.join(", ")}: `), message));
+  const items = security_warnings.map(({ nodes, message }) => h("li", {}, badge("warn", "warning"), " ", nodes.length > 0 && h("strong", {}, `${brief(nodes.join(", "))}: `), message));
   return items.length > 0 && card("Security", h("ul", { class: "findings" }, items));
 }
 
 /** @type {(node: ClusterNode, history: History) => Content[]} */
 function row(node, history) {
   const { name, zone, grade, warnings, note, report, vitals } = node;
-  const remarks = [...warnings, note].filter(Boolean);
-  // In a large cluster, every other node can add a warning.
-  const shown = remarks.length > 4 ? [...remarks.slice(0, 2), `${remarks.length - 3} more warnings`, ...remarks.slice(-1)] : remarks;
+  // In a large cluster, every other node can add such a warning.
+  const links = warnings.filter((it) => it.endsWith(" cannot reach it"));
+  const remarks = [...warnings, note].map((it) => (links.length > 2 && links.includes(it) ? `${links.length} nodes cannot reach it` : brief(it)));
+  const shown = [...new Set(remarks)].filter(Boolean);
   const disk = vitals?.disk;
   return [
     name,

@@ -17,8 +17,9 @@ const STATES = [
 ];
 /** The outer radius of the partitions. The arcs, marks and names of the nodes lie beyond it. */
 const RADIUS = 130;
-/** With more nodes, only those that are down are named. */
+/** With more nodes, only those that are down are named, and only if they are few. */
 const NAMED_MAX = 16;
+const NAMED_DOWN_MAX = 4;
 const NAME_LENGTH_MAX = 14;
 
 /** @type {(ring: Ring, nodes: ClusterNode[]) => Content} */
@@ -62,6 +63,7 @@ function drawing({ owners, first_replicas }, states, nodes) {
     const own = states.filter((_, partition) => first_replicas[partition] === at);
     return { name, own, isDown: nodes.some((node) => node.name === name && node.grade === "down") };
   });
+  const down = shares.filter((share) => share.isDown).length;
   let end = 0;
   const sectors = shares.filter(({ own }) => own.length).sort((a, b) => byName(a.name, b.name)).map(({ name, own, isDown }) => {
     const start = end;
@@ -70,12 +72,11 @@ function drawing({ owners, first_replicas }, states, nodes) {
       const d = band(end, (end += size / states.length), RADIUS - width, RADIUS);
       return size > 0 && h("path", { class: `segment ${tone}`, d, fill: `url(#fill-${tone})` }, h("title", {}, `${count(size, "partition")} of ${name}: ${label}`));
     });
-    return [segments, nodeMark(name, isDown, start, end, isDown || owners.length <= NAMED_MAX)];
+    return [segments, nodeMark(name, isDown, start, end, owners.length <= NAMED_MAX || (isDown && down <= NAMED_DOWN_MAX))];
   });
   const patterns = STATES.map(({ tone, pattern }) =>
     h("pattern", { id: `fill-${tone}`, class: tone, width: 6, height: 6, patternUnits: "userSpaceOnUse", patternTransform: "rotate(45)" }, h("rect", { width: 6, height: 6 }), h("path", { d: pattern })),
   );
-  const down = shares.filter((share) => share.isDown).length;
   const [all, up] = [count(states.length, "partition"), `${owners.length - down} of ${count(owners.length, "node")} up`];
   return h(
     "svg",

@@ -1,13 +1,26 @@
 // The pieces that the views share. Each state has a symbol and a word as well as a colour.
 
 import { h } from "./dom.js";
-import { duration, number } from "./format.js";
+import { brief, byName, duration, number } from "./format.js";
 import { CHART_WINDOW_MS } from "./history.js";
 
 /** @import { Point } from "./history.js" */
-/** @import { Content, Tone } from "./types" */
+/** @import { ClusterNode, Content, Tone } from "./types" */
+
+/** A longer table is folded, and shows this many rows. */
+const ROWS_MAX = 16;
+const FOLDED_ROWS = 10;
+/** The worst first. @type {ClusterNode["grade"][]} */
+const GRADES = ["down", "impaired", "fine"];
 
 const SYMBOLS = { good: "✓", warn: "!", bad: "✕", busy: "↻", none: "–" };
+
+/**
+ * Puts the nodes that need attention first. A node that is cut off has more warnings than its peers.
+ * @type {(a: ClusterNode, b: ClusterNode) => number}
+ */
+export const byAttention = (a, b) =>
+  GRADES.indexOf(a.grade) - GRADES.indexOf(b.grade) || b.warnings.length - a.warnings.length || Number(!a.note) - Number(!b.note) || byName(a.name, b.name);
 
 /** @type {(tone: Tone, text: string) => Element} */
 export const badge = (tone, text) =>
@@ -18,8 +31,8 @@ const VERDICTS = { OK: "good", Yes: "good", CHANGING: "busy", UNAVAILABLE: "bad"
 
 /** Shows "WORD: reason" as a badge and a sentence. @type {(sentence: string) => Content} */
 export function verdict(sentence) {
-  const [word = "", ...reason] = sentence.split(": ");
-  if (!reason.length) return h("p", {}, sentence);
+  const [word = "", ...reason] = brief(sentence).split(": ");
+  if (!reason.length) return h("p", {}, word);
   return h("p", { class: "verdict" }, badge(VERDICTS[word] ?? "warn", word), " ", h("span", {}, reason.join(": ")));
 }
 
@@ -36,7 +49,7 @@ export const scrolling = (label, content) => h("div", { class: "scrolling", role
 export const bar = (label, value, max) => h("progress", { "aria-label": label, value, max: max || 1 });
 
 /**
- * A table whose first column names the rows.
+ * A table whose first column names the rows. The most important rows must come first.
  * @param {string} label
  * @param {string[]} headings A heading that starts with "#" is that of a numeric column.
  * @param {Content[][]} rows
@@ -48,8 +61,10 @@ export function table(label, headings, rows) {
   const head = headings.map((text, at) => h("th", { scope: "col", ...aligned(at) }, text.replace(/^#/, "")));
   /** @type {(content: Content, at: number) => Element} */
   const cell = (content, at) => (at ? h("td", aligned(at), content) : h("th", { scope: "row" }, content));
-  const body = rows.map((cells) => h("tr", {}, cells.map(cell)));
-  return scrolling(label, h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body)));
+  const folded = rows.length > ROWS_MAX ? rows.length - FOLDED_ROWS : 0;
+  const body = rows.map((cells, at) => h("tr", at < rows.length - folded ? {} : { class: "folded" }, cells.map(cell)));
+  const all = scrolling(label, h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body)));
+  return h("div", { class: "foldable" }, all, folded > 0 && h("details", { class: "muted" }, h("summary", {}, `${folded} more rows`)));
 }
 
 /**

@@ -2,14 +2,14 @@
 
 import { h } from "./dom.js";
 import { UNKNOWN, byName, bytes, count, duration, names, number } from "./format.js";
-import { badge, card, muted, table, tile } from "./parts.js";
+import { badge, byAttention, card, muted, table, tile } from "./parts.js";
 
 /** @import { History } from "./history.js" */
 /** @import { ClusterNode, Content, State, Vitals } from "./types" */
 
 /** @type {(state: State, history: History) => Content} */
 export function repair(state, history) {
-  const nodes = state.nodes.toSorted((a, b) => byName(a.name, b.name));
+  const nodes = state.nodes.toSorted(byAttention);
   const hints = nodes.flatMap((holder) => hintRows(holder, nodes, history));
   const silent = nodes.filter((node) => !node.report).map((node) => node.name);
   const delivered = `${number(history.rate(nodes, (vitals) => vitals.hints_replayed))} delivered per second`;

@@ -63,11 +63,14 @@ function ownership({ owners, change }, nodes) {
     return [[bar("Share", now, most), ` ${percent(now / held(owners))}`], change && before !== now ? `${number(before)} → ${number(now)}` : number(now)];
   };
   const most = Math.max(...owners.map((owner) => owner.partitions));
-  const byNode = owners.toSorted((a, b) => byName(a.name, b.name)).map((owner) => {
-    const move = change && (!owner.partitions ? "leaving" : !owner.partitions_before ? "joining" : "");
-    const isDown = nodes.some((node) => node.name === owner.name && node.grade === "down");
-    return [[owner.name, " ", move && badge("busy", move), isDown && badge("bad", "down")], ...share([owner], most), number(owner.weight), owner.zone || UNKNOWN];
-  });
+  const byNode = owners
+    .map((owner) => ({
+      ...owner,
+      move: change && (!owner.partitions ? "leaving" : !owner.partitions_before ? "joining" : ""),
+      isDown: nodes.some((node) => node.name === owner.name && node.grade === "down"),
+    }))
+    .sort((a, b) => Number(b.isDown) - Number(a.isDown) || Number(!a.move) - Number(!b.move) || byName(a.name, b.name))
+    .map((it) => [[it.name, " ", it.move && badge("busy", it.move), it.isDown && badge("bad", "down")], ...share([it], most), number(it.weight), it.zone || UNKNOWN]);
   const byZone = [...new Set(owners.map((owner) => owner.zone))].sort(byName).map((zone) => {
     const members = owners.filter((owner) => owner.zone === zone);
     return [zone || "no zone", ...share(members, held(owners)), number(members.length)];
