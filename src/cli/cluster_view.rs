@@ -20,6 +20,7 @@ use crate::proto::{
     self, CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterHealthRequest, ClusterView,
     CollectRequest, MemberStatus, NodeView, RingResponse,
 };
+use crate::protocol::control::LogUsage;
 
 /// The current health of the cluster.
 ///
@@ -43,6 +44,8 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let cluster_fingerprint =
             metadata.and_then(|it| it.get(FINGERPRINT)?.to_str().ok()).map(String::from);
         let zones = metadata.and_then(|it| it.get_bin(proto::ZONES)?.to_bytes().ok());
+        let changes = answer.as_ref().and_then(|it| number(it, proto::MEMBERSHIP_CHANGES));
+        let log_usage = LogUsage(changes.unwrap_or(0) as usize);
         let (verdict, commits) = match answer.map(|it| with_counts(with_commits(it)).into_inner()) {
             Some(((verdict, commits), Some(counts)))
                 if verdict.view.as_ref().is_some_and(is_complete) =>
@@ -52,7 +55,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
                     None => judge_zones(&client, &address, &verdict, counts).await,
                 };
                 let health = Health::new(verdict, Some(counts), &commits);
-                return Ok(Health { cluster_fingerprint, zones, ..health });
+                return Ok(Health { cluster_fingerprint, zones, log_usage, ..health });
             }
             answer => answer.map(|(answer, _)| answer).unzip(),
         };
@@ -64,7 +67,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let zones = ZoneTolerance::new(&view, &availability, &BTreeMap::new());
         let verdict = security.add_to(health::judge(view, &availability));
         let health = Health::new(verdict, availability.counts(), &commits.unwrap_or_default());
-        Ok(Health { cluster_fingerprint, zones, ..health })
+        Ok(Health { cluster_fingerprint, zones, log_usage, ..health })
     };
     ask_any(client, ask).await
 }

@@ -9,6 +9,7 @@ use super::security::{Note, SecurityWarning};
 use super::under_way::UnderWay;
 use super::zones::ZoneTolerance;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
+use crate::protocol::control::LogUsage;
 
 /// The health of a cluster.
 #[derive(Debug, Serialize)]
@@ -49,6 +50,9 @@ pub struct Health {
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) security_warnings: Vec<SecurityWarning>,
+    /// Only for people. Programs read the metric.
+    #[serde(skip)]
+    pub(crate) log_usage: LogUsage,
     /// Every member, the worst first.
     pub members: Vec<Row>,
 }
@@ -185,6 +189,7 @@ impl Health {
             security_warnings: SecurityWarning::collect(
                 members.iter().map(|row| (row.name.as_str(), row.parsed_note.clone())),
             ),
+            log_usage: LogUsage::default(),
             members,
         }
     }

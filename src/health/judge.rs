@@ -16,6 +16,9 @@ use crate::text::{count, grouped};
 /// hints are expected during a ring change and for this long after it.
 const HANDOFF_AFTER_CHANGE_MS: u64 = 10_000;
 
+/// Follows the name of an observer, in a warning about a node.
+pub(crate) const CANNOT_REACH: &str = " cannot reach it";
+
 /// Judges a cluster by the reports of its nodes, and by the availability that follows from them.
 pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHealth {
     let (asked, change, median) = (view.asked(), UnderWay::in_view(&view), skew::median(&view));
@@ -102,7 +105,7 @@ fn member(
         state => warnings.push(format!("{state} in gossip")),
     }
     let cut_off = view.observers(member).filter(|(_, reaches)| !reaches);
-    warnings.extend(cut_off.map(|(observer, _)| format!("{observer} cannot reach it")));
+    warnings.extend(cut_off.map(|(observer, _)| format!("{observer}{CANNOT_REACH}")));
     let grade = match node.status() {
         None if node.is_unverified() && warnings.is_empty() => {
             let error = &node.error;

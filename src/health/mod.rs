@@ -43,7 +43,7 @@ pub(crate) use builds::Build;
 pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
 pub(crate) use commits::{Commits, own_commit};
 pub(crate) use document::{Grade, Health, Row};
-pub(crate) use judge::{has_no_room, judge};
+pub(crate) use judge::{CANNOT_REACH, has_no_room, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
 pub(crate) use restart::{Scope, can_restart, can_stop, not_in_sync};
 pub(crate) use security::SecurityNotes;

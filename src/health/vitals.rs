@@ -59,6 +59,8 @@ pub struct Vitals {
     /// Why it refuses requests that depend on a TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) clock_fault: Option<ClockFault>,
+    /// The length of its membership log.
+    pub(crate) membership_changes: usize,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,

@@ -531,6 +531,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeApi for NodeHandle<W, K> {
             sessions.write_metrics(&mut page);
         }
         metrics::members(&status.members, &status.node_id, &mut page);
+        metrics::membership_changes(self.core().membership_changes(), &mut page);
         metrics::security(self.0.security.as_ref(), &mut page);
         process(&mut page);
         page

@@ -30,6 +30,7 @@ mod dispatch;
 mod env;
 mod failure_detection;
 mod interface;
+mod log_usage;
 mod membership;
 mod not_ready;
 mod persistence;
@@ -59,6 +60,7 @@ pub use self::failure_detection::views::{Difference, Says};
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };
+pub(crate) use self::log_usage::LogUsage;
 pub(crate) use self::not_ready::{Cause, NotReady};
 pub use self::persistence::META_PREFIX;
 pub(crate) use self::recovery::consent::Consent;

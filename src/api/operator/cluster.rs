@@ -63,6 +63,7 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
         let vitals = self.0.vitals();
         let commits = Commits::of(&vitals).encode(&view);
+        let changes = vitals.values().map(|it| it.membership_changes).max().unwrap_or(0);
         let (verdict, availability, zones) = verdict(&self.0, view, vitals).await;
         let mut response = with_counts(verdict, &availability);
         if request.metadata().get_bin(proto::ZONES).is_some()
@@ -71,6 +72,7 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
             response.metadata_mut().insert_bin(proto::ZONES, MetadataValue::from_bytes(&json));
         }
         response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
+        response.metadata_mut().insert(proto::MEMBERSHIP_CHANGES, changes.into());
         if let Ok(commits) = commits.parse() {
             response.metadata_mut().insert(proto::COMMITS, commits);
         }

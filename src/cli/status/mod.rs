@@ -1,5 +1,6 @@
 //! `status` and `members`: how a cluster is.
 
+mod brief;
 mod rebuild;
 
 use std::time::{Duration, Instant};
@@ -19,6 +20,8 @@ use rebuild::Rebuild;
 
 /// Between two looks, where someone waits for the cluster to be well.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Each look queries every node, so a large cluster gets a longer pause.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(20);
 
 /// Show cluster health, and whether the cluster can tolerate a node failure
 #[derive(Args, Debug)]
@@ -26,6 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 The first line gives the verdict, and counts the under-replicated and the unavailable partitions.
 UNAVAILABLE means that some live node cannot reach a quorum. DEGRADED means that every key is still
 served. The second line gives the fault tolerance. The table lists each node, unhealthy nodes first.
+With more than 20 nodes, it lists only those that need attention.
 
 During a ring change, the output shows its progress and the nodes that it waits for. During an
 upgrade, it shows why the feature level has not risen.
@@ -49,6 +53,9 @@ pub struct StatusArgs {
         requires = "exit_when_healthy",
     )]
     timeout: Duration,
+    /// List every node, also in a large cluster
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     show: Show,
 }
@@ -98,20 +105,21 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
             let members = seen.iter().flat_map(|health| &health.members);
             rebuild.show(members.filter_map(|row| row.status.as_ref()));
         }
+        let nodes = seen.as_ref().map_or(0, |health| health.members.len());
         let summary = match seen {
-            Ok(health) => health.headline(),
+            Ok(health) => brief::sentence(&health.headline()),
             Err(error) => error.to_string(),
         };
         if summary != told && args.show.output == Output::Text {
             rebuild.note(format_args!("waiting: {summary}"));
             told = summary;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(LOOK_EVERY.max(PAUSE_PER_NODE.mul_f64(nodes as f64))).await;
     };
     rebuild.finish();
     exit::told(match args.show.output {
         Output::Json => term::json(&health),
-        Output::Text => print_status(&health),
+        Output::Text => print_status(&health, args.all),
     })?;
     Ok(if health.fine { Exit::Ok } else { Exit::Degraded })
 }
@@ -164,14 +172,15 @@ pub async fn members(args: MembersArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-fn print_status(health: &Health) -> anyhow::Result<()> {
+fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
+    let say = |text: String| term::line(brief::sentence(&text));
     let level = &health.level;
     let identity = health.cluster_fingerprint.as_ref().unwrap_or(&health.cluster_id);
-    term::line(health.headline())?;
-    term::line(format_args!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
+    say(health.headline())?;
+    say(format!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
     if let Some(zones) = &health.zones {
-        term::line(format_args!("Can it tolerate a zone failure? {}", zones.availability))?;
-        term::line(format_args!("Must quorum writes reach two zones? {}", zones.durability))?;
+        say(format!("Can it tolerate a zone failure? {}", zones.availability))?;
+        say(format!("Must quorum writes reach two zones? {}", zones.durability))?;
     }
     term::line(format_args!(
         "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",
@@ -184,16 +193,21 @@ fn print_status(health: &Health) -> anyhow::Result<()> {
         level.label(),
     ))?;
     for warning in &health.security_warnings {
-        term::line(format_args!("Warning on {}: {}", warning.nodes.join(", "), warning.message))?;
+        say(format!("Warning on {}: {}", warning.nodes.join(", "), warning.message))?;
+    }
+    if let Some(warning) = health.log_usage.warning() {
+        term::line(format_args!("Warning: {warning}."))?;
     }
     if !level.blockers().is_empty() {
-        let blockers = level.blockers().join("\n  ");
+        let blockers = brief::lines(level.blockers().to_vec()).join("\n  ");
         term::line(format_args!("\nThe feature level cannot rise yet:\n  {blockers}\n"))?;
     }
     if let Some(change) = &health.change {
         term::line(format_args!("\nRing change {}: {}", change.way(), change.stage()))?;
         term::line(format_args!("  left: {}", change.left()))?;
-        for held in change.waits() {
+        let away: Vec<String> = change.away().collect();
+        let others = change.waits().filter(|held| !away.contains(held));
+        for held in brief::lines(away.iter().cloned().chain(others)) {
             term::line(format_args!("  waiting for {held}"))?;
         }
         term::line("")?;
@@ -208,10 +222,11 @@ fn print_status(health: &Health) -> anyhow::Result<()> {
     let mut table = table(&[
         "NODE", "", "CLIENTS", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "SKEW", "WARNINGS",
     ]);
-    for row in &health.members {
-        table.add_row(cells(row));
+    let (rows, rest) = brief::rows(&health.members, all);
+    if !rows.is_empty() {
+        term::line(table.add_rows(rows.into_iter().map(cells)))?;
     }
-    term::line(table)?;
+    rest.map_or(Ok(()), term::line)?;
     Ok(())
 }
 
@@ -236,8 +251,8 @@ fn cells(row: &Row) -> Vec<String> {
     let counted = |of: &dyn Fn(crate::proto::Counters) -> u64| {
         told(&|status| term::grouped(of(status.counters.unwrap_or_default())))
     };
-    let note = row.parsed_note.short();
-    let remarks = [&note].into_iter().chain(&row.troubles).filter(|text| !text.is_empty());
+    let (note, troubles) = (row.parsed_note.short(), brief::troubles(&row.troubles));
+    let remarks = [&note].into_iter().chain(&troubles).filter(|text| !text.is_empty());
     let remarks: Vec<&str> = remarks.map(String::as_str).collect();
     vec![
         row.name.clone(),
@@ -250,7 +265,7 @@ fn cells(row: &Row) -> Vec<String> {
         counted(&|counters| counters.failures),
         counted(&|counters| counters.hints_held),
         row.clock_skew_ms.map_or_else(|| "-".to_owned(), skew_label),
-        remarks.join("; "),
+        brief::sentence(&remarks.join("; ")),
     ]
 }
 

@@ -55,6 +55,11 @@ pub trait Reports {
         0
     }
 
+    /// How many membership changes the cluster has had.
+    fn membership_changes(&self) -> usize {
+        0
+    }
+
     /// The names of the peers whose gossip arrives although they are not connected.
     fn only_heard(&self, _: Now) -> Vec<String> {
         Vec::new()

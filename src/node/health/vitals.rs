@@ -22,6 +22,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports>(
     let stats = node.host.stats();
     let hears = lock(&node.core).only_heard(node.clock.now());
     let is_confirmed = lock(&node.core).is_confirmed();
+    let membership_changes = lock(&node.core).membership_changes();
     let disk = disk(store, &settings.node.data);
     let fault = if node.collector.read_failures.is_recent(stats.store_reads_failed, Instant::now())
     {
@@ -44,6 +45,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports>(
         gc_round_age_ms: stats.round_age_micros_max / 1000,
         gc_records: stats.records_collected,
         hears,
+        membership_changes,
         clock_fault: node.host.view().and_then(|view| view.expiry_clock().fault()),
         slow: node.host.slow_nodes().ids().iter().map(ToString::to_string).collect(),
         redis: settings.redis_address(),

@@ -181,6 +181,10 @@ impl Reports for Control {
         Control::clock_skew_ms(self, now)
     }
 
+    fn membership_changes(&self) -> usize {
+        Control::membership_changes(self)
+    }
+
     fn only_heard(&self, now: Now) -> Vec<String> {
         Control::only_heard(self, now)
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::interface::{ControlError, Identity};
+use super::log_usage::LogUsage;
 use super::wire::admission::{ADMISSIONS_MAX, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Founded, Push};
@@ -121,6 +122,10 @@ impl Cluster {
     /// The number of the next admission.
     pub(crate) fn next_number(&self) -> u64 {
         self.admissions.len() as u64 + 1
+    }
+
+    pub(crate) fn log_usage(&self) -> LogUsage {
+        LogUsage(self.admissions.len())
     }
 
     /// Whether an admission can be appended. It must name the current ID as its predecessor, reuse

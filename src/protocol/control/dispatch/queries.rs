@@ -119,6 +119,11 @@ impl Control {
         heard.map(|(_, peer)| peer.record.descriptor.name.to_string()).collect()
     }
 
+    /// The length of the membership log.
+    pub(crate) fn membership_changes(&self) -> usize {
+        self.topology.cluster().map_or(0, |cluster| cluster.log_usage().0)
+    }
+
     /// The cluster feature level, and why it has not risen.
     #[must_use]
     pub fn feature_report(&self) -> FeatureReport {

@@ -123,6 +123,9 @@ impl Topology {
         let mut ring = stored.ring(&cluster, &env.identity.name, env.identity.id)?;
         ring.defects = self.defects;
         env.cluster_id = Some(cluster.id);
+        if let Some(warning) = cluster.log_usage().warning() {
+            env.log(Level::Warn, warning);
+        }
         self.state = Some((cluster, ring));
         Some(())
     }
@@ -250,6 +253,9 @@ impl Topology {
             if is_loss { Level::Warn } else { Level::Info },
             describe(admission, env.identity.id),
         );
+        if let Some(warning) = cluster.log_usage().reminder() {
+            env.log(Level::Warn, warning);
+        }
         if !admission.reaffirms() {
             ring.heard.forget(&admission.name);
         }
