@@ -44,7 +44,7 @@ export function gossip(state) {
     names(seen_by.toSorted(byName)),
   ]);
   const shown = nodes.length > MATRIX_NODES_MAX ? mostTroubled(nodes) : nodes;
-  const part = shown !== nodes && ` The matrix has the ${shown.length} of ${nodes.length} nodes with the most problems, worst first.`;
+  const part = shown !== nodes && ` The matrix has ${shown.length} of ${nodes.length} nodes, starting with those that have the most problems.`;
   const cards = [
     card(
       "Who sees whom",
@@ -63,7 +63,9 @@ function mostTroubled(nodes) {
   /** @type {(observer: Placed, subject: Placed) => boolean} */
   const misses = (observer, subject) => (observer.sees[subject.at] ?? "alive") !== "alive";
   const scored = nodes.map((node) => ({ node, problems: nodes.filter((other) => !node.report || misses(node, other) || misses(other, node)).length }));
-  return scored.sort((a, b) => b.problems - a.problems).slice(0, MATRIX_NODES_MAX).map(({ node }) => node);
+  const ranked = scored.sort((a, b) => b.problems - a.problems).map(({ node }) => node);
+  // A lost zone must leave room for the nodes that report on it.
+  return ranked.filter((node, at) => node.report || at < MATRIX_NODES_MAX / 2).slice(0, MATRIX_NODES_MAX);
 }
 
 /**
