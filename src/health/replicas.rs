@@ -216,12 +216,13 @@ impl Nodes {
         };
         let members: Vec<_> = names.iter().map(|name| view.ring_member(name)).collect();
         let reports = Reports { view, layouts, vitals, causes, members: &members };
-        let node = |((name, member), reaches): ((&&str, &Option<&NodeView>), _)| Node {
+        let named = names.iter().zip(members.iter().copied());
+        let node = |((name, member), reaches): ((&&str, _), _)| Node {
             reaches,
-            ..reports.node(name, *member)
+            ..reports.node(name, member)
         };
         Self {
-            nodes: names.iter().zip(&members).zip(links(&members)).map(node).collect(),
+            nodes: named.zip(links(&members)).map(node).collect(),
             versions: layouts.iter().map(version).collect(),
         }
     }
