@@ -336,17 +336,15 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::Activity(activity) => self.host.post(0, WorkerInput::Activity(activity)),
             WorkerEffect::SlowNodes(nodes) => {
                 self.host.slow.set(&nodes, |id| self.host.name(id));
-                for index in 0..self.host.workers.len() {
-                    self.host.post(index, WorkerInput::SlowNodes(nodes.clone()));
-                }
+                self.post_to_all(&WorkerInput::SlowNodes(nodes));
             }
-            WorkerEffect::RegistersInUse => {
-                for index in 0..self.host.workers.len() {
-                    self.host.post(index, WorkerInput::RegistersInUse);
-                }
-            }
+            WorkerEffect::RegistersInUse => self.post_to_all(&WorkerInput::RegistersInUse),
             WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),
         }
+    }
+
+    fn post_to_all(&self, input: &WorkerInput) {
+        (0..self.host.workers.len()).for_each(|index| self.host.post(index, input.clone()));
     }
 
     fn send(&mut self, to: NodeId, trace: Option<TraceContext>, body: Body) {

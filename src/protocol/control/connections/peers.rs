@@ -18,7 +18,7 @@ use crate::protocol::placement::MEMBERS_MAX;
 use crate::protocol::step::Reach;
 use crate::types::{Boot, ClusterId, CommitNumber, Mono, NodeId, NodeName, Wall};
 
-/// Bounds the memory that peers can make this node use. It is ten times the largest intended ring.
+/// Bounds the memory that peers can make this node use.
 pub(crate) const PEERS_MAX: usize = 1024;
 /// Streams of one peer: one each way, and two more while they are being replaced.
 const CONNS_MAX: usize = 4;
