@@ -16,7 +16,7 @@
 //! - a message is handed over only after the control core has accepted the hello of its stream,
 //!   and only if it names the peer of that hello as its sender;
 //! - the control core hears of a stream that is dialled before its hello, and of the end of every
-//!   stream that was dialled or accepted exactly once, as soon as it ends;
+//!   stream that was dialled, accepted or left without a verdict exactly once, as soon as it ends;
 //! - sending never waits: what does not fit into the bounded queue of a stream is dropped and
 //!   counted. Messages may be lost, duplicated by their sender and reordered between streams; the
 //!   protocol is made for that.

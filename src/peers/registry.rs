@@ -689,13 +689,14 @@ struct Forget<'a> {
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
         let mut streams = self.peers.streams();
-        streams.pending.remove(&self.link.id);
+        // The control core may still accept a hello that has timed out.
+        let was_pending = streams.pending.remove(&self.link.id).is_some();
         let accepted = streams.accepted.remove(&self.link.id);
         if let Some((peer, _)) = &accepted {
             self.peers.route(&streams, *peer);
         }
         drop(streams);
-        if self.link.dialled || accepted.is_some() {
+        if self.link.dialled || was_pending || accepted.is_some() {
             self.peers.tell(ControlInput::Broken(self.link.id));
         }
     }

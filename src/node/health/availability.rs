@@ -28,6 +28,9 @@ const HEALTHY_FACTOR: u32 = 5;
 /// Collects until `end`.
 pub(crate) async fn watch(node: impl LocalNode, end: CancellationToken) {
     let run = async {
+        while node.placements().is_empty() {
+            tokio::time::sleep(REST_MIN / 4).await;
+        }
         loop {
             let view = collector::connected_view(&node).await;
             let (placements, vitals) = (node.placements(), node.vitals());

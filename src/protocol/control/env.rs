@@ -33,8 +33,8 @@ pub(crate) enum Timer {
     SuspicionEnds(GossipId, u16),
     /// Start a Paxos round.
     Propose,
-    /// Stop waiting for the remaining members to check this disk for a rollback.
-    Confirm,
+    /// Let every component act, although there is no input.
+    Reconcile,
 }
 
 /// What came and went since the start.

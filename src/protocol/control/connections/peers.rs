@@ -194,6 +194,10 @@ impl Peers {
         self.map.iter().map(|(&id, peer)| (id, peer))
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.map.len()
+    }
+
     /// The nodes with this name. There is at most one, except while a disk is being replaced.
     pub(crate) fn named(&self, name: &NodeName) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.iter().filter(move |(_, peer)| peer.record.descriptor.name == *name)

@@ -1,11 +1,13 @@
 //! [`Control`] composes the components. It routes each input to its owner, and passes the results on.
 
 mod changes;
+mod pacing;
 mod queries;
 mod recovery;
 mod restore;
 mod streams;
 
+use self::pacing::Pacing;
 use super::admission::proposer::Admissions;
 use super::bootstrap::Bootstrap;
 use super::clocks::Clocks;
@@ -43,6 +45,7 @@ pub struct Control {
     coordinator: Coordinator,
     commands: Commands,
     view: ViewPublisher,
+    pacing: Pacing,
 }
 
 impl Control {
@@ -57,13 +60,17 @@ impl Control {
             self.start();
         }
         self.clocks.watch_local_clock(now);
-        let is_routine = self.run_timers() && is_routine(&input) && !self.clocks.is_due(now);
+        let urgency = if self.run_timers() { Urgency::of(&input) } else { Urgency::Now };
+        let is_routine = urgency == Urgency::Routine && !self.clocks.is_due(now);
         self.on_input(input);
         self.detector.flush(&mut self.env, &mut self.peers);
-        if is_routine && !self.peers.has_changes() {
+        if is_routine && !self.peers.has_changes()
+            || urgency != Urgency::Now && self.pacing.defers(&mut self.env)
+        {
             self.schedule_notes();
         } else if !self.env.is_stopped() {
             self.reconcile();
+            self.pacing.on_reconciled(now.mono, self.peers.count());
         }
         self.env.end_step(out);
     }
@@ -98,7 +105,7 @@ impl Control {
                 Timer::Propose => self.on_propose_timer(),
                 Timer::Exchange => self.on_exchange_timer(),
                 Timer::Notes => self.write_notes(),
-                Timer::Confirm => {}
+                Timer::Reconcile => {}
             }
             self.detector.flush(&mut self.env, &mut self.peers);
         }
@@ -210,23 +217,34 @@ impl Control {
     }
 }
 
-/// Whether an input is frequent and affects only gossip and marks, so that it needs no reconciling.
-fn is_routine(input: &ControlInput) -> bool {
-    match input {
-        ControlInput::Synced(..)
-        | ControlInput::Datagram(..)
-        | ControlInput::DialFailed(_)
-        | ControlInput::Tick => true,
-        ControlInput::Seeds(_)
-        | ControlInput::Dialled(..)
-        | ControlInput::Hello(..)
-        | ControlInput::Rejected(..)
-        | ControlInput::Message(..)
-        | ControlInput::Broken(_)
-        | ControlInput::Answering(..)
-        | ControlInput::Persisted(_)
-        | ControlInput::Progress(_)
-        | ControlInput::Order(..)
-        | ControlInput::Draining => false,
+/// How soon an input must be reconciled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Urgency {
+    /// It is frequent, and normally affects only gossip and marks.
+    Routine,
+    /// Every peer may cause one at the same time.
+    Soon,
+    Now,
+}
+
+impl Urgency {
+    fn of(input: &ControlInput) -> Self {
+        match input {
+            ControlInput::Synced(..)
+            | ControlInput::Datagram(..)
+            | ControlInput::DialFailed(_)
+            | ControlInput::Tick => Self::Routine,
+            ControlInput::Dialled(..)
+            | ControlInput::Hello(..)
+            | ControlInput::Rejected(..)
+            | ControlInput::Message(..)
+            | ControlInput::Broken(_)
+            | ControlInput::Answering(..) => Self::Soon,
+            ControlInput::Seeds(_)
+            | ControlInput::Persisted(_)
+            | ControlInput::Progress(_)
+            | ControlInput::Order(..)
+            | ControlInput::Draining => Self::Now,
+        }
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::Control;
+use super::pacing::Pacing;
 use crate::protocol::control::admission::acceptor::Acceptor;
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};
 use crate::protocol::control::admission::proposer::Admissions;
@@ -69,6 +70,7 @@ impl Control {
             coordinator: Coordinator::default(),
             commands: Commands::default(),
             view: ViewPublisher::default(),
+            pacing: Pacing::default(),
             env,
         };
         control.restore(durable)?;

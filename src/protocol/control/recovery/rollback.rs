@@ -129,7 +129,7 @@ impl RollbackDetector {
         let is_silent = |id: NodeId| id != env.identity.id && !self.marks.has_answered(id);
         let may_know = cluster.ids.len() > ALL_INFORMED_MAX
             && self.marks.known().any(|id| is_silent(id) && cluster.is_voter(id));
-        let start = || env.arm_jittered(STRAGGLERS_MS, 0, Timer::Confirm);
+        let start = || env.arm_jittered(STRAGGLERS_MS, 0, Timer::Reconcile);
         may_know && *self.stragglers_until.get_or_insert_with(start) > env.now.mono
     }
 }
