@@ -78,6 +78,8 @@ seeded_defects! {
     SkipOlderVersion,
     /// Say that all was brought to a new version as soon as it is known.
     SyncEarly,
+    /// What an early copy has pushed is not compared again after the last acknowledgement.
+    SkipSecondPass,
     /// Go on under the same actor after a partition was gained or given up.
     KeepActorAfterMove,
     /// Retire a placement version once the next one is synced, while others still read it.

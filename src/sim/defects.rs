@@ -57,8 +57,9 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
 
 #[test]
 fn every_defect_is_hunted_or_has_a_schedule() {
-    // `scenarios/zones.rs`, `scenarios/offers.rs` and the worker's tests have the schedules for these.
+    // The files in `scenarios/` and the worker's tests have the schedules for these.
     let scenarios = [
+        SeededDefect::SkipSecondPass,
         SeededDefect::HintStaysInZone,
         SeededDefect::MajorityInOneZone,
         SeededDefect::OfferNeedsEqualCopy,

@@ -25,6 +25,8 @@ mod rebuilds;
 mod recovery;
 #[cfg(test)]
 mod replication;
+#[cfg(test)]
+mod ring_changes;
 pub(super) mod script;
 #[cfg(test)]
 mod seeds;

@@ -1,6 +1,6 @@
 //! Sends single hints and collects their acknowledgements.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::Versions;
@@ -29,12 +29,14 @@ pub struct Deliveries {
 }
 
 impl Deliveries {
-    /// Sends a hint to its reachable recipients. Returns whether any answer is to be expected.
+    /// Sends a hint to its reachable recipients, and adds the others to `away`. Returns whether any
+    /// answer is to be expected.
     pub fn send(
         &mut self,
         target: &NodeName,
         hint: RecordId,
         sealed: &Sealed,
+        away: &mut BTreeSet<NodeId>,
         cx: &mut Context,
     ) -> bool {
         let (partition, hash) = (hint.partition, sealed.hash());
@@ -42,6 +44,7 @@ impl Deliveries {
         let me = cx.env.view().map(|view| view.me);
         let is_reachable = |node: &NodeId| cx.rpc.peers.should_ask(*node);
         let reachable: Vec<_> = recipients.iter().copied().flatten().filter(is_reachable).collect();
+        away.extend(recipients.iter().flatten().filter(|node| !is_reachable(node)));
         if reachable.is_empty() {
             return false;
         }

@@ -124,6 +124,9 @@ impl HintedHandoff {
     pub fn on_change(&mut self, id: &RecordId, change: HintChange, frees: bool, cx: &mut Context) {
         let Some(target) = &id.hint_for else { return };
         self.ledger.record(target, change.before, change.after);
+        if let Some(replay) = self.replays.get_mut(target) {
+            replay.note_change();
+        }
         if self.usage().bytes < cx.env.config.tuning.hint_bytes_max / 2 {
             self.is_full = false;
         }
@@ -143,6 +146,9 @@ impl HintedHandoff {
         let Some(target) = &id.hint_for else { return };
         self.ledger.record(target, change.before, change.after);
         self.ledger.mark_uncertain(target);
+        if let Some(replay) = self.replays.get_mut(target) {
+            replay.note_change();
+        }
         self.schedule(target, cx);
     }
 }
@@ -189,10 +195,12 @@ impl HintedHandoff {
         let Some(replay) = self.replays.get_mut(target).filter(|it| it.is_waiting()) else {
             return;
         };
-        if starts {
-            replay.start_pass(self.transfer.current(), cx);
-        } else {
+        if !starts {
             self.replays.remove(target);
+        } else if replay.is_blocked(cx) {
+            replay.schedule(&mut cx.env);
+        } else {
+            replay.start_pass(self.transfer.current(), cx);
         }
     }
 
@@ -204,7 +212,10 @@ impl HintedHandoff {
     ) {
         let page = result.ok().filter(|_| self.can_replay(target, cx));
         let Some(replay) = self.replays.get_mut(target) else { return };
-        let Some(page) = page else { return replay.schedule(&mut cx.env) };
+        let Some(page) = page else {
+            replay.note_failure();
+            return replay.schedule(&mut cx.env);
+        };
         replay.load(page, cx);
         self.advance(target, cx);
     }
@@ -228,6 +239,11 @@ impl HintedHandoff {
 
     /// One recipient, which may be this node, has stored a hint or failed to.
     pub fn on_delivered(&mut self, id: DeliveryId, stored: bool, cx: &mut Context) {
+        if let Some(delivery) = self.deliveries.get(id).filter(|_| !stored)
+            && let Some(replay) = self.replays.get_mut(&delivery.target)
+        {
+            replay.note_failure();
+        }
         let Some(delivery) = self.deliveries.answer(id, stored) else { return };
         if let Some(replay) = self.replays.get_mut(&delivery.target) {
             replay.on_delivery_end(&delivery, cx);
@@ -244,7 +260,7 @@ impl HintedHandoff {
             view.ids
                 .get(target)
                 .is_some_and(|&node| node != view.me && cx.rpc.peers.should_ask(node))
-                || self.transfer.waits_for(target)
+                || self.transfer.needs_pass(target)
                 || view.versions_of(target).is_empty()
                 || view.is_removed(target)
         })
@@ -265,6 +281,7 @@ impl HintedHandoff {
         if !replay.advance(&mut self.deliveries, cx) {
             return;
         }
+        self.transfer.on_pass_ended(target);
         if let Some(transfer) = replay.completed_transfer() {
             self.transfer.complete(transfer, target);
         }
@@ -284,6 +301,12 @@ impl HintedHandoff {
 impl HintedHandoff {
     pub fn begin_transfer(&mut self, cx: &mut Context) {
         self.transfer.begin();
+        self.schedule_all(cx);
+    }
+
+    /// Sends each hint to its reachable recipients once, even if its target is unreachable.
+    pub fn replay_once(&mut self, cx: &mut Context) {
+        self.transfer.begin_early(self.targets());
         self.schedule_all(cx);
     }
 

@@ -4,7 +4,7 @@
 //!   waiting ──▶ scanning ──▶ sending ──▶ next page … ──▶ done, or waiting again if hints remain
 //! ```
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
@@ -60,6 +60,13 @@ struct Pass {
     started_during_commit: bool,
     /// The transfer that was running at the start, until a hint that it needs is not delivered.
     transfer: Option<TransferId>,
+    view_epoch: u64,
+    /// The recipients that were unreachable.
+    away: BTreeSet<NodeId>,
+    /// Failed reads, and deliveries that a reachable recipient did not store.
+    failures: u64,
+    /// Whether a hint for the target has changed since the start.
+    has_changed: bool,
 }
 
 impl Replay {
@@ -93,11 +100,32 @@ impl Replay {
         env.retry(Timer::Replay(self.target.clone()));
     }
 
+    /// Whether another pass would only repeat the last one, which reached all but unreachable nodes.
+    /// They can stay away for days. New hints for an unreachable target can wait for it.
+    pub fn is_blocked(&self, cx: &Context) -> bool {
+        let Pass { away, failures, has_changed, started_during_commit, .. } = &self.pass;
+        let is_target_away = self.node.is_some_and(|node| away.contains(&node));
+        !away.is_empty()
+            && !away.iter().any(|node| cx.rpc.peers.should_ask(*node))
+            && self.pass.view_epoch == cx.env.view_epoch()
+            && *failures == 0
+            && (is_target_away || !(*has_changed || *started_during_commit))
+    }
+
+    pub fn note_failure(&mut self) {
+        self.pass.failures += 1;
+    }
+
+    pub fn note_change(&mut self) {
+        self.pass.has_changed = true;
+    }
+
     pub fn start_pass(&mut self, transfer: Option<TransferId>, cx: &mut Context) {
         self.pass = Pass {
             written_before: cx.env.stats.hints_written,
             started_during_commit: self.is_hint_in_use(cx),
             transfer,
+            view_epoch: cx.env.view_epoch(),
             ..Pass::default()
         };
         self.scan(cx);
@@ -133,7 +161,7 @@ impl Replay {
             }
             let Some((hint, sealed)) = self.unsent.pop_front() else { break };
             let partition = hint.partition;
-            if deliveries.send(&self.target, hint, &sealed, cx) {
+            if deliveries.send(&self.target, hint, &sealed, &mut self.pass.away, cx) {
                 self.in_flight += 1;
             } else {
                 self.note_undelivered(partition, &mut cx.env);

@@ -11,7 +11,8 @@
 //!
 //! 1. New work addresses all live versions. A write needs W in each, a strict read writes back to a
 //!    majority of each, and repairs and hints go to the replicas of all. Once all older work has
-//!    ended, the worker has *acked* the version.
+//!    ended, the worker has *acked* the version. While another member has not, an [`EarlyCopy`] fills
+//!    the new replicas. It does not count for step 2, which then sends only what differs.
 //! 2. Once every member has (`all_acked`), whatever an older quorum depends on is durable somewhere,
 //!    and later writes reach W in the new version by themselves. Each node then pushes its data to
 //!    every replica of the new version: one new anti-entropy session for each partition and replica,
@@ -28,10 +29,12 @@
 //! target alone is not enough, because the target's own transfer may already have passed the key.
 
 mod cleanup;
+mod early_copy;
 mod progress;
 mod transfer;
 
 pub use self::cleanup::Cleanup;
+use self::early_copy::EarlyCopy;
 use self::progress::ProgressTracker;
 pub use self::transfer::Movers;
 use self::transfer::{Transfer, live_index};
@@ -44,7 +47,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Version, View};
 use crate::protocol::progress::{Progress, Waiting};
-use crate::types::{NodeId, Partition};
+use crate::types::{Mono, NodeId, Partition};
 
 /// The interval between progress checks during a ring change, in milliseconds.
 const POLL_MS: u64 = 50;
@@ -57,7 +60,10 @@ pub struct Rebalance {
     /// The newest version to which everything has been transferred.
     synced: PlacementTag,
     transfer: Option<Transfer>,
-    is_armed: bool,
+    /// Exists while a member has not acknowledged the newest version.
+    early: Option<EarlyCopy>,
+    /// When to poll next. A timer that fires earlier is stale.
+    due: Option<Mono>,
 }
 
 /// The components whose running work a ring change waits for.
@@ -95,7 +101,12 @@ impl Rebalance {
         movers.anti_entropy.on_view(cx);
         match view.all_acked.and_then(|tag| live_index(&view, tag)).filter(|to| *to > synced) {
             Some(to) if self.transfer.as_ref().map(Transfer::version) != view.all_acked => {
-                self.transfer = Some(Transfer::begin(&view, to, &mut movers, cx));
+                let transfer = Transfer::begin(&view, to, &mut movers, cx);
+                let mistaken = self.early.take_if(|early| {
+                    cx.env.has(SeededDefect::SkipSecondPass)
+                        && early.transfer.version() == transfer.version()
+                });
+                self.transfer = Some(mistaken.map_or(transfer, |early| early.transfer));
             }
             Some(_) => {}
             None => {
@@ -103,12 +114,19 @@ impl Rebalance {
                 movers.hints.end_transfer();
             }
         }
+        let newest = view.newest().tag();
+        let is_unacked = view.all_acked != Some(newest) && self.synced != newest;
+        self.early.take_if(|early| !is_unacked || early.transfer.version() != newest);
+        if is_unacked && self.early.is_none() {
+            self.early = Some(EarlyCopy::new(&view, &movers, cx));
+        }
         self.poll(requests, &mut movers, cx);
     }
 
     pub fn on_timer(&mut self, requests: &InFlight<'_>, mut movers: Movers<'_>, cx: &mut Context) {
-        self.is_armed = false;
-        self.poll(requests, &mut movers, cx);
+        if self.due.take_if(|due| cx.env.now.mono >= *due).is_some() {
+            self.poll(requests, &mut movers, cx);
+        }
     }
 
     /// A session has pushed a partition to `node`.
@@ -119,18 +137,25 @@ impl Rebalance {
         mut movers: Movers<'_>,
         cx: &mut Context,
     ) {
-        if let Some(transfer) = &mut self.transfer {
+        let synced = self.synced;
+        for transfer in self.transfers() {
             transfer.mark_done(partition, node);
-            transfer.push(partition, self.synced, &mut movers, cx);
+            transfer.push(partition, synced, &mut movers, cx);
         }
     }
 
     /// Repeats the transfer of a partition that has lost data: earlier sessions may have skipped it.
     pub fn on_data_lost(&mut self, partition: Partition, anti_entropy: &mut AntiEntropy) {
-        if let Some(transfer) = &mut self.transfer {
+        for transfer in self.transfers() {
             transfer.forget_done(partition);
             anti_entropy.cancel_transfer(partition);
         }
+    }
+
+    /// Both run if one version has been acknowledged and a newer one has not. They share sessions,
+    /// because [`Transfer::begin`] has cancelled all that began too early.
+    fn transfers(&mut self) -> impl Iterator<Item = &mut Transfer> {
+        self.transfer.iter_mut().chain(self.early.as_mut().map(|early| &mut early.transfer))
     }
 
     /// Advances the transfer, reports the progress, and polls again later if work remains.
@@ -145,13 +170,18 @@ impl Rebalance {
         let (reads_ended, reads) =
             self.progress.reads_ended(&view, requests.coordinator.read_placements());
         let (exchanges, hints) = self.poll_transfer(movers, cx);
-        let waiting = Waiting { ops, reads, exchanges, hints };
+        let mut waiting = Waiting { ops, reads, exchanges, hints };
+        let is_behind = waiting != Waiting::default() || acked != view.newest().tag();
+        if let Some(early) = &mut self.early {
+            waiting.exchanges = exchanges.max(early.poll(self.synced, movers, cx));
+        }
         let progress = Progress { acked, synced: self.synced, reads_ended, waiting };
         self.progress.report(progress, &mut cx.env);
-        let is_behind = waiting != Waiting::default() || acked != view.newest().tag();
-        if is_behind && !self.is_armed {
-            self.is_armed = true;
-            cx.env.arm(cx.env.now.mono.after_millis(POLL_MS), Timer::Rebalance);
+        let soon = is_behind.then(|| cx.env.now.mono.after_millis(POLL_MS));
+        let due = soon.or_else(|| self.early.as_ref()?.due());
+        if let Some(due) = due.filter(|due| self.due.is_none_or(|armed| *due < armed)) {
+            self.due = Some(due);
+            cx.env.arm(due, Timer::Rebalance);
         }
     }
 

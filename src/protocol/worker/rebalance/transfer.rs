@@ -33,25 +33,60 @@ pub struct Transfer {
     done: BTreeSet<(Partition, NodeId)>,
     /// The next poll continues after this partition.
     cursor: Option<Partition>,
+    /// The unreachable replicas that an early copy has left out. `None` if the transfer waits for them.
+    skipped: Option<BTreeSet<NodeId>>,
 }
 
 impl Transfer {
     /// Replaces any earlier transfer with one to the live version at index `to`.
     pub fn begin(view: &View, to: usize, movers: &mut Movers<'_>, cx: &mut Context) -> Self {
         movers.anti_entropy.cancel_transfers();
-        let moves = |&partition: &Partition| {
-            view.live()[..to].iter().any(|version| version.is_home(partition))
-                && !cx.env.has(SeededDefect::SyncEarly)
-                && !view.is_unmoved(partition)
-        };
-        let remaining = movers.trees.partitions().iter().copied().filter(moves).collect();
         movers.hints.begin_transfer(cx);
+        Self::new(view, to, movers, cx)
+    }
+
+    /// A transfer of records to the newest version, which does not wait for unreachable replicas.
+    pub fn early(view: &View, movers: &Movers<'_>, cx: &Context) -> Self {
+        let newest = view.live().len() - 1;
+        Self { skipped: Some(BTreeSet::new()), ..Self::new(view, newest, movers, cx) }
+    }
+
+    fn new(view: &View, to: usize, movers: &Movers<'_>, cx: &Context) -> Self {
+        let remaining = moving_partitions(view, to, movers.trees, cx);
         let (to, cursor) = (view.live()[to].tag(), first_cursor(view));
-        Self { to, remaining, done: BTreeSet::new(), cursor }
+        Self { to, remaining, done: BTreeSet::new(), cursor, skipped: None }
     }
 
     pub fn version(&self) -> PlacementTag {
         self.to
+    }
+
+    /// The number of partitions that remain.
+    pub fn remaining(&self) -> u64 {
+        Partition::count_ordinary(&self.remaining) as u64
+    }
+
+    /// Whether no partition remains, and no replica was left out.
+    pub fn is_complete(&self) -> bool {
+        self.remaining.is_empty() && self.skipped.as_ref().is_none_or(BTreeSet::is_empty)
+    }
+
+    /// Changes whenever a session or a partition is completed.
+    pub fn state(&self) -> (usize, usize) {
+        (self.done.len(), self.remaining.len())
+    }
+
+    /// Visits all partitions again if a replica that was left out has become reachable. Completed
+    /// sessions are not repeated.
+    pub fn resume_skipped(&mut self, movers: &Movers<'_>, cx: &Context) {
+        let is_back = |node: &NodeId| cx.rpc.peers.should_repair(*node, &cx.env);
+        if let Some(skipped) = self.skipped.as_mut().filter(|it| it.iter().any(is_back))
+            && let Some(view) = cx.env.view()
+            && let Some(to) = live_index(view, self.to)
+        {
+            skipped.clear();
+            self.remaining = moving_partitions(view, to, movers.trees, cx);
+        }
     }
 
     /// Requests sessions for as many partitions as the queue has room for. Returns the number of
@@ -67,7 +102,7 @@ impl Transfer {
         for partition in batch {
             self.push(partition, synced, movers, cx);
         }
-        Partition::count_ordinary(&self.remaining) as u64
+        self.remaining()
     }
 
     pub fn mark_done(&mut self, partition: Partition, node: NodeId) {
@@ -86,6 +121,9 @@ impl Transfer {
         movers: &mut Movers<'_>,
         cx: &mut Context,
     ) {
+        if !self.remaining.contains(&partition) {
+            return;
+        }
         // Acknowledged writes may depend on the lost data, so it is pushed after the rebuild.
         // Without its Merkle tree, a partition would be read in full here and on every replica,
         // even if most of it was transferred before a restart.
@@ -106,11 +144,18 @@ impl Transfer {
                 && !replica.removed
                 && Some(index) != route.own_target;
             let is_done = replica.node.is_some_and(|node| self.done.contains(&(partition, node)));
-            if is_recipient && !is_done {
-                is_complete = false;
-                if let Some(node) = replica.node {
+            if !is_recipient || is_done {
+                continue;
+            }
+            match (replica.node, &mut self.skipped) {
+                (Some(node), Some(skipped)) if !cx.rpc.peers.should_repair(node, &cx.env) => {
+                    skipped.insert(node);
+                }
+                (Some(node), _) => {
+                    is_complete = false;
                     movers.anti_entropy.request(Goal::Transfer(partition), node, cx);
                 }
+                (None, _) => is_complete = false,
             }
         }
         if is_complete {
@@ -122,6 +167,21 @@ impl Transfer {
 /// The index of a version among the live ones, oldest first.
 pub fn live_index(view: &View, tag: PlacementTag) -> Option<usize> {
     view.live().iter().map(Version::tag).position(|live| live == tag)
+}
+
+/// The partitions that move, and that this node replicates in a version before the one at index `to`.
+fn moving_partitions(
+    view: &View,
+    to: usize,
+    trees: &MerkleTrees,
+    cx: &Context,
+) -> BTreeSet<Partition> {
+    let moves = |&partition: &Partition| {
+        view.live()[..to].iter().any(|version| version.is_home(partition))
+            && !cx.env.has(SeededDefect::SyncEarly)
+            && !view.is_unmoved(partition)
+    };
+    trees.partitions().iter().copied().filter(moves).collect()
 }
 
 /// Several nodes hold the same data. Each starts at a different partition, so that it finds the

@@ -401,7 +401,7 @@ fn what_is_held_is_at_all_new_homes_before_a_node_has_synced_and_goes_when_the_o
     let keys = moved(&new, 20);
     keys.iter().for_each(|key| drop(cluster.set(0, key, "value")));
     cluster.live(&[&old, &new], 0, 0);
-    cluster.pass(SECOND);
+    cluster.pass(SECOND / 2);
     assert_eq!(cluster.come(0..4), (2, 1, 1), "all have acknowledged, and nobody knows it");
     assert!(keys.iter().all(|key| cluster.stored(3, key).is_none()));
     cluster.live(&[&old, &new], 0, 1);
