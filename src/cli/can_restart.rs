@@ -19,7 +19,8 @@ The command queries every member. The answer is yes if, without this node, every
 still reaches a majority of in-sync replicas for every partition. A replica counts only if its node
 responds, is ready, has a working disk with free space, is not slow, is not rebuilding it, has no
 pending hints, has caught up on its registers, and has the same placement version as the others.
-During a ring change the answer is always no. With --zone, most members must also remain.
+During a ring change the answer is no, unless a member is unreachable and holds the change up. Then
+the rule applies to the old and the new replicas. With --zone, most members must also remain.
 
 Exit codes: 0 it can be stopped, 3 no such member or zone, 4 it cannot be stopped, or too few nodes
 responded to decide.
@@ -110,12 +111,12 @@ fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {
              live and in sync",
             ring.replicas
         ))?;
-    } else if let Some(from_to) = &verdict.changing {
+    } else if *short == 0 && verdict.keeps_majority == Some(false) {
+        term::line(format_args!("no: without {name}, no majority of the members would remain"))?;
+    } else if let Some(from_to) = verdict.changing.as_ref().filter(|_| *short == 0) {
         term::line(format_args!(
             "no: a ring change {from_to} is in progress; see `coterie status`"
         ))?;
-    } else if *short == 0 && verdict.keeps_majority == Some(false) {
-        term::line(format_args!("no: without {name}, no majority of the members would remain"))?;
     } else {
         let has_zones = ring.members.iter().any(|member| !member.zone.is_empty());
         let rule = if has_zones { ", or too few zones for replication.min_zones" } else { "" };

@@ -273,6 +273,11 @@ impl Availability {
         self.versions.iter().map(|version| version.factor).min().unwrap_or(0)
     }
 
+    /// The number of live versions whose placement is known.
+    pub(super) fn versions(&self) -> usize {
+        self.versions.len()
+    }
+
     /// The members of all live versions, sorted by name.
     pub(super) fn nodes(&self) -> &[Node] {
         &self.nodes

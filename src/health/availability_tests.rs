@@ -299,6 +299,25 @@ fn a_write_needs_a_quorum_in_every_live_version() {
 }
 
 #[test]
+fn while_a_change_waits_for_a_dead_member_only_the_quorums_of_all_versions_forbid_a_restart() {
+    let stalled = |old: &[u32], new: &[u32]| {
+        let mut cluster = Cluster::new().kill(D);
+        cluster.rings = vec![ring(1, 3, old), ring(2, 3, new)];
+        let (live, reads) = (vec!["1:".to_owned(), "2:".to_owned()], "1:".to_owned());
+        let change = Some(Change { live, reads, ..Change::default() });
+        cluster.statuses.iter_mut().for_each(|status| status.change.clone_from(&change));
+        cluster
+    };
+    let (without_d, with_d) = ([0, 1, 2, 0, 1, 2], [0, 1, 2, 1, 2, 3]);
+    assert_eq!(stalled(&without_d, &with_d).spared(), "ad");
+    let mut cluster = stalled(&with_d, &without_d);
+    assert_eq!(cluster.spared(), "ad");
+    // A client knows only the newest version.
+    cluster.rings.remove(0);
+    assert_eq!(cluster.spared(), "");
+}
+
+#[test]
 fn while_n_grows_or_a_removed_node_is_in_a_version_less_can_be_lost() {
     let mut cluster = Cluster::new();
     cluster.rings.insert(0, ring(0, 1, &[0, 1]));

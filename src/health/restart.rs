@@ -44,6 +44,11 @@ pub(crate) fn can_stop(
     let stopped = availability.positions(stops);
     let short = availability.short_without_all(&stopped).len();
     let changing = UnderWay::in_view(&view);
+    // A running change ends by itself, and a restart would delay it. With a member down it can last for
+    // days, so only the quorums decide, if those of every live version are known.
+    let is_stalled = view.nodes.iter().map(NodeView::member).any(|it| it.home && !it.reachable);
+    let must_wait =
+        changing.as_ref().is_some_and(|it| !is_stalled || it.versions() != availability.versions());
     let nodes = availability.nodes();
     let why = |(at, node): (usize, &Node)| {
         let remaining = nodes.iter().filter(|other| !stops(other) && other.takes_requests());
@@ -61,7 +66,7 @@ pub(crate) fn can_stop(
     let others = nodes.iter().enumerate().filter(|(_, node)| !stops(node));
     let is_known = availability.counts().is_some();
     CanRestartResponse {
-        can_restart: is_member && is_known && short == 0 && !loses_majority && changing.is_none(),
+        can_restart: is_member && is_known && short == 0 && !loses_majority && !must_wait,
         is_member,
         changing: changing.map(|change| change.way()).unwrap_or_default(),
         short_partitions: narrow(short),

@@ -119,6 +119,36 @@ impl UnderWay {
         }
     }
 
+    /// The number of live versions.
+    pub(super) fn versions(&self) -> usize {
+        self.live.len()
+    }
+
+    /// What happens while an unreachable member has not acknowledged the change, a line each.
+    pub(crate) fn meanwhile(&self) -> Vec<String> {
+        let is_awaited = |held: &&Held| !held.reachable && held.stage == "ack";
+        let awaited: Vec<&str> = self.waits.iter().filter(is_awaited).map(|it| &*it.name).collect();
+        let who = match awaited[..] {
+            [] => return Vec::new(),
+            [name] => format!("{name} acknowledges"),
+            _ => format!("these {} members acknowledge", awaited.len()),
+        };
+        let copy = match self.partitions_left {
+            0 => "have copied their data to the new replicas that are up",
+            _ => "are copying their data to the new replicas",
+        };
+        let reads = self.reads.split(':').next().unwrap_or_default();
+        vec![
+            format!("The reachable members {copy}."),
+            format!(
+                "Until {who} the change, reads use version {reads}, and writes need a quorum in \
+                 each version."
+            ),
+            "The members then send what has changed since the copy, and the change ends."
+                .to_owned(),
+        ]
+    }
+
     /// Whom it waits for, a line each.
     pub fn waits(&self) -> impl Iterator<Item = String> {
         self.waits.iter().map(ToString::to_string)

@@ -210,6 +210,9 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
         for held in brief::lines(away.iter().cloned().chain(others)) {
             term::line(format_args!("  waiting for {held}"))?;
         }
+        for line in change.meanwhile() {
+            term::line(format_args!("  {line}"))?;
+        }
         term::line("")?;
     }
     for (name, gave_way) in given_up(health) {

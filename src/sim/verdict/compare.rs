@@ -60,7 +60,9 @@ pub(super) fn restart(
     let answer = health::can_restart(name, view.clone(), availability);
     // A peer at its client address does not report which partitions it rebuilds.
     let is_informed = collected.is_complete || collected.access == Access::Connected;
-    if !is_informed || !collected.knows_ring || !answer.is_member || !answer.changing.is_empty() {
+    // A ring change may be the only reason for a no.
+    let waits = !answer.changing.is_empty() && !answer.can_restart;
+    if !is_informed || !collected.knows_ring || !answer.is_member || waits {
         return Ok("can-restart not compared for some view");
     }
     let short: BTreeSet<usize> = availability.short_without(name).into_iter().collect();
