@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::services::{RecordId, lost_record_marker, stored_name};
+use super::services::{RecordId, lost_record_marker};
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::placement::View;
 use crate::protocol::record::{Record, Sealed};
@@ -102,11 +102,10 @@ pub fn read_hint(key: &Bytes, stored: Bytes) -> Option<StoredHint> {
 /// Whether an entry of the store is an intact record or hint that only a later release can read.
 pub(crate) fn is_newer_entry(space: Space, key: &[u8], stored: &Bytes) -> bool {
     let key = Bytes::copy_from_slice(key);
-    let cell = match (space, key.first_chunk()) {
-        (Space::Records, Some(&partition)) => stored_name(&key)
-            .map(|name| RecordId::own(Partition(u16::from_be_bytes(partition)), &name)),
-        (Space::Hints, _) => RecordId::from_hint_key(&key),
-        (Space::Records | Space::Meta, _) => None,
+    let cell = match space {
+        Space::Records => RecordId::from_record_key(&key),
+        Space::Hints => RecordId::from_hint_key(&key),
+        Space::Meta => None,
     };
     cell.is_some_and(|cell| cell.holds_newer_format(stored))
 }

@@ -45,7 +45,7 @@ impl RecordId {
     /// Parses a key of [`Space::Records`].
     pub fn from_record_key(bytes: &Bytes) -> Option<Self> {
         let partition = Partition(u16::from_be_bytes(*bytes.first_chunk()?));
-        Some(Self { hint_for: None, partition, key: Key::new(bytes.slice(2..)).ok()? })
+        Some(Self { hint_for: None, partition, key: stored_name(bytes)? })
     }
 
     /// Parses a key of [`Space::Hints`].
