@@ -73,6 +73,10 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
         WorkerEvent::RoundWaits(partition, members) => {
             tracing::warn!(target: LOG_TARGET, %partition, ?members, "tombstone GC is waiting for these members");
         }
+        WorkerEvent::GcWaits(members) => {
+            let members: Vec<_> = members.iter().map(crate::types::NodeName::as_str).collect();
+            tracing::warn!(target: LOG_TARGET, ?members, "tombstone GC is paused until these members are reachable or removed");
+        }
         WorkerEvent::CaughtUp(partition) => tracing::info!(
             target: LOG_TARGET,
             %partition,

@@ -210,8 +210,8 @@ fn upkeep(stats: &Stats, page: &mut Page) {
     page.counter("coterie_collection_records_total", help, stats.records_collected);
     let help = "Tombstone GC rounds that this node is coordinating now.";
     page.gauge("coterie_collection_rounds_open", help, stats.rounds_open);
-    let help =
-        "Age of the oldest open tombstone GC round; the log names the members it is waiting for.";
+    let help = "Age of the oldest open tombstone GC round, or the time for which an unreachable \
+                member has kept rounds from starting. The log names the members.";
     let age = stats.round_age_micros_max as f64 / 1e6;
     page.gauge("coterie_collection_round_age_max_seconds", help, age);
 }

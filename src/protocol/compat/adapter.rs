@@ -179,6 +179,7 @@ fn released_event(event: WorkerEvent) -> Event {
             CaughtUp(a), SetAside(a), KeptAll(a)
         ],
         WorkerEvent::OfferRetried(request) => Event::PassedAgain(request),
+        WorkerEvent::GcWaits(members) => Event::RoundWaits(Partition(0), members),
     )
 }
 

@@ -129,7 +129,7 @@ impl DataMessage {
             PeerMessage::Limited(_, message) => return Self::of(*message),
             // The leader walks the partition if it gets the leaves without a cursor.
             PeerMessage::Search(call, SearchAsk::Snapshot) => Self::Sync(call, SyncAsk::Leaves),
-            PeerMessage::Search(..) | PeerMessage::SearchReply(..) |
+            PeerMessage::Search(..) | PeerMessage::SearchReply(..) | PeerMessage::GcBatch(_) |
             PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
             PeerMessage::OpenSessions(_) | PeerMessage::Sessions(_) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |

@@ -29,6 +29,7 @@ mod heartbeat;
 mod packet;
 mod peer;
 mod register;
+mod relay;
 mod round;
 mod scan;
 mod search;
@@ -46,6 +47,7 @@ pub(crate) use self::peer::{Offer, OfferAnswer, PeerMessage};
 pub(crate) use self::register::{
     Confirmation, Disk, Forward, Grant, Question, RegisterMessage, Vote,
 };
+pub(crate) use self::relay::{GcBatch, GcEntry, GcRequest, GcStep, Hop};
 pub use self::round::{Reached, RoundMessage};
 pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub(crate) use self::search::{Cursor, KeyList, SearchAnswer, SearchAsk};

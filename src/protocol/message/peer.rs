@@ -2,6 +2,7 @@
 
 use super::heartbeat::Heartbeat;
 use super::register::RegisterMessage;
+use super::relay::GcBatch;
 use super::sessions::{OpenSessions, Sessions};
 use super::{
     CallId, OpenSession, Pass, PassAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
@@ -71,6 +72,8 @@ pub enum PeerMessage {
     Search(CallId, SearchAsk),
     SearchReply(CallId, SearchAnswer),
     Round(RoundMessage),
+    /// Sent from feature level 5.
+    GcBatch(GcBatch),
 
     // Slow nodes.
     Heartbeat(Heartbeat),

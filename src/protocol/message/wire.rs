@@ -6,6 +6,7 @@ use super::fields::{
 };
 use super::heartbeat::Heartbeat;
 use super::register::{FIRST_TAG, RegisterMessage};
+use super::relay::GcBatch;
 use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::sessions::{OpenSessions, Sessions};
 use super::{
@@ -91,6 +92,7 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             out.put_u8(13);
             round.encode(out);
         }
+        PeerMessage::GcBatch(batch) => batch.encode(out),
         PeerMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
         PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
         PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
@@ -122,6 +124,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         11 => PeerMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
         12 => PeerMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
         13 => PeerMessage::Round(RoundMessage::decode(r)?),
+        GcBatch::TAG => PeerMessage::GcBatch(GcBatch::decode(r)?),
         20 => PeerMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
         21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
         22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),

@@ -212,6 +212,8 @@ pub enum WorkerEvent {
     RoundOver(Partition, u64),
     /// A round that this node drives has waited long for these members.
     RoundWaits(Partition, Vec<NodeName>),
+    /// No round has started for a while, because these members are unreachable.
+    GcWaits(Vec<NodeName>),
     /// This replica has applied a round that it had missed.
     CaughtUp(Partition),
     /// This replica is quarantined, because no other remembers the rounds that it missed.

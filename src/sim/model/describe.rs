@@ -202,6 +202,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         }
         PeerMessage::Register(message) => format!("{message:?} in {partition}"),
         PeerMessage::Heartbeat(heartbeat) => format!("{heartbeat:?}"),
+        PeerMessage::GcBatch(batch) => format!("{batch:?}"),
         PeerMessage::Round(round) => format!("{round:?} of {partition}"),
     }
 }
@@ -334,6 +335,7 @@ pub(crate) fn event(event: &WorkerEvent, nodes: &[SimNode]) -> String {
         WorkerEvent::RoundWaits(partition, members) => {
             format!("is still waiting for {members:?} in a GC round of {partition}")
         }
+        WorkerEvent::GcWaits(members) => format!("starts no GC round without {members:?}"),
         WorkerEvent::CaughtUp(partition) => {
             format!("has caught up with the GC rounds of {partition} that it missed")
         }

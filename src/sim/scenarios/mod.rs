@@ -12,6 +12,8 @@ mod expiry;
 #[cfg(test)]
 mod gc;
 #[cfg(test)]
+mod gc_cost;
+#[cfg(test)]
 mod hints;
 #[cfg(test)]
 mod hung_reads;

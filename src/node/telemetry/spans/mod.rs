@@ -415,6 +415,7 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::Search(..)
         | PeerMessage::SearchReply(..)
         | PeerMessage::Round(_)
+        | PeerMessage::GcBatch(_)
         | PeerMessage::OfferReply(..)
         | PeerMessage::Heartbeat(_)
         | PeerMessage::Register(_) => Part::Other,

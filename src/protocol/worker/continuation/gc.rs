@@ -11,6 +11,15 @@ use crate::types::{Key, NodeId, Partition, RoundNumber, Wall};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LookId(pub u64);
 
+/// A queue of entries for batches of GC messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outbox {
+    /// This node's own entries, for a relay.
+    Own,
+    /// Those that it relays.
+    Relayed,
+}
+
 /// What a GC commit writes.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "the waiter boxes it")]

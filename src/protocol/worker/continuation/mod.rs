@@ -17,7 +17,9 @@ pub use self::ids::*;
 pub use self::registers::*;
 pub use self::replica::*;
 pub use super::interface::Sender;
-use crate::protocol::message::{CallId, PeerMessage, RegisterMessage, RoundMessage, WriteAnswer};
+use crate::protocol::message::{
+    CallId, GcEntry, PeerMessage, RegisterMessage, RoundMessage, WriteAnswer,
+};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::Ghosts;
 use crate::protocol::worker::interface::WorkerEffect;
@@ -66,6 +68,10 @@ pub enum Timer {
     GcSweep,
     GcRound(Partition),
     GcStateQuery,
+    GcBatch(Outbox),
+    GcSharedCommit,
+    /// List the targets of the stored hints, for the drains that have started.
+    GcHintTargets,
     /// The sweep for expired values continues.
     Expired,
     Register(RegisterTimer),
@@ -125,6 +131,7 @@ pub enum Reading {
     SyncPage(Box<ServedPage>),
     SyncKey(ServedKey),
     Sweep(SweepRead),
+    GcHintTargets,
     GcDrain(Partition),
     Quarantine(Partition),
     PastCut(PastRead),
@@ -206,6 +213,8 @@ pub enum Waiter {
     Batch(BatchId),
     PartitionRebuilt(Partition),
     Gc(Partition, Box<Durable>),
+    /// The steps of several GC rounds.
+    GcShared(Vec<(Partition, Durable)>),
     /// The sweep for expired values.
     Freed,
     /// The same sweep, about the due index.
@@ -236,6 +245,8 @@ pub enum Signal {
     Synced(Goal, NodeId),
     /// A GC message from this node to itself.
     GcMessage(Partition, RoundMessage),
+    /// A driver has a request for the relay.
+    GcAsk(Box<GcEntry>),
     GcStateKnown(Partition),
     GcRoundMissed(Partition, RoundNumber),
     Quarantined(Partition),

@@ -123,6 +123,9 @@ impl Worker {
                     gc.on_peer_message(sender, partition, message, data, cx);
                 });
             }
+            PeerMessage::GcBatch(it) => {
+                self.with_gc(|gc, data, cx| gc.on_peer_batch(from, partition, it, data, cx));
+            }
             PeerMessage::Oversized(..)
             | PeerMessage::ReadReply(..)
             | PeerMessage::WriteReply(..)

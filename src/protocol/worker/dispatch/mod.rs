@@ -260,6 +260,9 @@ impl Worker {
             Reading::SyncLocal(session) => anti_entropy.on_local_page(session, result, trees, cx),
             Reading::SyncPage(request) => anti_entropy.on_served_page(&request, result, trees, cx),
             Reading::Sweep(read) => self.gc.on_sweep_read(read, result, cx),
+            Reading::GcHintTargets => {
+                self.with_gc(|gc, data, cx| gc.on_hint_target_page(result, data, cx));
+            }
             Reading::GcDrain(partition) => {
                 self.with_gc(|gc, data, cx| gc.on_drain_page(partition, result, data, cx));
             }
@@ -318,6 +321,9 @@ impl Worker {
             Timer::Expired => self.gc.expired.on_timer(hints.usage().count > 0, cx),
             Timer::GcSweep => self.gc.on_sweep_timer(cx),
             Timer::GcStateQuery => self.gc.on_query_timer(cx),
+            Timer::GcSharedCommit => self.gc.on_shared_commit_timer(cx),
+            Timer::GcHintTargets => self.gc.on_hint_target_timer(cx),
+            Timer::GcBatch(it) => self.with_gc(|gc, data, cx| gc.on_batch_timer(it, data, cx)),
             Timer::GcRound(partition) => {
                 self.with_gc(|gc, data, cx| gc.on_round_timer(partition, data, cx));
             }
@@ -370,6 +376,7 @@ impl Worker {
             Signal::GcMessage(partition, message) => {
                 self.with_gc(|gc, data, cx| gc.on_own_message(partition, message, data, cx));
             }
+            Signal::GcAsk(entry) => self.gc.relay.ask(*entry, cx),
             Signal::GcStateKnown(partition) => {
                 if cx.losses.is_lost(partition) {
                     rebuild.partitions.start(partition, anti_entropy, trees, cx);

@@ -218,14 +218,14 @@ impl Worker {
             Staged::Changed(update, waiter) => (update, waiter),
         };
         self.hints.on_change(id, update.hint, matches!(waiter, Waiter::Freed), cx);
-        self.gc.expired.note(id, &record, &mut cx.env);
+        let new_due = tombstone_gc::indexed_times(id, cx);
+        self.gc.expired.note(id, &record, &new_due, &mut cx.env);
         if id.partition.holds_registers() {
             self.registers.on_record_changed(id, &record, cx);
         }
         let value = update.stored.clone();
         let mut changes = Vec::with_capacity(2 + 2 * old_due.len());
         changes.push(Change { space: id.space(), key: id.store_key(), value });
-        let new_due = tombstone_gc::indexed_times(id, cx);
         due_index::on_write(id, &old_due, &new_due, cx.store.is_durable(id), &mut changes);
         let tree = id.hint_for.is_none().then(|| {
             cx.epochs.offers.on_stored(id.partition, &id.key, record.seen());
@@ -291,6 +291,9 @@ impl Worker {
             }
             (Waiter::Delivered(delivery), _) => self.hints.on_delivered(delivery, durable, cx),
             (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
+            (Waiter::GcShared(steps), _) => {
+                steps.into_iter().for_each(|(it, step)| self.gc.on_commit(it, step, durable, cx));
+            }
             (Waiter::Freed, Some(id)) => {
                 let range = (id.partition, id.hint_for.clone());
                 self.gc.expired.on_task_ended(range, durable, &mut cx.env);

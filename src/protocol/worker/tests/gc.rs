@@ -4,7 +4,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::protocol::lost::{lost_marker, mark_all};
-use crate::protocol::message::{Reached, RoundMessage};
+use crate::protocol::message::{
+    GcBatch, GcEntry, GcRequest, GcStep, Hop, PlacementTag, Reached, RoundMessage,
+};
 use crate::protocol::meta::partition_key;
 use crate::protocol::placement::Change as RingChange;
 use crate::protocol::rounds::{Cut, CutId, Missed, Rounds};
@@ -354,4 +356,38 @@ fn hints_are_counted_once_however_often_the_start_begins_anew() {
     let page = lone.carry_out(scan).unwrap();
     lone.input(page);
     assert_eq!(lone.worker.stats().hints_held, 1);
+}
+
+/// A member that has become a replica must hold the cut's records to confirm it.
+#[test]
+fn a_relayed_request_opens_a_round_only_on_a_non_replica_with_the_drivers_ring_version() {
+    let opens = |is_replica: bool, version: u32| {
+        let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
+        let placement = Arc::new(Placement::found((0..5).map(member).collect(), 3, 16));
+        let ids = (0..5).map(|node| (name(node), NodeId(node))).collect();
+        let view = View::new(NodeId(0), name(0), Boot(1), ClusterId(1), placement, ids);
+        let partition = view.all_partitions().find(|&it| view.is_home(it) == is_replica).unwrap();
+        let (driver, placement) = (NodeId(1), view.newest().tag());
+        let request = GcRequest {
+            driver,
+            placement: PlacementTag { number: version, ..placement },
+            is_trusted: true,
+            partition,
+            number: RoundNumber(1),
+            id: CutId(7),
+            step: GcStep::Open(RoundNumber(0)),
+        };
+        let entries = vec![GcEntry { hop: Hop::Request, request, members: vec![] }];
+        let batch = PeerMessage::GcBatch(GcBatch { workers: 1, entries });
+        let sender = Sender { from: NodeId(2), placement, confirmed: true, trace: None };
+        let mut lone = Lone::start_with(Disk::new(), view.at_feature_level(FeatureLevel::SCALE));
+        lone.input(WorkerInput::Message(sender, partition, batch));
+        let mut effects = vec![];
+        let later = Now { mono: NOW.mono.after_millis(100), ..NOW };
+        lone.worker.handle(later, WorkerInput::Tick, &mut effects);
+        let key = partition_key(ROUNDS_PREFIX, partition);
+        let stores = |effect: &WorkerEffect| matches!(effect, WorkerEffect::Commit { changes, .. } if changes[0].key == key);
+        effects.iter().any(stores) || lone.worker.cx.gc.has_opened(partition)
+    };
+    assert_eq!([opens(false, 1), opens(true, 1), opens(false, 2)], [true, false, false]);
 }

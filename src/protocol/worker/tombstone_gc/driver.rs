@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::members::{all_reachable, is_driver, round_members};
+use super::outage::Outage;
 use super::round::{Ack, Round, Stage};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
@@ -37,6 +38,7 @@ pub struct Driver {
     /// round even if nothing is dead, because the former wait for the latter to reach their number.
     abandoned: BTreeSet<Partition>,
     sweep: Sweep,
+    outage: Outage,
 }
 
 impl Driver {
@@ -45,7 +47,8 @@ impl Driver {
     }
 
     pub fn age_micros_max(&self, now: Mono) -> u64 {
-        self.rounds.values().map(|round| round.age_micros(now)).max().unwrap_or(0)
+        let ages = self.rounds.values().map(|round| round.age_micros(now));
+        ages.fold(self.outage.age_micros(now), u64::max)
     }
 
     pub fn is_driving(&self, partition: Partition) -> bool {
@@ -76,7 +79,7 @@ impl Driver {
         }
         if !self.sweep.is_scanning() {
             self.sweep.refill(&cx.env, |partition| is_driver(partition, cx));
-            let must_wait = self.rounds.len() >= ROUNDS_MAX || !all_reachable(cx);
+            let must_wait = self.outage.check(cx) || self.rounds.len() >= ROUNDS_MAX;
             if must_wait && !cx.env.has(SeededDefect::CollectEarly) {
                 return self.sweep.postpone(&mut cx.env);
             }

@@ -94,15 +94,16 @@ impl ExpirySweep {
         self.schedule(PASS_PAUSE_MS * 1_000, env);
     }
 
-    /// Notes a record that is stored, or is about to be.
-    pub fn note(&mut self, id: &RecordId, record: &Record, env: &mut Env) {
-        let range = (id.partition, id.hint_for.clone());
-        let first = if uses_index(&range, env) {
-            due_index::due_times(record, env).into_iter().filter(|time| *time >= FIRST_EXPIRY).min()
+    /// Notes a record that is stored, or is about to be. `due` are its times in the due index.
+    pub fn note(&mut self, id: &RecordId, record: &Record, due: &[Wall], env: &mut Env) {
+        let first = if uses_index(id.hint_for.as_ref(), env) {
+            due.iter().copied().filter(|time| *time >= FIRST_EXPIRY).min()
         } else {
             record.first_freeable()
         };
-        first.into_iter().for_each(|expiry| self.note_expiry(range.clone(), expiry, env));
+        if let Some(expiry) = first {
+            self.note_expiry((id.partition, id.hint_for.clone()), expiry, env);
+        }
     }
 
     pub fn on_timer(&mut self, has_hints: bool, cx: &mut Context) {
@@ -161,18 +162,18 @@ impl ExpirySweep {
     /// What to merge into a loaded record. It and the clock may have changed since the scan.
     pub fn free(&mut self, id: &RecordId, record: &Record, env: &mut Env) -> Record {
         let freed = cutoff(0, env).map_or_else(|| record.clone(), |it| record.free_expired(it));
-        self.note(id, &freed, env);
+        self.note(id, &freed, &due_index::due_times(&freed, env), env);
         freed
     }
 
     /// Corrects a loaded record's entry of the due index, which has the time `listed`.
     pub fn refile(&mut self, id: &RecordId, record: &Record, listed: Wall, cx: &mut Context) {
-        let range = (id.partition, None);
+        let (range, due) = ((id.partition, None), indexed_times(id, cx));
         // A pending commit may be refused, so its record is no basis.
         if !cx.store.is_durable(id) {
             self.note_expiry(range.clone(), listed, &mut cx.env);
-        } else if let Some(changes) = due_index::refile(id, listed, &indexed_times(id, cx)) {
-            self.note(id, record, &mut cx.env);
+        } else if let Some(changes) = due_index::refile(id, listed, &due) {
+            self.note(id, record, &due, &mut cx.env);
             return cx.store.commit(changes, Waiter::Refiled(id.partition), &mut cx.env);
         }
         self.on_task_ended(range, true, &mut cx.env);
@@ -243,10 +244,11 @@ impl ExpirySweep {
         // The scan finds the range's expiry times again, except those of pending commits.
         for id in cx.store.in_use().filter(|id| id.partition == range.0) {
             if let Some(record) = cx.store.record(id) {
-                self.note(id, &record, &mut cx.env);
+                self.note(id, &record, &indexed_times(id, cx), &mut cx.env);
             }
         }
-        let cursor = uses_index(&range, &cx.env).then(|| due_index::position(range.0, first));
+        let cursor =
+            uses_index(range.1.as_ref(), &cx.env).then(|| due_index::position(range.0, first));
         self.current = Some((range, cursor.unwrap_or_default()));
     }
 

@@ -26,9 +26,13 @@ pub fn other_members(view: &View) -> impl Iterator<Item = Option<NodeId>> {
 
 /// Whether every member is reachable. Otherwise a new round would only wait.
 pub fn all_reachable(cx: &Context) -> bool {
-    cx.env.view().is_some_and(|view| {
-        cx.rpc.peers.should_ask_all(round_members(view).map(|name| view.ids.get(name).copied()))
-    })
+    unreachable_members(cx).is_empty()
+}
+
+pub fn unreachable_members(cx: &Context) -> Vec<NodeName> {
+    let Some(view) = cx.env.view() else { return Vec::new() };
+    let is_reachable = |name| view.ids.get(name).is_some_and(|&id| cx.rpc.peers.should_ask(id));
+    round_members(view).filter(|&name| !is_reachable(name)).cloned().collect()
 }
 
 pub fn is_driver(partition: Partition, cx: &Context) -> bool {

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   sweep ── candidates ──▶ driver ── survey, open, drain, close ──▶ participant (every member)
-//!                                                                      │ missed a round
+//!                             └── for non-replicas ──▶ relay ─────────▶│ missed a round
 //!   newcomer: learns the GC state before it accepts data               ▼
 //!                                                                    catch_up ──▶ quarantine
 //! ```
@@ -19,10 +19,13 @@ mod local_data;
 mod look;
 mod members;
 mod newcomer;
+mod outage;
 mod participant;
 mod quarantine;
+mod relay;
 mod removal;
 mod round;
+mod shared_commit;
 mod source;
 mod stored;
 mod sweep;
@@ -35,19 +38,20 @@ use self::expired::{ExpirySweep, FIRST_EXPIRY};
 pub use self::local_data::LocalData;
 pub use self::look::inspect;
 use self::newcomer::StateQueries;
-use self::participant::{MissedRound, Participant, Request};
+use self::participant::{MissedRound, Participant, Proposal, Request};
 pub use self::quarantine::QUARANTINE_PREFIX;
+use self::relay::Relay;
 use self::round::{Ack, Stage};
 pub use self::source::indexed_times;
 #[cfg(test)]
 pub use self::stored::past_change;
 pub use self::stored::{CUTS_PREFIX, load, on_past_cut_read};
 use super::continuation::{
-    AfterCommit, Durable, Incoming, LookId, RecordId, Sender, SweepRead, Sweeper, Waiter,
+    AfterCommit, Durable, Incoming, LookId, Outbox, RecordId, Sender, SweepRead, Sweeper, Waiter,
 };
 use super::services::{Context, Env};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{Reached, RoundMessage};
+use crate::protocol::message::{GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
 use crate::protocol::placement::View;
 use crate::protocol::record::Record;
 use crate::protocol::rounds::{Ghosts, Missed, Rounds, Verdict};
@@ -59,6 +63,7 @@ use crate::types::{Mono, NodeId, Partition, RecordHash, RoundNumber, Wall};
 pub struct TombstoneGc {
     /// Frees the bytes of expired values while rounds cannot run.
     pub expired: ExpirySweep,
+    pub relay: Relay,
     driver: Driver,
     participant: Participant,
     catch_ups: BTreeMap<Partition, CatchUp>,
@@ -81,7 +86,7 @@ impl TombstoneGc {
         self.driver.open_rounds()
     }
 
-    /// The age of the oldest of them.
+    /// The age of the oldest of them, or the time for which none could start.
     pub fn round_age_micros_max(&self, now: Mono) -> u64 {
         self.driver.age_micros_max(now)
     }
@@ -134,9 +139,47 @@ impl TombstoneGc {
         data: &impl LocalData,
         cx: &mut Context,
     ) {
-        if let Some(from) = cx.env.view().map(|view| view.me) {
+        if let Some(from) = cx.env.view().map(|view| view.me)
+            && !self.relay.on_reply(partition, &message, cx)
+        {
             self.on_message(Request { from, partition }, message, data, cx);
         }
+    }
+
+    pub fn on_peer_batch(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        batch: GcBatch,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        relay::correct_sender(from, partition, &batch, &mut cx.env);
+        self.on_batch(from, batch, data, cx);
+    }
+
+    pub fn on_batch_timer(&mut self, outbox: Outbox, data: &impl LocalData, cx: &mut Context) {
+        let own = self.relay.flush(outbox, &mut cx.env);
+        if let Some(me) = cx.env.view().map(|view| view.me) {
+            self.on_batch(me, own, data, cx);
+        }
+    }
+
+    pub fn on_shared_commit_timer(&mut self, cx: &mut Context) {
+        self.participant.shared.on_timer(cx);
+    }
+
+    pub fn on_hint_target_timer(&mut self, cx: &mut Context) {
+        self.participant.drains.list_targets(cx);
+    }
+
+    pub fn on_hint_target_page(
+        &mut self,
+        result: Result<Page, ReadFailed>,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        self.participant.on_hint_target_page(result, data, cx);
     }
 
     pub fn on_sweep_timer(&mut self, cx: &mut Context) {
@@ -267,6 +310,54 @@ impl TombstoneGc {
         }
     }
 
+    fn on_batch(&mut self, from: NodeId, batch: GcBatch, data: &impl LocalData, cx: &mut Context) {
+        let Some(view) = cx.env.view().filter(|view| view.is_member()).cloned() else { return };
+        for GcEntry { hop, request, members } in self.relay.on_batch(from, batch, &mut cx.env) {
+            let GcRequest { partition, number, id, step, .. } = request;
+            // The driver judged by its version who needs no cut. Only a close holds in any version.
+            if step != GcStep::Close && request.placement != view.newest().tag() {
+                continue;
+            }
+            if hop == Hop::Request {
+                self.on_relayed(from, request, data, cx);
+                continue;
+            }
+            let ack = Ack { stage: step.into(), number, id: Some(id) };
+            members.into_iter().for_each(|it| self.driver.on_ack(it, partition, ack, cx));
+        }
+    }
+
+    /// Handles a driver's request as this node's own, so that the relay gets the reply.
+    fn on_relayed(
+        &mut self,
+        relay: NodeId,
+        relayed: GcRequest,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        let GcRequest { driver, partition, number, id, .. } = relayed;
+        let Some(from) = cx.env.view().map(|view| view.me) else { return };
+        if !relayed.is_trusted && cx.lacks_gc_state(partition) {
+            return;
+        }
+        self.relay.expect_reply(relay, relayed);
+        let request = Request { from, partition };
+        match relayed.step {
+            GcStep::Open(closed) => {
+                cx.ask_sender_for_gc_state(driver, partition);
+                self.on_open(request, Proposal { number, closed, id, cut: None }, data, cx);
+            }
+            GcStep::Drain => self.on_message(request, RoundMessage::Drain(number, id), data, cx),
+            GcStep::Close => self.on_message(request, RoundMessage::Close(number, id), data, cx),
+        }
+    }
+
+    fn on_open(&mut self, request: Request, it: Proposal, data: &impl LocalData, cx: &mut Context) {
+        if let Some(MissedRound(closed)) = self.participant.on_open(request, it, data, cx) {
+            self.catch_up(request.partition, closed, data, cx);
+        }
+    }
+
     fn on_message(
         &mut self,
         request: Request,
@@ -279,7 +370,6 @@ impl TombstoneGc {
         if !view.is_member() || view.name_of(from).is_none() || !view.has_partition(partition) {
             return;
         }
-        let mut missed = None;
         let mut ack = |stage, number, id, cx: &mut Context| {
             self.driver.on_ack(from, partition, Ack { stage, number, id }, cx);
         };
@@ -295,14 +385,19 @@ impl TombstoneGc {
                 self.participant.on_survey(request, number, &cut, cx);
             }
             RoundMessage::Open { number, closed, cut } => {
-                missed = self.participant.on_open(request, number, closed, &cut, data, cx);
+                let proposal = Proposal { number, closed, id: cut.id(), cut: Some(cut) };
+                self.on_open(request, proposal, data, cx);
             }
             RoundMessage::Drain(number, id) => {
                 self.participant.on_drain(request, number, id, data, cx);
             }
             RoundMessage::Close(number, id) => {
                 self.learn_state(partition, number, number, data, cx);
-                missed = self.participant.on_close(request, number, id, cx);
+                if let Some(MissedRound(closed)) =
+                    self.participant.on_close(request, number, id, cx)
+                {
+                    self.catch_up(partition, closed, data, cx);
+                }
             }
             RoundMessage::Over(number) => self.participant.on_over(partition, number, cx),
             RoundMessage::Missed { after, closed } => {
@@ -331,9 +426,6 @@ impl TombstoneGc {
                     }
                 }
             }
-        }
-        if let Some(MissedRound(closed)) = missed {
-            self.catch_up(partition, closed, data, cx);
         }
     }
 

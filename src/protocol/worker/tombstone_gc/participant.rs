@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::drain::{Drained, Drains};
 use super::local_data::LocalData;
 use super::look::{Look, Looks};
+use super::relay;
+use super::shared_commit::SharedCommit;
 use super::stored::{self, past_change, past_key, state_changes};
 use crate::protocol::message::{Reached, RoundMessage};
 use crate::protocol::rounds::{Cut, CutId, Ghosts, Missed, PastCut, Rounds, Verdict};
@@ -24,10 +26,11 @@ use crate::types::{NodeId, Partition, RoundNumber};
 
 #[derive(Debug, Default)]
 pub struct Participant {
+    pub shared: SharedCommit,
+    pub drains: Drains,
     /// Partitions whose state is being committed.
     committing: BTreeSet<Partition>,
     applying: BTreeMap<Partition, Applying>,
-    drains: Drains,
     looks: Looks,
 }
 
@@ -36,6 +39,17 @@ pub struct Participant {
 pub struct Request {
     pub from: NodeId,
     pub partition: Partition,
+}
+
+/// A round to open.
+#[derive(Debug)]
+pub struct Proposal {
+    pub number: RoundNumber,
+    /// The last round that its driver has closed.
+    pub closed: RoundNumber,
+    pub id: CutId,
+    /// `None` if the driver does not take this node for a replica.
+    pub cut: Option<Cut>,
 }
 
 /// This round closed without the local replica, which must now catch up.
@@ -107,9 +121,7 @@ impl Participant {
     pub fn on_open(
         &mut self,
         request: Request,
-        number: RoundNumber,
-        closed: RoundNumber,
-        cut: &Cut,
+        Proposal { number, closed, id, cut }: Proposal,
         data: &impl LocalData,
         cx: &mut Context,
     ) -> Option<MissedRound> {
@@ -119,22 +131,24 @@ impl Participant {
         if self.is_busy(partition, cx) || !is_replica && data.has_leftovers(partition) {
             return None;
         }
+        // A replica needs the cut.
+        let cut = if is_replica { Some(cut?) } else { None };
         if cx.lacks_gc_state(partition) {
             cx.ask_sender_for_gc_state(from, partition);
             return None;
         }
-        let (state, id) = (cx.gc.state(partition), cut.id());
+        let state = cx.gc.state(partition);
         match state.judge_open(number, closed, id) {
             Verdict::Late => return Some(MissedRound(closed)),
             Verdict::CloseFirst => self.close(partition, None, cx),
             // The previous cut is applied first.
             Verdict::Go if state.is_applying() => self.apply_cut(partition, None, cx),
-            Verdict::Go if is_replica => {
-                self.look(Look::open(from, partition, number, cut), cut, cx);
-            }
-            Verdict::Go => self.open(request, number, id, None, cx),
+            Verdict::Go => match &cut {
+                Some(cut) => self.look(Look::open(from, partition, number, cut), cut, cx),
+                None => self.open(request, number, id, None, cx),
+            },
             // It was not a replica when it opened the round, so it may lack the records.
-            Verdict::Done if is_replica && !cut.is_empty() && state.lacks_cut() => {
+            Verdict::Done if cut.is_some_and(|cut| !cut.is_empty()) && state.lacks_cut() => {
                 request.reply_with_state(cx);
             }
             Verdict::Done => request.reply(RoundMessage::Opened(number, id), cx),
@@ -163,14 +177,21 @@ impl Participant {
         }
         match cx.gc.state(partition).judge_drain(number, id) {
             Verdict::Done => request.reply(RoundMessage::Drained(number, id), cx),
-            Verdict::Go => {
-                if let Some(drained) = self.drains.start(from, partition, number, data, cx) {
-                    self.finish_drain(partition, drained, cx);
-                }
-            }
+            Verdict::Go => self.drains.start(from, partition, number, data, cx),
             // The replica that opened the round was quarantined, so this node will never drain it.
             Verdict::Behind if !cx.lacks_gc_state(partition) => request.reply_with_state(cx),
             Verdict::CloseFirst | Verdict::Behind | Verdict::Late => {}
+        }
+    }
+
+    pub fn on_hint_target_page(
+        &mut self,
+        result: Result<Page, ReadFailed>,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        for (partition, drained) in self.drains.on_target_page(result, data, cx) {
+            self.finish_drain(partition, drained, cx);
         }
     }
 
@@ -418,7 +439,14 @@ impl Participant {
         self.committing.insert(partition);
         let mut changes = state_changes(partition, &state, cx);
         changes.extend(extra);
-        stored::commit(partition, changes, Durable::State(state, then), cx);
+        // A newcomer that skips its catch-up uses the new state at once, so that one must not wait.
+        let may_wait = !matches!(then, AfterCommit::Nothing);
+        let step = Durable::State(state, then);
+        if may_wait && relay::is_used(&cx.env) && !cx.env.is_replica(partition) {
+            self.shared.add(partition, changes, step, &mut cx.env);
+        } else {
+            stored::commit(partition, changes, step, cx);
+        }
     }
 }
 
@@ -432,10 +460,11 @@ mod tests {
     #[test]
     fn a_request_gets_no_reply_until_the_new_state_is_durable() {
         let (mut participant, cx) = (Participant::default(), &mut Context::for_test(3));
-        let (request, cut) =
-            (Request { from: node_id(1), partition: Partition(1) }, Cut::default());
+        let request = Request { from: node_id(1), partition: Partition(1) };
         for _ in 0..2 {
-            participant.on_open(request, RoundNumber(1), RoundNumber(0), &cut, &Idle, cx);
+            let (number, closed, cut) = (RoundNumber(1), RoundNumber(0), Cut::default());
+            let proposal = Proposal { number, closed, id: cut.id(), cut: Some(cut) };
+            participant.on_open(request, proposal, &Idle, cx);
         }
         assert!(matches!(cx.env.take_effects()[..], [WorkerEffect::Commit { .. }]));
         assert_eq!(cx.gc.own_round(request.partition), RoundNumber(0));

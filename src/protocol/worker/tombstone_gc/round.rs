@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::members::round_members;
-use crate::protocol::message::{Reached, RoundMessage};
+use super::relay;
+use crate::protocol::message::{GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
+use crate::protocol::placement::View;
 use crate::protocol::rounds::{Cut, CutId};
-use crate::protocol::worker::continuation::Timer;
+use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 use crate::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
@@ -28,6 +30,16 @@ pub enum Stage {
     Closing,
 }
 
+impl From<GcStep> for Stage {
+    fn from(step: GcStep) -> Self {
+        match step {
+            GcStep::Open(_) => Self::Opening,
+            GcStep::Drain => Self::Draining,
+            GcStep::Close => Self::Closing,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct Round {
     partition: Partition,
@@ -41,6 +53,8 @@ pub struct Round {
     wait_ms: u64,
     /// When to resend. A timer that fires earlier belongs to an earlier stage.
     due: Mono,
+    /// When the relay may be asked again.
+    relay_due: Mono,
     /// The members that have not replied in this stage.
     waiting: BTreeSet<NodeName>,
     /// For each entry of the cut, whether every replica that has replied holds it.
@@ -67,6 +81,7 @@ impl Round {
             resends: 0,
             wait_ms: RESEND_MS,
             due,
+            relay_due: due,
             waiting,
             held,
         };
@@ -90,7 +105,7 @@ impl Round {
     /// Starts a stage and sends its request.
     pub fn enter(&mut self, stage: Stage, cx: &mut Context) {
         let Some(view) = cx.env.view() else { return };
-        self.stage = stage;
+        (self.stage, self.relay_due) = (stage, cx.env.now.mono);
         self.wait_ms = if stage == Stage::Surveying { RESEND_MS } else { FIRST_RESEND_MS };
         self.waiting = if stage == Stage::Surveying {
             let replicas = view.live().iter().flat_map(|it| it.home_names(self.partition));
@@ -196,8 +211,10 @@ impl Round {
         cx.env.stats.rounds_over += 1;
         cx.env.event(WorkerEvent::RoundOver(self.partition, self.cut.entries().len() as u64));
         let Some(view) = cx.env.view().cloned() else { return };
-        for &to in view.ids.values() {
-            cx.send_gc(to, self.partition, RoundMessage::Over(self.number));
+        for (name, &to) in &view.ids {
+            if self.is_direct(name, &view, cx) {
+                cx.send_gc(to, self.partition, RoundMessage::Over(self.number));
+            }
         }
     }
 
@@ -215,7 +232,7 @@ impl Round {
     }
 
     /// Sends the request to the awaited members. After the survey, this node takes each step first.
-    fn send(&self, cx: &mut Context) {
+    fn send(&mut self, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
         let (number, closed) = (self.number, cx.gc.closed(self.partition));
         let message = match self.stage {
@@ -226,9 +243,38 @@ impl Round {
         };
         let only_self = self.stage != Stage::Surveying && self.waiting.contains(&view.name);
         let asked = self.waiting.iter().filter(|name| !only_self || **name == view.name);
-        for &to in asked.filter_map(|name| view.ids.get(name)) {
-            cx.send_gc(to, self.partition, message.clone());
+        let mut relayed = Vec::new();
+        for (name, &to) in asked.filter_map(|name| view.ids.get_key_value(name)) {
+            if self.is_direct(name, &view, cx) {
+                cx.send_gc(to, self.partition, message.clone());
+            } else {
+                relayed.push(to);
+            }
         }
+        if !relayed.is_empty() && cx.env.now.mono >= self.relay_due {
+            self.ask_relay(relayed, &view, cx);
+        }
+    }
+
+    fn ask_relay(&mut self, members: Vec<NodeId>, view: &View, cx: &mut Context) {
+        let Self { partition, number, id, .. } = *self;
+        let step = match self.stage {
+            Stage::Surveying => return,
+            Stage::Opening => GcStep::Open(cx.gc.closed(partition)),
+            Stage::Draining => GcStep::Drain,
+            Stage::Closing => GcStep::Close,
+        };
+        let (driver, placement) = (view.me, view.newest().tag());
+        let is_trusted = cx.env.conditions.confirmed;
+        let request = GcRequest { driver, placement, is_trusted, partition, number, id, step };
+        cx.env.signal(Signal::GcAsk(Box::new(GcEntry { hop: Hop::Ask, request, members })));
+        self.relay_due = cx.env.now.mono.after_micros(relay::patience(cx));
+    }
+
+    /// Whether a member gets this round's messages one by one, and with the cut.
+    fn is_direct(&self, name: &NodeName, view: &View, cx: &Context) -> bool {
+        let mut replicas = view.live().iter().flat_map(|it| it.home_names(self.partition));
+        !relay::is_used(&cx.env) || *name == view.name || replicas.any(|it| it == name)
     }
 }
 

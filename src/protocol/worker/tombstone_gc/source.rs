@@ -12,7 +12,7 @@ use super::stored::data_prefix;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::{Page, Space};
 use crate::protocol::worker::continuation::{
-    DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper, stored_name,
+    DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper,
 };
 use crate::protocol::worker::services::due_index::{self, DueTimes};
 use crate::protocol::worker::services::{Context, Env};
@@ -47,14 +47,14 @@ pub struct Item {
     pub cursor: Bytes,
 }
 
-pub fn uses_index((_, hint_for): &Range, env: &Env) -> bool {
+pub fn uses_index(hint_for: Option<&NodeName>, env: &Env) -> bool {
     hint_for.is_none() && env.has_level(FeatureLevel::SCALE)
 }
 
 /// Reads the page after a cursor. Entries of the index are due up to the time `cutoff`.
 pub fn read(sweeper: Sweeper, range: &Range, after: &Bytes, cutoff: Wall, cx: &mut Context) {
     let (partition, target) = (range.0, range.1.as_ref());
-    let (space, prefix, bytes, stage) = if uses_index(range, &cx.env) {
+    let (space, prefix, bytes, stage) = if uses_index(target, &cx.env) {
         (Space::Meta, due_index::prefix(partition), INDEX_PAGE_BYTES, SweepStage::Index(cutoff))
     } else {
         let space = if target.is_some() { Space::Hints } else { Space::Records };
@@ -75,7 +75,7 @@ pub fn on_page(read: SweepRead, page: Page, cx: &mut Context) -> Option<Found> {
             let item = |(cursor, stored): (Bytes, Bytes)| {
                 let id = match space {
                     Space::Hints => RecordId::from_hint_key(&cursor)?,
-                    _ => RecordId::own(partition, &stored_name(&cursor)?),
+                    _ => RecordId::from_record_key(&cursor)?,
                 };
                 Some(Item { id, stored, listed: None, cursor })
             };
@@ -114,7 +114,7 @@ pub fn on_page(read: SweepRead, page: Page, cx: &mut Context) -> Option<Found> {
 
 /// The times under which the due index must list a loaded record.
 pub fn indexed_times(id: &RecordId, cx: &Context) -> DueTimes {
-    let is_indexed = id.hint_for.is_none() && cx.env.has_level(FeatureLevel::SCALE);
+    let is_indexed = uses_index(id.hint_for.as_ref(), &cx.env);
     let record = is_indexed.then(|| cx.store.record(id)).flatten();
     record.map(|record| due_index::due_times(&record, &cx.env)).unwrap_or_default()
 }
