@@ -1,5 +1,6 @@
 //! The clocks of a process: the only place where the core's time is read.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::types::{Mono, Now, Wall};
@@ -7,6 +8,14 @@ use crate::types::{Mono, Now, Wall};
 /// Monotonic time counts from here at the start of a process, so that no instant of the core
 /// is zero and "an hour ago" is not cut off.
 const BEGIN_MICROS: u64 = 3_600_000_000;
+
+/// The two clocks are rounded differently, so their difference varies by this much.
+const BASE_JITTER_MS: u64 = 2;
+
+thread_local! {
+    /// The difference between the two clocks when this thread last read them.
+    static LAST_BASE_MS: Cell<u64> = const { Cell::new(0) };
+}
 
 /// Reads both clocks. Every core of a node must be given the same one: monotonic instants pass
 /// between them. Cheap to copy.
@@ -25,9 +34,18 @@ impl SystemClock {
     /// Both clocks.
     #[must_use]
     pub fn now(&self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let wall = Wall(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX));
-        Now { mono: self.mono(), wall }
+        let read = || {
+            let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            Now {
+                wall: Wall(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)),
+                mono: self.mono(),
+            }
+        };
+        // A thread that is preempted between the two clocks would see a step of the wall clock.
+        let now = read();
+        let base_ms = now.wall.0.wrapping_sub(now.mono.0 / 1000);
+        let is_usual = LAST_BASE_MS.replace(base_ms).abs_diff(base_ms) <= BASE_JITTER_MS;
+        if is_usual { now } else { read() }
     }
 
     /// The monotonic clock.
