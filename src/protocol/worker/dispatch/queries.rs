@@ -58,10 +58,9 @@ impl Worker {
     /// The partitions in which this worker's copy of some key does not count toward a read quorum,
     /// or would not after a restart.
     pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
-        let all = self.cx.env.view().into_iter().flat_map(|view| view.all_partitions());
-        let rebuilds =
-            |it| self.cx.is_any_rebuilding(it) || self.rebuild.partitions.is_unmarking(it);
-        all.filter(|&it| rebuilds(it) && self.cx.env.is_replica(it)).collect()
+        let all: BTreeSet<_> =
+            self.cx.rebuilding().chain(self.rebuild.partitions.unmarking()).collect();
+        all.into_iter().filter(|&it| self.cx.env.is_replica(it)).collect()
     }
 
     /// How many offers were matched, refused and abandoned.

@@ -207,6 +207,10 @@ impl PartitionRebuild {
         self.unmarking.contains(&partition)
     }
 
+    pub fn unmarking(&self) -> impl Iterator<Item = Partition> {
+        self.unmarking.iter().copied()
+    }
+
     /// The number of partitions that are lost or still marked as lost, in either key space.
     pub fn remaining(&self, cx: &Context) -> usize {
         let is_lost = |arc: &Partition| is_due(*arc, cx) || is_due(arc.registers(), cx);

@@ -98,6 +98,10 @@ impl GcState {
         self.late.contains(&partition)
     }
 
+    pub fn late(&self) -> impl Iterator<Item = Partition> {
+        self.late.iter().copied()
+    }
+
     pub fn set_late(&mut self, partition: Partition, is_late: bool) {
         if is_late {
             self.late.insert(partition);

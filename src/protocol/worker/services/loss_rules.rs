@@ -25,6 +25,12 @@ impl Context {
             || self.losses.is_any_record_lost(partition)
     }
 
+    /// The partitions for which that is so. Some may be repeated.
+    pub fn rebuilding(&self) -> impl Iterator<Item = Partition> {
+        let with_lost_records = self.losses.records().into_iter().map(|(partition, _)| partition);
+        self.losses.partitions().into_iter().chain(self.gc.late()).chain(with_lost_records)
+    }
+
     /// Fails a read of a record that was lost while it ran. The damaged copy may have been deleted,
     /// and must not count as absent.
     pub fn unless_lost<T>(
