@@ -16,10 +16,13 @@ pub struct OpenSessions {
     /// The sender's process.
     pub(crate) boot: Boot,
     pub(crate) lanes: Lanes,
+    pub(crate) sent: Mono,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sessions {
+    /// When the request was sent, on the receiver's clock.
+    pub(crate) echo: Mono,
     /// By lane.
     pub(crate) issued: Vec<(u16, Session)>,
     /// The requested lanes that belong to the sender's other workers.
@@ -48,10 +51,11 @@ impl OpenSessions {
         out.put_u8(Self::TAG);
         out.put_u64_le(self.boot.0);
         out.put_u64_le(self.lanes.0);
+        out.varint(self.sent.0);
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(Self { boot: Boot(r.u64()?), lanes: Lanes(r.u64()?) })
+        Ok(Self { boot: Boot(r.u64()?), lanes: Lanes(r.u64()?), sent: Mono(r.varint()?) })
     }
 }
 
@@ -69,6 +73,7 @@ impl Sessions {
         }
         out.put_u64_le(self.rest.0);
         encode_time(self.time, out);
+        out.varint(self.echo.0);
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
@@ -77,6 +82,6 @@ impl Sessions {
             let session = Session { boot: Boot(r.u64()?), nonce: r.u64()?, now: Mono(r.u64()?) };
             Ok((lane.ok_or(DecodeError::Malformed("lane"))?, session))
         })?;
-        Ok(Self { issued, rest: Lanes(r.u64()?), time: decode_time(r)? })
+        Ok(Self { issued, rest: Lanes(r.u64()?), time: decode_time(r)?, echo: Mono(r.varint()?) })
     }
 }

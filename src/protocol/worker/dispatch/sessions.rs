@@ -21,12 +21,16 @@ impl Worker {
         };
         let issued = own.into_iter().filter_map(issue).collect();
         let time = cx.env.expiry_clock().range(cx.env.now);
-        let answer = Sessions { issued, rest: rest.into_iter().collect(), time };
+        let answer = Sessions { echo: open.sent, issued, rest: rest.into_iter().collect(), time };
         cx.env.send(from, first, None, PeerMessage::Sessions(Box::new(answer)));
     }
 
     pub(super) fn on_sessions(&mut self, from: NodeId, first: Partition, answer: Sessions) {
         let Self { cx, coordinator, forwarder, registers, .. } = self;
+        // Another process of this node may have sent the request, on another clock.
+        if answer.issued.first().is_some_and(|(_, session)| session.boot == cx.env.config.boot) {
+            cx.rpc.peers.latency_mut(from).on_round_trip(answer.echo, cx.env.now.mono);
+        }
         let is_for_registers = first.holds_registers();
         if is_for_registers {
             registers.on_peer_time(answer.time, cx);

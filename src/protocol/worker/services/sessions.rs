@@ -28,7 +28,7 @@ const CLOCK_READING_TTL: u64 = 60_000_000;
 /// The allowance for drift grows with the age of a reading. One that is older than this is used only if
 /// the allowance leaves a request half of its time.
 const FRESH_READING_TTL: u64 = 10_000_000;
-/// The time between two renewals with a peer, for each member, so that a worker sends about two a second.
+/// The time between two renewals with a peer, for each member. With up to 60, a worker sends two a second.
 const RENEWAL_PER_MEMBER: u64 = 500_000;
 /// Two monotonic clocks differ in rate by at most one part in this many.
 const DRIFT_DIVISOR: u64 = 50;
@@ -176,7 +176,8 @@ impl OutboundSessions {
             lanes.iter().map(|lane| lane_in(lane, self.is_for_registers)).peekable();
         let (Some(&first), boot) = (partitions.peek(), env.config.boot) else { return };
         if env.has_level(FeatureLevel::SCALE) {
-            env.send(node, first, None, PeerMessage::OpenSessions(OpenSessions { boot, lanes }));
+            let open = OpenSessions { boot, lanes, sent: env.now.mono };
+            env.send(node, first, None, PeerMessage::OpenSessions(open));
         } else {
             let open = PeerMessage::OpenSession(OpenSession { boot });
             partitions.for_each(|partition| env.send(node, partition, None, open.clone()));
@@ -223,8 +224,9 @@ impl OutboundSessions {
             return vec![];
         }
         let renewed = self.renewals.get(&link.0).copied();
-        // In the lane of pings, this may answer an earlier request.
-        if let Some(sent) = self.requested_at(link).or(renewed)
+        // From level 5, batches measure the distance. In the lane of pings, this may answer an earlier request.
+        if let Some(sent) = self.requested_at(link).into_iter().chain(renewed).min()
+            && !cx.env.has_level(FeatureLevel::SCALE)
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {
             cx.rpc.peers.latency_mut(link.0).on_round_trip(sent, now);

@@ -200,7 +200,9 @@ impl Peers {
             env.now.mono.micros_since(self.last_heard(node)) < env.config.tuning.replica_timeout
         };
         let witnesses = self.by_id.keys().filter(|&&it| is_heard(it) && self.distance(it) > 0);
-        !is_heard(node) && (self.distance(node) == 0 || witnesses.count() < DISTANT_WITNESSES)
+        !is_heard(node)
+            && (self.distance(node) == 0
+                || witnesses.take(DISTANT_WITNESSES).count() < DISTANT_WITNESSES)
     }
 
     /// The part of a round trip that is no sign of a fault, because the peer has always been that far away.
