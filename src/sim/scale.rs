@@ -167,6 +167,9 @@ fn every_node_of_a_large_cluster_learns_of_slow_nodes_and_links() {
     let (near, far) = cluster.unwatched_link();
     cluster.world.network.stretch(near, far, SECOND / 5);
     cluster.wait("one end of the link is slow", 20, |it| it.finds_slow(&[far]));
+    let other = *cluster.world.ids.values().nth(40).unwrap();
+    cluster.world.network.stretch(near, other, SECOND / 5);
+    cluster.wait("the node with two slow links is slow", 20, |it| it.finds_slow(&[near]));
 }
 
 #[test]

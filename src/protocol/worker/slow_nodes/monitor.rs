@@ -128,7 +128,7 @@ impl Monitor {
         self.measure_self(view.me, cx);
         self.judge(view.me, &cx.rpc.peers, &cx.env);
         self.choose_watched(&view, &cx.rpc.peers, &cx.env);
-        let ping = Heartbeat::Ping { sent: now, is_busy, gossip: self.gossip(&cx.env) };
+        let ping = Heartbeat::Ping { sent: now, is_busy, gossip: self.gossip(&mut cx.env) };
         for &node in self.watched.nodes() {
             self.members.entry(node).or_default().ping(node, &ping, cx);
         }
@@ -143,9 +143,9 @@ impl Monitor {
         }
     }
 
-    fn gossip(&self, env: &Env) -> Option<Box<Gossip>> {
+    fn gossip(&self, env: &mut Env) -> Option<Box<Gossip>> {
         env.has_level(FeatureLevel::SCALE).then(|| {
-            let reports = self.reports.current(env.now.mono).cloned().collect();
+            let reports = self.reports.to_spread(env.now.mono, || env.random());
             let (activity, announcements) = (self.activity_count, self.announcements);
             Box::new(Gossip { activity, announcements, reports })
         })
@@ -181,8 +181,8 @@ impl Monitor {
                 may_be_slow || self.suspects.contains(node)
             };
             let accusers = self.reports.suspicions(env.now.mono).filter(|it| it.of == view.me);
-            let wanted = self.watched.visited().filter(is_open).into_iter();
-            self.watched.advance(wanted.chain(accusers.map(|it| it.by)), view, peers);
+            let wanted = self.watched.visited().filter(is_open).chain(accusers.map(|it| it.by));
+            self.watched.advance(wanted.collect(), view, peers);
         } else {
             self.watched.watch_all(view);
         }

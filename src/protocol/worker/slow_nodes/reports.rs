@@ -10,6 +10,8 @@ use crate::types::{Mono, NodeId, Now};
 const LIFE_MS: u64 = 8_000;
 /// It is remembered for longer, so that a copy which is still circulating does not pass for news.
 const MEMORY_MS: u64 = 30_000;
+/// In an overloaded cluster, most members have suspects. Messages must not grow with them.
+const SPREAD_MAX: usize = 32;
 
 #[derive(Debug, Default)]
 pub struct Reports(BTreeMap<NodeId, (Report, Mono)>);
@@ -35,7 +37,15 @@ impl Reports {
         self.0.retain(|_, (_, at)| now < at.after_millis(MEMORY_MS));
     }
 
-    pub fn current(&self, now: Mono) -> impl Iterator<Item = &Report> {
+    /// The reports for one message. If there are too many, a random run of them.
+    pub fn to_spread(&self, now: Mono, random: impl FnOnce() -> u64) -> Vec<Report> {
+        let count = self.current(now).count();
+        let first = if count > SPREAD_MAX { random() % count as u64 } else { 0 };
+        let all = self.current(now).chain(self.current(now));
+        all.skip(usize::try_from(first).unwrap_or(0)).take(count.min(SPREAD_MAX)).cloned().collect()
+    }
+
+    fn current(&self, now: Mono) -> impl Iterator<Item = &Report> {
         self.0.values().filter(move |(_, at)| now < at.after_millis(LIFE_MS)).map(|(it, _)| it)
     }
 
