@@ -287,7 +287,8 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
                 () = link.closing.cancelled() => return,
                 () = tokio::time::sleep(BLOCKED_CHECK_EVERY) => {
                     link.close_if_dead();
-                    link.liveness.on_write(is_message);
+                    // A ping blocks only behind messages, so an answer is due in any case.
+                    link.liveness.on_write(true);
                 }
             }
         }

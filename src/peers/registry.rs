@@ -245,6 +245,11 @@ impl Peers {
         if !link.dialled && older.len() >= STREAMS_A_PEER {
             older[0].closing.cancel();
         }
+        if !link.dialled {
+            // The peer has lost its stream. An idle one in the other direction may be dead too.
+            let is_doubtful = |it: &Arc<Link>| it.dialled && it.liveness.is_quiet();
+            streams.from(peer).filter(is_doubtful).for_each(|it| it.closing.cancel());
+        }
         streams.accepted.insert(conn, (peer, link));
         self.route(&streams, peer);
         streams.drain_outdated(peer);
@@ -655,8 +660,8 @@ impl Peers {
 
     /// Chooses the stream to send on: the newest dialled, else the newest accepted.
     fn route(&self, streams: &Streams, peer: NodeId) {
-        let best =
-            streams.from(peer).max_by_key(|link| (link.dialled, !link.is_outdated(), link.id));
+        let open = streams.from(peer).filter(|link| !link.closing.is_cancelled());
+        let best = open.max_by_key(|link| (link.dialled, !link.is_outdated(), link.id));
         let mut routes = self.0.routes.write().unwrap_or_else(PoisonError::into_inner);
         match best {
             Some(link) => routes.insert(peer, link),

@@ -49,7 +49,7 @@ pub(crate) struct Comparison {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClockFault {
-    /// No majority has answered since startup.
+    /// No majority has answered since startup, or none promptly enough.
     Unconfirmed,
     /// The clock of the only member has just stepped forward.
     Stepped,

@@ -207,9 +207,9 @@ fn a_rolled_back_disk_is_not_confirmed_by_a_majority_that_outruns_its_watchers()
     assert!(cluster.world.restore(0));
     cluster.world.network.mend();
     cluster.pass(10 * SECOND);
-    cluster.world.network.stretch(1, 0, SECOND / 4);
+    cluster.world.network.stretch(1, 0, SECOND);
     cluster.world.start(0);
-    let until = cluster.world.time + 5 * SECOND;
+    let until = cluster.world.time + 10 * SECOND;
     while cluster.world.nodes[0].id == id {
         assert!(cluster.world.next(until).is_some(), "the rollback went unnoticed");
         let node = &cluster.world.nodes[0];

@@ -8,13 +8,17 @@ use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::messages::ControlMessage;
 use crate::types::{Mono, NodeId};
 
-/// The pause after a check, for each peer. Checks therefore cost at most four messages a second.
+/// The pause after a check, for each peer. One frozen peer therefore causes few of them.
 const PAUSE_PER_PEER_MS: u64 = 250;
+/// So many unanswered exchanges in a row start a check in spite of the pause.
+const UNANSWERED_MAX: u32 = 3;
 
 #[derive(Default)]
 pub(crate) struct LinkCheck {
     /// The partner of the last exchange, and when that began.
     last_exchange: Option<(NodeId, Mono)>,
+    /// Exchanges in a row.
+    unanswered: u32,
     paused_until: Mono,
 }
 
@@ -27,7 +31,8 @@ impl LinkCheck {
         let is_silent = |id: &NodeId| {
             peers.get(*id).is_some_and(|it| it.is_connected() && it.last_message < Some(began))
         };
-        if is_silent(&last) && now >= self.paused_until {
+        self.unanswered = if is_silent(&last) { self.unanswered.saturating_add(1) } else { 0 };
+        if self.unanswered > 0 && now >= self.paused_until || self.unanswered == UNANSWERED_MAX {
             let silent: Vec<NodeId> = peers.connected().into_iter().filter(is_silent).collect();
             self.paused_until = now.after_millis(PAUSE_PER_PEER_MS * silent.len() as u64);
             for id in silent {

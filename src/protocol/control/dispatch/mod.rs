@@ -167,7 +167,7 @@ impl Control {
         detector.update_peers(env, peers);
         if let Some(cluster) = topology.cluster() {
             let (confirmed, clock_suspect) =
-                (self.recovery.rollback.confirm(env, cluster), self.clocks.is_suspect());
+                (self.recovery.rollback.confirm(env, peers, cluster), self.clocks.is_suspect());
             let conditions = Conditions { confirmed, clock_suspect, ..env.conditions() };
             if conditions != env.conditions() {
                 env.publish_conditions(conditions);

@@ -7,11 +7,11 @@
 use super::marks::Marks;
 use super::starts::Starts;
 use crate::protocol::control::cluster::Cluster;
-use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::connections::peers::{Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::ControlEffect;
 use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::wire::messages::{ControlMessage, Mark};
+use crate::protocol::control::wire::messages::{ControlMessage, Mark, MemberState};
 use crate::protocol::step::Change;
 use crate::types::{CommitNumber, Mono, NodeId};
 
@@ -20,19 +20,21 @@ const ALL_INFORMED_MAX: usize = 5;
 /// In a larger cluster, only a few peers may know. A node then waits this long for those outside the
 /// first majority.
 const STRAGGLERS_MS: u64 = 1_000;
+/// It waits longer for those that are known to run.
+const RUNNING_STRAGGLERS_MS: u64 = 5_000;
 
 pub(crate) struct RollbackDetector {
     marks: Marks,
     starts: Starts,
     /// The operator's consent has taken the place of a majority: see [`super::lost_majority`].
     resumed: bool,
-    /// When the wait for the remaining members ends.
-    stragglers_until: Option<Mono>,
+    /// When the wait for the remaining members began.
+    vouched_at: Option<Mono>,
 }
 
 impl RollbackDetector {
     pub(crate) fn new(marks: Marks, starts: Starts) -> Self {
-        Self { marks, starts, resumed: false, stragglers_until: None }
+        Self { marks, starts, resumed: false, vouched_at: None }
     }
 
     pub(crate) fn marks(&self) -> &Marks {
@@ -111,12 +113,12 @@ impl RollbackDetector {
     }
 
     /// Returns whether enough members have vouched for this disk, and notes the members if so.
-    pub(crate) fn confirm(&mut self, env: &mut Env, cluster: &Cluster) -> bool {
+    pub(crate) fn confirm(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) -> bool {
         let members = cluster.ids.values().copied();
         let confirmed = env.conditions().confirmed
             || self.resumed
             || self.marks.confirm(env.identity.id, members.clone())
-                && !self.awaits_stragglers(env, cluster);
+                && !self.awaits_stragglers(env, peers, cluster);
         if confirmed
             && let Some(change) = self.marks.note_confirmed(env.identity.generation, members)
         {
@@ -125,12 +127,24 @@ impl RollbackDetector {
         confirmed
     }
 
-    fn awaits_stragglers(&mut self, env: &mut Env, cluster: &Cluster) -> bool {
-        let is_silent = |id: NodeId| id != env.identity.id && !self.marks.has_answered(id);
-        let may_know = cluster.ids.len() > ALL_INFORMED_MAX
-            && self.marks.known().any(|id| is_silent(id) && cluster.is_voter(id));
-        let start = || env.arm_jittered(STRAGGLERS_MS, 0, Timer::Reconcile);
-        may_know && *self.stragglers_until.get_or_insert_with(start) > env.now.mono
+    fn awaits_stragglers(&mut self, env: &mut Env, peers: &Peers, cluster: &Cluster) -> bool {
+        if cluster.ids.len() <= ALL_INFORMED_MAX {
+            return false;
+        }
+        let (me, now) = (env.identity.id, env.now.mono);
+        let since = *self.vouched_at.get_or_insert_with(|| {
+            env.arm(STRAGGLERS_MS * 1000, Timer::Reconcile);
+            env.arm(RUNNING_STRAGGLERS_MS * 1000, Timer::Reconcile);
+            now
+        });
+        let is_running =
+            |peer: &Peer| peer.is_connected() || peer.gossip_state() == MemberState::Alive;
+        let is_silent =
+            |id: &NodeId| *id != me && !self.marks.has_answered(*id) && cluster.is_voter(*id);
+        self.marks.known().filter(is_silent).any(|id| {
+            let is_running = peers.get(id).is_some_and(is_running);
+            now < since.after_millis(if is_running { RUNNING_STRAGGLERS_MS } else { STRAGGLERS_MS })
+        })
     }
 }
 
