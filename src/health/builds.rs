@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::proto::FeatureLevelResponse;
+use crate::protocol::feature::FeatureLevel;
 
 /// What a node runs.
 #[derive(Clone, Debug, Serialize)]
@@ -62,6 +63,11 @@ impl ClusterLevel {
 
     pub(crate) fn label(&self) -> String {
         self.feature_level.map_or_else(|| "unknown".to_owned(), |level| level.to_string())
+    }
+
+    /// Whether all nodes run builds that copy their data before a ring change is acknowledged.
+    pub(crate) fn has_early_copy(&self) -> bool {
+        self.feature_level >= Some(FeatureLevel::SCALE.0.into())
     }
 
     pub(crate) fn blockers(&self) -> &[String] {

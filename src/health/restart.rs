@@ -46,7 +46,7 @@ pub(crate) fn can_stop(
     let changing = UnderWay::in_view(&view);
     // A running change ends by itself, and a restart would delay it. With a member down it can last for
     // days, so only the quorums decide, if those of every live version are known.
-    let is_stalled = view.nodes.iter().map(NodeView::member).any(|it| it.home && !it.reachable);
+    let is_stalled = changing.iter().flat_map(UnderWay::away).next().is_some();
     let must_wait =
         changing.as_ref().is_some_and(|it| !is_stalled || it.versions() != availability.versions());
     let nodes = availability.nodes();

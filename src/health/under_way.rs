@@ -125,7 +125,7 @@ impl UnderWay {
     }
 
     /// What happens while an unreachable member has not acknowledged the change, a line each.
-    pub(crate) fn meanwhile(&self) -> Vec<String> {
+    pub(crate) fn meanwhile(&self, has_early_copy: bool) -> Vec<String> {
         let is_awaited = |held: &&Held| !held.reachable && held.stage == "ack";
         let awaited: Vec<&str> = self.waits.iter().filter(is_awaited).map(|it| &*it.name).collect();
         let who = match awaited[..] {
@@ -134,6 +134,9 @@ impl UnderWay {
             _ => format!("these {} members acknowledge", awaited.len()),
         };
         let copy = match self.partitions_left {
+            _ if !has_early_copy => {
+                "may not copy their data yet, because the feature level is below 5"
+            }
             0 => "have copied their data to the new replicas that are up",
             _ => "are copying their data to the new replicas",
         };
@@ -144,7 +147,7 @@ impl UnderWay {
                 "Until {who} the change, reads use version {reads}, and writes need a quorum in \
                  each version."
             ),
-            "The members then send what has changed since the copy, and the change ends."
+            "The members then send what the new replicas still lack, and the change ends."
                 .to_owned(),
         ]
     }

@@ -210,7 +210,7 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
         for held in brief::lines(away.iter().cloned().chain(others)) {
             term::line(format_args!("  waiting for {held}"))?;
         }
-        for line in change.meanwhile() {
+        for line in change.meanwhile(level.has_early_copy()) {
             term::line(format_args!("  {line}"))?;
         }
         term::line("")?;

@@ -281,7 +281,6 @@ impl HintedHandoff {
         if !replay.advance(&mut self.deliveries, cx) {
             return;
         }
-        self.transfer.on_pass_ended(target);
         if let Some(transfer) = replay.completed_transfer() {
             self.transfer.complete(transfer, target);
         }
@@ -304,10 +303,14 @@ impl HintedHandoff {
         self.schedule_all(cx);
     }
 
-    /// Sends each hint to its reachable recipients once, even if its target is unreachable.
-    pub fn replay_once(&mut self, cx: &mut Context) {
-        self.transfer.begin_early(self.targets());
+    /// Sends each hint to its recipients as they become reachable, even if its target does not.
+    pub fn begin_early_copy(&mut self, cx: &mut Context) {
+        self.transfer.set_early(self.targets());
         self.schedule_all(cx);
+    }
+
+    pub fn end_early_copy(&mut self) {
+        self.transfer.set_early(BTreeSet::new());
     }
 
     /// Schedules the passes that the transfer still waits for, and returns their number.

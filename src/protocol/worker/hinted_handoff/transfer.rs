@@ -15,7 +15,7 @@ pub struct HintTransfer {
     /// Targets for which a full pass, started during the transfer, reached all replicas. `None`
     /// while no transfer runs.
     done: Option<BTreeSet<NodeName>>,
-    /// Targets whose hints an early copy has yet to send to the reachable replicas.
+    /// Targets whose hints an early copy sends to the reachable replicas.
     early: BTreeSet<NodeName>,
 }
 
@@ -44,18 +44,13 @@ impl HintTransfer {
         self.done.as_ref().is_some_and(|done| !done.contains(target))
     }
 
-    pub fn begin_early(&mut self, targets: BTreeSet<NodeName>) {
+    pub fn set_early(&mut self, targets: BTreeSet<NodeName>) {
         self.early = targets;
     }
 
     /// Whether a pass over the hints for `target` must run, even if it is unreachable.
     pub fn needs_pass(&self, target: &NodeName) -> bool {
         self.waits_for(target) || self.early.contains(target)
-    }
-
-    /// A pass has ended. An early copy needs only one, whatever it delivered.
-    pub fn on_pass_ended(&mut self, target: &NodeName) {
-        self.early.remove(target);
     }
 
     /// Records that a pass that started during transfer `id` has reached all replicas.

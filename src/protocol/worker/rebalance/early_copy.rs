@@ -47,7 +47,7 @@ impl EarlyCopy {
     pub fn poll(&mut self, synced: PlacementTag, movers: &mut Movers<'_>, cx: &mut Context) -> u64 {
         if cx.env.now.mono >= self.due {
             if self.pause_ms.is_none() {
-                movers.hints.replay_once(cx);
+                movers.hints.begin_early_copy(cx);
             }
             self.transfer.resume_skipped(movers, cx);
             self.transfer.poll(synced, movers, cx);

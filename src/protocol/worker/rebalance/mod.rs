@@ -117,6 +117,9 @@ impl Rebalance {
         let newest = view.newest().tag();
         let is_unacked = view.all_acked != Some(newest) && self.synced != newest;
         self.early.take_if(|early| !is_unacked || early.transfer.version() != newest);
+        if self.early.is_none() {
+            movers.hints.end_early_copy();
+        }
         if is_unacked && self.early.is_none() {
             self.early = Some(EarlyCopy::new(&view, &movers, cx));
         }
