@@ -22,12 +22,12 @@ impl Congestion {
         self.0.get(&peer).is_none_or(|&limit| in_flight() < limit)
     }
 
-    /// A call about a page was answered, or has failed, after this many microseconds.
-    pub fn on_call_ended(&mut self, peer: NodeId, micros: u64) {
+    /// A call about a page was served, or has failed, after this many microseconds.
+    pub fn on_call_ended(&mut self, peer: NodeId, micros: u64, is_served: bool) {
         if micros >= LATE {
             let limit = self.0.entry(peer).or_insert(SESSIONS_MIN);
             *limit = (*limit - 1).max(1);
-        } else if let Some(limit) = self.0.get_mut(&peer).filter(|_| micros < PROMPT) {
+        } else if let Some(limit) = self.0.get_mut(&peer).filter(|_| is_served && micros < PROMPT) {
             *limit += 1;
             if *limit >= SESSIONS_MIN {
                 self.0.remove(&peer);
@@ -43,10 +43,11 @@ mod tests {
     #[test]
     fn late_answers_leave_one_page_to_their_peer_alone_until_it_is_prompt_again() {
         let (mut congestion, slow, other) = (Congestion::default(), NodeId(1), NodeId(2));
-        (0..99).for_each(|_| congestion.on_call_ended(slow, LATE));
+        (0..99).for_each(|_| congestion.on_call_ended(slow, LATE, true));
+        congestion.on_call_ended(slow, 0, false);
         assert!(congestion.admits(slow, || 0) && !congestion.admits(slow, || 1));
         assert!(congestion.admits(other, || 99));
-        (1..SESSIONS_MIN).for_each(|_| congestion.on_call_ended(slow, 0));
+        (1..SESSIONS_MIN).for_each(|_| congestion.on_call_ended(slow, 0, true));
         assert!(congestion.admits(slow, || 99));
     }
 }

@@ -231,7 +231,7 @@ impl AntiEntropy {
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let (before, is_busy) = (cx.env.stats.sync_bytes, matches!(answer, SyncAnswer::NotNow));
-        session.time_call(&mut self.congestion, cx);
+        session.time_call(&mut self.congestion, !is_busy, cx);
         let step = session.on_reply(answer, trees, &mut self.schedule, &mut self.limit, cx);
         self.schedule.width.on_answer(cx.env.stats.sync_bytes - before, is_busy);
         self.run(id, step, cx);
@@ -246,7 +246,7 @@ impl AntiEntropy {
     ) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         let before = cx.env.stats.sync_bytes;
-        session.time_call(&mut self.congestion, cx);
+        session.time_call(&mut self.congestion, true, cx);
         let step = session.on_search_reply(answer, trees, &mut self.limit, cx);
         self.schedule.width.on_answer(cx.env.stats.sync_bytes - before, false);
         self.run(id, step, cx);
@@ -254,7 +254,7 @@ impl AntiEntropy {
 
     pub fn on_call_failed(&mut self, id: SessionId, cx: &mut Context) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
-        session.time_call(&mut self.congestion, cx);
+        session.time_call(&mut self.congestion, false, cx);
         let step = session.on_call_failed(cx);
         self.run(id, step, cx);
     }

@@ -181,9 +181,9 @@ impl Session {
     }
 
     /// A call has ended. If it was about a page, its duration tells whether the link is congested.
-    pub fn time_call(&self, congestion: &mut Congestion, cx: &Context) {
+    pub fn time_call(&self, congestion: &mut Congestion, is_served: bool, cx: &Context) {
         if let Some(began) = self.step_began.filter(|_| self.has_page()) {
-            congestion.on_call_ended(self.peer, cx.env.now.mono.micros_since(began));
+            congestion.on_call_ended(self.peer, cx.env.now.mono.micros_since(began), is_served);
         }
     }
 
