@@ -35,6 +35,8 @@ const READ_AGAIN: Duration = Duration::from_millis(500);
 const READERS: usize = 32;
 /// Up to this many nodes, every one is asked for every key.
 const ASKED_MAX: usize = 10;
+/// In a larger cluster, one key in this many is. That finds a node which wrongly takes itself for a replica.
+const FULL_CHECK_EVERY: u32 = 32;
 
 /// What is needed to look at everything.
 #[derive(Clone)]
@@ -211,7 +213,7 @@ impl Settle {
     /// must still confirm that they are its replicas.
     async fn holders(&self, key: &str) -> Vec<usize> {
         let mut members = self.nodes.members();
-        if members.len() > ASKED_MAX {
+        if members.len() > ASKED_MAX && !rand::random_ratio(1, FULL_CHECK_EVERY) {
             let (client, address) =
                 self.nodes.client(members[rand::random_range(0..members.len())]);
             if let Ok(found) = client.locate(address, key.to_owned()).await {

@@ -178,7 +178,7 @@ impl<T: Target> Director<'_, T> {
         let (client, address) = self.nodes.client(others[0]);
         while let Err(error) = client.remove(address, request.clone()).await {
             // An attempt that timed out may still have had its effect.
-            if !self.watch.in_ring(&others[..1], node).await {
+            if !self.watch.in_ring(&others, node).await {
                 break;
             }
             if until.elapsed() > REMOVABLE_WITHIN {
