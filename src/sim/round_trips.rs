@@ -157,8 +157,8 @@ fn requests_stay_within_their_round_trips() {
 }
 
 #[test]
-#[ignore = "soak: simulates 48 nodes for minutes"]
-fn requests_stay_within_their_round_trips_in_a_large_cluster() {
+#[ignore = "benchmark: simulates 48 nodes for minutes"]
+fn benchmark_round_trips_on_48_nodes() {
     check_round_trips(&COLUMNS[2..]);
 }
 

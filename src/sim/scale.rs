@@ -151,8 +151,8 @@ fn one_distant_peer_costs_the_others_little() {
 }
 
 #[test]
-#[ignore = "soak: simulates 300 nodes"]
-fn three_hundred_nodes_each_cost_what_twelve_do() {
+#[ignore = "benchmark: simulates 300 nodes"]
+fn benchmark_300_nodes_against_12() {
     compare([12, 300], 4096, 300, |_| {});
 }
 
