@@ -187,9 +187,10 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
 async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
     let Collector { calls, mode, queries, .. } = node.collector();
     match member.node_id.parse() {
-        Ok(id) if node.id() == id => {
-            Reply { direct: false, report: links::report(&node, request).await }
-        }
+        Ok(id) if node.id() == id => Reply {
+            direct: false,
+            report: links::report(&node, calls, node.outlet(), request).await,
+        },
         Ok(id) if member.reachable && node.collector().answers_calls(id).await => {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }

@@ -3,13 +3,17 @@
 //! An idle stream sends nothing, so a link can have failed long before either end notices. The report
 //! for `can-restart` therefore counts only the peers that were heard recently or answer a probe.
 
-use super::collector::LocalNode;
+use super::peer_calls::PeerCalls;
+use crate::api::node::NodeApi;
 use crate::api::operator::cluster;
+use crate::gossip::Outlet;
 use crate::proto::{CollectRequest, NodeReport};
 
 /// This node's report.
 pub(super) async fn report(
-    node: &impl LocalNode,
+    node: &impl NodeApi,
+    calls: &PeerCalls,
+    outlet: &impl Outlet,
     request: CollectRequest,
 ) -> Result<NodeReport, String> {
     if request != CollectRequest::replicas() {
@@ -17,7 +21,7 @@ pub(super) async fn report(
     }
     let reachable = cluster::status(node).members.into_iter().filter(|member| member.reachable);
     let peers: Vec<_> = reachable.filter_map(|member| member.node_id.parse().ok()).collect();
-    let check = node.collector().calls.silent(node.outlet(), &peers);
+    let check = calls.silent(outlet, &peers);
     let (report, silent) = tokio::join!(cluster::report(node, request), check);
     let mut report = report?;
     for member in report.status.iter_mut().flat_map(|status| &mut status.members) {

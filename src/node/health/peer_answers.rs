@@ -29,9 +29,14 @@ pub(crate) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
                         Some(name) => {
                             inspect_register::own(&node, name).await.map(Answer::Register)
                         }
-                        None => links::report(&node, call.request.clone())
-                            .await
-                            .map(|it| Answer::Report(it.into())),
+                        None => links::report(
+                            &node,
+                            &node.collector().calls,
+                            node.outlet(),
+                            call.request.clone(),
+                        )
+                        .await
+                        .map(|it| Answer::Report(it.into())),
                     }
                 };
                 // After that, the caller has given up.

@@ -1,5 +1,4 @@
 //! Connections: the table of peers and their streams, and which addresses to dial.
 
 pub(super) mod discovery;
-pub(super) mod link_check;
 pub(super) mod peers;

@@ -12,7 +12,6 @@ use super::admission::proposer::Admissions;
 use super::bootstrap::Bootstrap;
 use super::clocks::Clocks;
 use super::connections::discovery::Discovery;
-use super::connections::link_check::LinkCheck;
 use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
@@ -35,7 +34,6 @@ pub struct Control {
     pub(super) topology: Topology,
     pub(super) upgrade: Upgrade,
     discovery: Discovery,
-    link_check: LinkCheck,
     detector: FailureDetector,
     clocks: Clocks,
     bootstrap: Bootstrap,

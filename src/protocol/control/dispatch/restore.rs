@@ -13,7 +13,6 @@ use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY};
 use crate::protocol::control::connections::discovery::{
     Discovery, LOCATION_KEY, Location, PEER_PREFIX, SeedKind, Site,
 };
-use crate::protocol::control::connections::link_check::LinkCheck;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::failure_detection::detector::FailureDetector;
@@ -60,7 +59,6 @@ impl Control {
             topology: Topology::default(),
             upgrade: Upgrade::default(),
             discovery: Discovery::default(),
-            link_check: LinkCheck::default(),
             detector: FailureDetector::new(&mut env),
             clocks: Clocks::new(env.config.skew_ms_max),
             bootstrap: Bootstrap::new(&env),

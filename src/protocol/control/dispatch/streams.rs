@@ -183,7 +183,7 @@ impl Control {
         let connected = peers.connected();
         if !connected.is_empty() {
             let chosen = connected[env.rng.random_range(0..connected.len())];
-            self.link_check.on_exchange(env, peers, chosen);
+            self.detector.link_check.on_exchange(env, peers, chosen);
             self.send_digests(&[chosen]);
             self.upgrade.probe(&mut self.env, &self.peers, chosen);
         }

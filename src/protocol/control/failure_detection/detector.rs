@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt;
 
+use super::link_check::LinkCheck;
 use super::swim::{DatagramHeader, Sighting, Swim, Wish};
 use super::views::Views;
 use crate::protocol::control::connections::peers::{GossipState, Peer, Peers};
@@ -32,6 +33,7 @@ const REJOIN_RESET_MICROS: u64 = 30_000_000;
 const REJOIN_ANNOUNCE_TO: usize = 8;
 
 pub(crate) struct FailureDetector {
+    pub(crate) link_check: LinkCheck,
     swim: Swim,
     views: Views,
     rejoin_scheduled: bool,
@@ -44,7 +46,14 @@ impl FailureDetector {
         let me = GossipId::of_start(&env.identity, env.config.internal);
         let swim = Swim::new(me, env.rng.random());
         let views = Views::new(me.id, env.identity.generation);
-        Self { swim, views, rejoin_scheduled: false, rejoin_attempts: 0, last_rejoin: None }
+        Self {
+            link_check: LinkCheck::default(),
+            swim,
+            views,
+            rejoin_scheduled: false,
+            rejoin_attempts: 0,
+            last_rejoin: None,
+        }
     }
 
     pub(crate) fn swim(&self) -> &Swim {
