@@ -304,7 +304,8 @@ fn while_a_change_waits_for_a_dead_member_only_the_quorums_of_all_versions_forbi
         let mut cluster = Cluster::new().kill(D);
         cluster.rings = vec![ring(1, 3, old), ring(2, 3, new)];
         let (live, reads) = (vec!["1:".to_owned(), "2:".to_owned()], "1:".to_owned());
-        let change = Some(Change { live, reads, ..Change::default() });
+        let waits = vec![crate::proto::Wait { name: NAMES[D].to_owned(), ..Default::default() }];
+        let change = Some(Change { live, reads, waits, ..Change::default() });
         cluster.statuses.iter_mut().for_each(|status| status.change.clone_from(&change));
         cluster
     };
@@ -312,6 +313,9 @@ fn while_a_change_waits_for_a_dead_member_only_the_quorums_of_all_versions_forbi
     assert_eq!(stalled(&without_d, &with_d).spared(), "ad");
     let mut cluster = stalled(&with_d, &without_d);
     assert_eq!(cluster.spared(), "ad");
+    let mut running = stalled(&with_d, &without_d);
+    running.statuses.iter_mut().flat_map(|it| &mut it.change).for_each(|it| it.waits.clear());
+    assert_eq!(running.spared(), "", "the change does not wait for the dead member");
     // A client knows only the newest version.
     cluster.rings.remove(0);
     assert_eq!(cluster.spared(), "");

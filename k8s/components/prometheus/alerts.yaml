@@ -360,7 +360,7 @@ spec:
           expr: max by (job, namespace, cluster) (coterie_membership_changes / coterie_membership_changes_max) >= 0.5
           labels: {severity: warning}
           annotations:
-            summary: The cluster has used {{ $value | humanizePercentage }} of its membership changes.
+            summary: The cluster has used at least half of its membership changes.
             description: At the limit, no node can join, leave or be replaced. Before then, back it up and restore it into a new cluster.
     # These series come from kube-state-metrics, and exist only with the Kubernetes backup component.
     - name: coterie-backup
