@@ -19,7 +19,8 @@ impl Control {
     /// When to step with `ControlInput::Tick` at the latest.
     #[must_use]
     pub fn next_timer(&self) -> Option<Mono> {
-        self.env.timers().next()
+        let runs_timers = !self.env.is_stopped() && !self.recovery.fencing.is_restarting();
+        self.env.timers().next().filter(|_| runs_timers)
     }
 
     /// The first frame of a stream, in either direction; to be made anew for each.
