@@ -85,11 +85,11 @@ impl ExpirySweep {
         self.expiries.extend(owned.map(|id| ((id.partition, id.hint_for), Wall(0))));
     }
 
-    /// After a restart, any partition may hold expired values.
+    /// After a restart, any partition of this replica may hold expired values.
     pub fn start(&mut self, env: &mut Env) {
         let partitions = env.view().into_iter().flat_map(|view| view.all_partitions());
-        self.expiries
-            .extend(partitions.filter(|&it| env.owns(it)).map(|it| ((it, None), FIRST_EXPIRY)));
+        let held = partitions.filter(|&it| env.owns(it) && env.is_replica(it));
+        self.expiries.extend(held.map(|it| ((it, None), FIRST_EXPIRY)));
         self.last_pass = env.now.mono;
         self.schedule(PASS_PAUSE_MS * 1_000, env);
     }
@@ -282,6 +282,16 @@ fn cutoff(grace_ms: u64, env: &Env) -> Option<Wall> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restart_sweeps_only_the_partitions_that_the_node_holds() {
+        let (cx, mut sweep) = (&mut Context::for_test(12), ExpirySweep::default());
+        sweep.start(&mut cx.env);
+        let all = cx.env.view().unwrap().all_partitions();
+        let held: Vec<_> = all.filter(|&it| cx.env.is_replica(it)).collect();
+        assert!((1..64).contains(&held.len()), "{held:?}");
+        assert!(sweep.expiries.keys().map(|range| &range.0).eq(&held));
+    }
 
     #[test]
     fn dead_bytes_pay_for_later_pages_up_to_a_bound() {
