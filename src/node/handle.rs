@@ -169,7 +169,8 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
 
     /// Times how long the node has been cut off.
     pub(super) fn check_cut_off(&self) {
-        let is_cut = self.0.quorums.is_cut_off(&self.placements(), &self.members());
+        let is_cut = !self.reaches_all_members()
+            && self.0.quorums.is_cut_off(&self.placements(), &self.members());
         if self.0.cut_off.observe(is_cut, Instant::now()) {
             self.0.cut_off.disconnect.notify_waiters();
         }
@@ -177,6 +178,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
 
     pub(super) fn is_on_kubernetes(&self) -> bool {
         self.0.settings.on_kubernetes
+    }
+
+    pub(super) fn reaches_all_members(&self) -> bool {
+        self.core().reaches_all_members()
     }
 
     pub(super) fn members(&self) -> Vec<MemberStatus> {

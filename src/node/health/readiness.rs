@@ -66,10 +66,12 @@ async fn log_progress<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHa
 async fn log_isolation<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     let mut isolation = Isolation::default();
     loop {
-        // The node lists itself as reachable.
-        let members = handle.members();
-        let reachable = members.iter().filter(|member| member.reachable).count();
-        let is_alone = reachable <= 1 && (members.len() > 1 || !handle.has_reached_majority());
+        let is_alone = !handle.reaches_all_members() && {
+            // The node lists itself as reachable.
+            let members = handle.members();
+            let reachable = members.iter().filter(|member| member.reachable).count();
+            reachable <= 1 && (members.len() > 1 || !handle.has_reached_majority())
+        };
         if let Some(alone_for) = isolation.warning(is_alone, Instant::now()) {
             tracing::warn!(target: LOG_TARGET, "{}", alone(alone_for, handle.seeds()));
         }

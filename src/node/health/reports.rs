@@ -13,6 +13,11 @@ pub trait Reports {
     /// Every member, sorted by name.
     fn members(&self, now: Now) -> Vec<MemberStatus>;
 
+    /// Whether every ring member is known to be reachable. It costs much less than [`Self::members`].
+    fn reaches_all_members(&self) -> bool {
+        false
+    }
+
     /// Why the node cannot serve yet, or any more.
     fn not_ready(&self, now: Now) -> Option<String>;
 

@@ -145,6 +145,10 @@ impl Reports for Control {
         Control::members(self, now).into_iter().map(MemberStatus::new).collect()
     }
 
+    fn reaches_all_members(&self) -> bool {
+        Control::reaches_all_members(self)
+    }
+
     fn not_ready(&self, _: Now) -> Option<String> {
         Control::not_ready(self)
     }

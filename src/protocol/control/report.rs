@@ -163,7 +163,7 @@ impl Roster<'_> {
         let Some(cluster) = self.topology.cluster() else { return false };
         let is_running =
             |peer: &Peer| peer.is_connected() || peer.gossip_state() == MemberState::Alive;
-        let is_present = cluster.is_voter(id) || self.peers.get(id).is_some_and(is_running);
+        let is_present = self.peers.get(id).is_some_and(is_running) || cluster.is_voter(id);
         id != self.env.identity.id && (cluster.fenced.contains_key(&id) || !is_present)
     }
 
@@ -177,17 +177,15 @@ impl Roster<'_> {
         me.incarnation = self.incarnation;
         (me.reachable, me.me, me.clock_ahead_ms) = (true, true, Some(0));
         members.push(me);
-        let expected: Vec<_> = match self.topology.cluster() {
+        let mut expected: Vec<_> = match self.topology.cluster() {
             Some(cluster) => cluster.ids.iter().map(|(n, id)| (n.clone(), Some(*id))).collect(),
             None => self.env.config.founders.iter().map(|name| (name.clone(), None)).collect(),
         };
+        let heard: BTreeSet<&str> = members.iter().map(|it| it.name.as_str()).collect();
+        expected.retain(|(name, _)| !heard.contains(name.as_str()));
         for (name, id) in expected {
-            if !members.iter().any(|member| member.name == name.as_str()) {
-                members.push(MemberReport {
-                    home: self.topology.is_in_ring(&name),
-                    ..unheard(&name, id)
-                });
-            }
+            members
+                .push(MemberReport { home: self.topology.is_in_ring(&name), ..unheard(&name, id) });
         }
         if let Some(read) = self.topology.read_version() {
             let names: BTreeSet<&str> = read.members.iter().map(|it| it.name.as_str()).collect();

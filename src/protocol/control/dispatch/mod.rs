@@ -49,9 +49,7 @@ pub struct Control {
 impl Control {
     /// Takes an input; appends what is to be done, in order.
     pub fn step(&mut self, now: Now, input: ControlInput, out: &mut Vec<ControlEffect>) {
-        let is_restarting =
-            self.recovery.fencing.is_restarting() && !matches!(input, ControlInput::Persisted(_));
-        if self.env.is_stopped() || is_restarting {
+        if !self.accepts(&input) {
             return;
         }
         if self.env.begin_step(now) {
@@ -71,6 +69,13 @@ impl Control {
             self.pacing.on_reconciled(now.mono, self.peers.count());
         }
         self.env.end_step(out);
+    }
+
+    /// A node that is about to restart only waits for its last write.
+    fn accepts(&self, input: &ControlInput) -> bool {
+        !self.env.is_stopped()
+            && (!self.recovery.fencing.is_restarting()
+                || matches!(input, ControlInput::Persisted(_)))
     }
 
     fn start(&mut self) {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Control;
 use crate::protocol::control::clocks::clock_skew_ms;
+use crate::protocol::control::interface::ControlInput;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roster};
 use crate::protocol::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
@@ -19,8 +20,7 @@ impl Control {
     /// When to step with `ControlInput::Tick` at the latest.
     #[must_use]
     pub fn next_timer(&self) -> Option<Mono> {
-        let runs_timers = !self.env.is_stopped() && !self.recovery.fencing.is_restarting();
-        self.env.timers().next().filter(|_| runs_timers)
+        self.env.timers().next().filter(|_| self.accepts(&ControlInput::Tick))
     }
 
     /// The first frame of a stream, in either direction; to be made anew for each.
@@ -88,6 +88,12 @@ impl Control {
     /// nodes restart at new addresses.
     pub fn is_settled(&self) -> bool {
         self.not_ready().is_none() && self.topology.reaches_majority(&self.peers)
+    }
+
+    pub(crate) fn reaches_all_members(&self) -> bool {
+        let mut ring = self.topology.live().iter().flat_map(|version| &version.members);
+        self.topology.cluster().is_some()
+            && ring.all(|member| self.topology.is_reachable(&self.peers, &member.name))
     }
 
     /// When this disk got a new node ID, and the ID that it replaces.
