@@ -15,6 +15,9 @@ const DRIFT_PARTS: u64 = 50;
 const PROBE_EVERY_MS: u64 = 500;
 /// The time between two rounds, for each peer in them. Rounds therefore cost at most ten probes a second.
 const ROUND_PER_PEER_MS: u64 = 100;
+/// Outside of rounds, one peer is probed in each [`PROBE_EVERY_MS`], after a burst of this many. Under
+/// overload every message is late, also the probes, and each would cause another.
+const BURST: u64 = 4;
 /// An older reading is dropped, because the clock may have been stepped since.
 const READING_LIFE_MS: u64 = 2_000;
 /// No process runs this long: 34 years.
@@ -42,6 +45,8 @@ pub(crate) struct Probes {
     /// Answers to earlier probes are ignored.
     valid_from: Mono,
     next_round: Mono,
+    /// When a whole burst is allowed again.
+    rested: Mono,
     /// When each peer was last probed, and when it was last probed or answered.
     contacts: BTreeMap<NodeId, (Mono, Mono)>,
 }
@@ -106,9 +111,16 @@ impl Probes {
         Some(peers)
     }
 
-    /// Whether a message that arrived `at` is no part of the last probe of its sender.
-    pub(crate) fn is_unchecked(&self, id: NodeId, at: Mono) -> bool {
-        self.contacts.get(&id).is_none_or(|(_, last)| at >= last.after_millis(PROBE_EVERY_MS))
+    /// Whether to probe the sender of a message that arrived `at` with a clock that seems behind. A
+    /// message that belongs to the last probe of its sender causes none.
+    pub(crate) fn start_check(&mut self, id: NodeId, at: Mono, now: Mono) -> bool {
+        let is_news =
+            self.contacts.get(&id).is_none_or(|(_, last)| at >= last.after_millis(PROBE_EVERY_MS));
+        let is_due = is_news && self.rested < now.after_millis(BURST * PROBE_EVERY_MS);
+        if is_due {
+            self.rested = self.rested.max(now).after_millis(PROBE_EVERY_MS);
+        }
+        is_due
     }
 
     /// The nonce of a probe that the process `me` sends now.
@@ -154,4 +166,19 @@ pub(crate) fn sent_at(prober: Boot, nonce: Boot) -> Option<Mono> {
 /// Sets a process's probes apart from its other challenges.
 fn mask(prober: Boot) -> u64 {
     prober.0 ^ u64::from_le_bytes(*b"timeping")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_messages_from_every_peer_cause_two_probes_a_second() {
+        let mut probes = Probes::default();
+        let checks = |step: u64| {
+            let now = Mono(0).after_millis(100 * step);
+            (0..100).filter(|&id| probes.start_check(NodeId(id), now, now)).count()
+        };
+        assert_eq!((0..=100).map(checks).sum::<usize>(), 4 + 20);
+    }
 }

@@ -185,15 +185,11 @@ impl Clocks {
         let (now, all) = (env.now.mono, || members.connected().map(|peer| peer.id).collect());
         let round = self.wants_probe.then(|| self.probes.start_round(all(), now)).flatten();
         self.wants_probe &= round.is_none();
-        let is_unchecked = |id: &NodeId| {
-            peers
-                .get(*id)
-                .and_then(|it| it.clock)
-                .is_some_and(|it| self.probes.is_unchecked(*id, it.at))
+        let is_due = |id: &NodeId| {
+            let clock = peers.get(*id).and_then(|it| it.clock);
+            clock.is_some_and(|it| self.probes.start_check(*id, it.at, now))
         };
-        for id in
-            round.unwrap_or_else(|| self.unclear.iter().copied().filter(is_unchecked).collect())
-        {
+        for id in round.unwrap_or_else(|| self.unclear.iter().copied().filter(is_due).collect()) {
             let nonce = self.probes.nonce(env.identity.boot, id, now);
             peers.send(env, id, ControlMessage::Challenge(nonce));
         }
