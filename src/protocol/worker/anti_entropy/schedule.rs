@@ -12,6 +12,9 @@ use crate::types::{LANES, NodeId, Partition};
 /// A returning peer gets `sync_interval / DELAY_DIVISOR` for hint replay before it is compared: 30
 /// seconds by default. A failed comparison is retried after the same delay.
 const DELAY_DIVISOR: u64 = 20;
+/// After a cold start, all peers return at once. Each so many members therefore spread the comparisons
+/// over one more delay.
+const MEMBERS_PER_DELAY: u64 = 25;
 
 /// The exchanges that are due now or later.
 #[derive(Debug, Default)]
@@ -48,7 +51,10 @@ impl Schedule {
 
     pub fn compare_soon(&mut self, node: NodeId, cx: &mut Context) {
         if self.delayed.insert(node) {
-            arm_delay(Timer::CompareWith(node), cx);
+            let members = cx.env.view().map_or(0, |view| view.ids.len() as u64);
+            let spread = delay(cx) * (members / MEMBERS_PER_DELAY);
+            let wait = delay(cx) + if spread > 0 { cx.env.random() % spread } else { 0 };
+            cx.env.arm(cx.env.now.mono.after_micros(wait), Timer::CompareWith(node));
         }
     }
 
@@ -57,13 +63,13 @@ impl Schedule {
         self.compare_soon(node, cx);
     }
 
-    /// Compares with a peer that has come back, once its hints have been replayed.
+    /// Compares with a peer that has come back, once it answers and its hints have been replayed.
     pub fn on_peer_timer(&mut self, node: NodeId, has_hints: bool, cx: &mut Context) {
         self.delayed.remove(&node);
-        if !cx.rpc.peers.should_ask(node) {
+        if !cx.rpc.peers.should_send(node) || cx.env.is_unknown_peer(node) {
             return;
         }
-        if has_hints {
+        if has_hints || !cx.rpc.peers.should_ask(node) {
             self.compare_soon(node, cx);
         } else {
             let is_owed = self.owed.remove(&node);
@@ -73,7 +79,7 @@ impl Schedule {
 
     pub fn retry_later(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
         if self.retries.insert((goal, node)) {
-            arm_delay(Timer::SyncRetry(goal, node), cx);
+            cx.env.arm(cx.env.now.mono.after_micros(delay(cx)), Timer::SyncRetry(goal, node));
         }
     }
 
@@ -114,9 +120,8 @@ impl Schedule {
     }
 }
 
-fn arm_delay(timer: Timer, cx: &mut Context) {
-    let delay = cx.env.config.tuning.sync_interval / DELAY_DIVISOR;
-    cx.env.arm(cx.env.now.mono.after_micros(delay), timer);
+fn delay(cx: &Context) -> u64 {
+    cx.env.config.tuning.sync_interval / DELAY_DIVISOR
 }
 
 #[cfg(test)]

@@ -246,11 +246,14 @@ impl Worker {
         if !cx.rpc.peers.should_throttle(node) || [before, reach].contains(&Reach::Away) {
             anti_entropy.catch_up.verify(Some(node), trees, &mut cx.env);
         }
+        // A peer that was only silent has its hints. Overload makes many peers fall silent.
+        if before == Reach::Away && reach != Reach::Away {
+            anti_entropy.compare_soon(node, cx);
+        }
         match reach {
             Reach::Answers => {
                 self.gc.on_peer_reachable(node, cx);
                 self.hints.on_replica_up(node, cx);
-                anti_entropy.compare_soon(node, cx);
                 self.rebuild.partitions.start_all(anti_entropy, trees, cx);
             }
             Reach::Silent => {
