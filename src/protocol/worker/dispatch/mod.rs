@@ -88,6 +88,9 @@ impl Worker {
             self.anti_entropy.on_foreground(&self.cx);
         }
         self.cx.rpc.peers.note_start(now.mono);
+        if let Some(due) = self.cx.env.timers.next().filter(|due| *due < now.mono) {
+            self.cx.rpc.peers.own_delay.on_timer(due, now.mono);
+        }
         let mut next = self.clock_gate.admit(input, now.mono);
         while let Some(input) = next.take().or_else(|| self.clock_gate.release(now.mono)) {
             let view_epoch = self.cx.env.view_epoch();

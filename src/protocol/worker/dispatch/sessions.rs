@@ -29,7 +29,7 @@ impl Worker {
         let Self { cx, coordinator, forwarder, registers, .. } = self;
         // Another process of this node may have sent the request, on another clock.
         if answer.issued.first().is_some_and(|(_, session)| session.boot == cx.env.config.boot) {
-            cx.rpc.peers.latency_mut(from).on_round_trip(answer.echo, cx.env.now.mono);
+            cx.rpc.peers.on_round_trip(from, answer.echo, cx.env.now.mono);
         }
         let is_for_registers = first.holds_registers();
         if is_for_registers {

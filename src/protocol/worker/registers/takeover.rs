@@ -57,7 +57,7 @@ impl Takeover {
         cx: &mut Context,
     ) -> Progress {
         if self.ballot == Ballot::default() && from != self.round.route().view.me {
-            cx.rpc.peers.latency_mut(from).on_round_trip(self.started, cx.env.now.mono);
+            cx.rpc.peers.on_round_trip(from, self.started, cx.env.now.mono);
         }
         if let Vote::Deferred(node) = vote {
             return Progress::Failed(Some(node));

@@ -105,9 +105,8 @@ impl Rpc {
         let call = self.cancel(call, env)?;
         // A forwarded write includes the receiver's own round trips.
         if !matches!(call.purpose, Purpose::Forward { .. }) {
-            let latency = self.peers.latency_mut(from);
-            latency.on_wait(env.now.mono.micros_since(call.sent));
-            latency.on_round_trip(call.sent, env.now.mono);
+            self.peers.latency_mut(from).on_wait(env.now.mono.micros_since(call.sent));
+            self.peers.on_round_trip(from, call.sent, env.now.mono);
         }
         Some(call.purpose)
     }
@@ -115,7 +114,7 @@ impl Rpc {
     /// Like [`Self::on_answer`], but the call stays open for another answer.
     pub fn on_first_answer(&mut self, from: NodeId, call: CallId, env: &Env) -> Option<&Purpose> {
         let call = self.calls.get(&call).filter(|call| call.to == from)?;
-        self.peers.latency_mut(from).on_round_trip(call.sent, env.now.mono);
+        self.peers.on_round_trip(from, call.sent, env.now.mono);
         Some(&call.purpose)
     }
 

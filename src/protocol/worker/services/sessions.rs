@@ -148,12 +148,12 @@ impl OutboundSessions {
         self.next_renewal = now.after_micros(cx.env.config.tuning.replica_timeout / 2 + 1);
         let Some(view) = cx.env.view().filter(|_| peers.should_warm()).cloned() else { return };
         cx.env.arm(self.next_renewal, Timer::RenewSessions);
-        let (distant, near): (Vec<_>, Vec<_>) =
-            peers.to_ask(view.ids.values().copied()).partition(|&it| peers.should_warm_with(it));
+        let asked = peers.to_ask(view.ids.values().copied());
+        let distant: Vec<_> = asked.filter(|&it| peers.should_warm_with(it)).collect();
         distant.iter().for_each(|&node| self.renew_if_due(node, &mut cx.env));
         // A proposer checks its term before a write if it may be cut off. That costs little if most
         // quorums are near.
-        if self.is_for_registers && distant.len() >= near.len() {
+        if self.is_for_registers && peers.are_most_distant() {
             for _ in 0..DISTANT_WITNESSES.min(distant.len()) {
                 self.pings += 1;
                 ping(distant[self.pings % distant.len()], &mut cx.env);
@@ -229,7 +229,7 @@ impl OutboundSessions {
             && !cx.env.has_level(FeatureLevel::SCALE)
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {
-            cx.rpc.peers.latency_mut(link.0).on_round_trip(sent, now);
+            cx.rpc.peers.on_round_trip(link.0, sent, now);
         }
         // A late reading of the peer's clock would shorten every deadline by its delay.
         let is_timely = |sent| now.micros_since(sent) < config.tuning.replica_timeout;

@@ -101,7 +101,7 @@ impl Monitor {
             Heartbeat::Pong(mut pong) => {
                 // A scan's own calls all wait for the disk, which would pass for distance.
                 if pong.echo <= env.now.mono {
-                    cx.rpc.peers.latency_mut(from).on_round_trip(pong.echo, env.now.mono);
+                    cx.rpc.peers.on_round_trip(from, pong.echo, env.now.mono);
                 }
                 match pong.gossip.take() {
                     Some(gossip) => self.on_gossip(*gossip, env),

@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::latency::Latency;
-use super::{Health, Peers};
+use super::{Health, Peer, Peers};
 use crate::protocol::worker::services::env::Env;
 use crate::protocol::worker::services::route::{Route, Target};
 use crate::types::NodeId;
@@ -15,6 +15,10 @@ const WAIT_AFTER_SILENCE: u64 = 12;
 
 /// A worker with register requests pings this many distant peers at a time, which stand for all of them.
 pub const DISTANT_WITNESSES: usize = 2;
+
+/// Warming pays if one peer in this many is distant. Among many links, a few always seem so, because
+/// their only round trips were delayed.
+const PEERS_PER_DISTANT: usize = 16;
 
 /// How to order peers of equal health. Ties keep their order.
 #[derive(Clone, Copy, Debug)]
@@ -186,7 +190,14 @@ impl Peers {
 
     /// Whether round trips cost enough to open sessions and win ballots before they are needed.
     pub fn should_warm(&self) -> bool {
-        self.to_ask(self.by_id.keys().copied()).any(|node| self.distance(node) > 0)
+        let [distant, near] = self.count_distant_and_near();
+        distant > 0 && distant * PEERS_PER_DISTANT >= distant + near
+    }
+
+    /// Whether most quorums need a distant peer.
+    pub fn are_most_distant(&self) -> bool {
+        let [distant, near] = self.count_distant_and_near();
+        distant >= near
     }
 
     /// Whether to keep sessions with a peer open. An unknown distance is measured that way.
@@ -208,6 +219,14 @@ impl Peers {
     /// The part of a round trip that is no sign of a fault, because the peer has always been that far away.
     pub fn baseline(&self, node: NodeId, env: &Env) -> Option<u64> {
         Some(self.by_id.get(&node)?.latency.baseline()?.min(env.config.tuning.replica_timeout))
+    }
+
+    /// Peers that were never measured are neither.
+    fn count_distant_and_near(&self) -> [usize; 2] {
+        let asked = self.by_id.iter().filter(|&(&node, _)| self.should_ask(node));
+        asked.fold([0, 0], |[distant, near], (_, Peer { latency, .. })| {
+            [distant + usize::from(latency.distance() > 0), near + usize::from(latency.is_near())]
+        })
     }
 
     fn measure(&self, node: NodeId, statistic: impl Fn(&Latency) -> u64) -> u64 {

@@ -7,6 +7,16 @@ const DISTANT_MIN: u64 = 10_000;
 /// The distance is taken over two windows of this many milliseconds. They outlast a burst of load,
 /// whose queues would pass for distance.
 const WINDOW_MS: u64 = 120_000;
+/// A round trip waits for the CPU when each of its two messages is sent and received.
+const DELAYS_PER_TRIP: u64 = 4;
+const SECOND: u64 = 1_000_000;
+
+/// How late this worker's timers have been. It halves every second.
+#[derive(Debug, Default)]
+pub struct OwnDelay {
+    longest: u64,
+    at: Mono,
+}
 
 #[derive(Debug, Default)]
 pub struct Latency {
@@ -16,6 +26,24 @@ pub struct Latency {
     shortest: [Option<u64>; 2],
     window_ends: Mono,
     shortest_ping: Option<u64>,
+}
+
+impl OwnDelay {
+    pub fn on_timer(&mut self, due: Mono, now: Mono) {
+        let late = now.micros_since(due).min(SECOND);
+        if late > self.current(now) {
+            *self = Self { longest: late, at: now };
+        }
+    }
+
+    /// Whether a round trip may be long only because this node's CPU is overloaded.
+    pub(super) fn explains(&self, micros: u64, now: Mono) -> bool {
+        (DISTANT_MIN..DELAYS_PER_TRIP * self.current(now)).contains(&micros)
+    }
+
+    fn current(&self, now: Mono) -> u64 {
+        self.longest >> (now.micros_since(self.at) / SECOND).min(u64::from(u64::BITS) - 1)
+    }
 }
 
 impl Latency {
@@ -53,7 +81,7 @@ impl Latency {
     }
 
     /// Records a completed round trip as a bound on the distance.
-    pub fn on_round_trip(&mut self, sent: Mono, now: Mono) {
+    pub(super) fn on_round_trip(&mut self, sent: Mono, now: Mono) {
         if now >= self.window_ends {
             self.shortest = [None, self.shortest[0]];
             self.window_ends = now.after_millis(WINDOW_MS);

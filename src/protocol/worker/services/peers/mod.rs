@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use rustc_hash::FxHashMap;
 
 pub use self::decisions::{DISTANT_WITNESSES, Prefer};
-use self::latency::Latency;
+use self::latency::{Latency, OwnDelay};
 use super::env::Env;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{OpenSession, PeerMessage};
@@ -25,6 +25,8 @@ use crate::types::{Mono, NodeId, Partition};
 const TIMEOUTS_MAX: u32 = 3;
 /// The interval between probes of a silent peer, in milliseconds.
 const PROBE_MS: u64 = 500;
+/// More silent peers than this share as many probes, because overload can silence all of them.
+const PROBED_MAX: u64 = 4;
 /// On average, one read in this many may be hedged: 2%.
 const READS_PER_HEDGE: u32 = 50;
 /// Hedged reads that may come in one burst.
@@ -35,6 +37,7 @@ const WARNINGS_MAX: usize = 1024;
 /// The reachability and latency of all peers.
 #[derive(Debug, Default)]
 pub struct Peers {
+    pub own_delay: OwnDelay,
     /// This node, once it serves.
     me: Option<NodeId>,
     by_id: FxHashMap<NodeId, Peer>,
@@ -132,6 +135,13 @@ impl Peers {
         &mut self.by_id.entry(node).or_default().latency
     }
 
+    /// Records a completed round trip as a bound on the peer's distance.
+    pub fn on_round_trip(&mut self, node: NodeId, sent: Mono, now: Mono) {
+        if !self.own_delay.explains(now.micros_since(sent), now) {
+            self.latency_mut(node).on_round_trip(sent, now);
+        }
+    }
+
     /// Adds one read to the hedge budget.
     pub fn on_read(&mut self) {
         self.hedge_debt = self.hedge_debt.saturating_sub(1);
@@ -198,7 +208,9 @@ impl Peers {
     pub fn schedule_probe(&mut self, node: NodeId, env: &mut Env) {
         let peer = self.by_id.entry(node).or_default();
         if !std::mem::replace(&mut peer.probe_armed, true) {
-            env.arm(env.now.mono.after_millis(PROBE_MS), Timer::Probe(node));
+            let probed = self.by_id.values().filter(|it| it.probe_armed).count() as u64;
+            let pause_ms = PROBE_MS.max(PROBE_MS * probed / PROBED_MAX);
+            env.arm(env.now.mono.after_millis(pause_ms), Timer::Probe(node));
         }
     }
 
@@ -261,6 +273,43 @@ pub fn ping(node: NodeId, env: &mut Env) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::worker::services::Context;
+    use crate::protocol::worker::services::testing::node_id;
+
+    #[test]
+    fn a_round_trip_that_overload_explains_is_no_distance() {
+        let (mut peers, at) = (Peers::default(), |ms| Mono(0).after_millis(ms));
+        peers.own_delay.on_timer(at(0), at(100));
+        peers.on_round_trip(NodeId(1), at(0), at(200));
+        assert_eq!(peers.distance(NodeId(1)), 0);
+        peers.on_round_trip(NodeId(1), at(5_000), at(5_200));
+        assert_eq!(peers.distance(NodeId(1)), 200_000);
+    }
+
+    #[test]
+    fn a_few_late_answers_do_not_warm_a_large_cluster() {
+        let peers = &mut Context::for_test(100).rpc.peers;
+        let mut measure = |nodes: std::ops::Range<usize>, micros| {
+            nodes.for_each(|node| peers.on_round_trip(node_id(node), Mono(0), Mono(micros)));
+            peers.should_warm()
+        };
+        assert_eq!([measure(1..60, 500), measure(60..63, 20_000)], [false, false]);
+        assert!(measure(63..100, 20_000));
+    }
+
+    #[test]
+    fn many_silent_peers_get_as_many_probes_as_a_few() {
+        let Context { env, rpc, .. } = &mut Context::for_test(100);
+        (1..100).for_each(|node| _ = rpc.peers.on_silence(node_id(node), env));
+        let (mut probes, end) = (0, env.now.mono.after_millis(60_000));
+        while let Some(due) = env.timers.next().filter(|due| *due < end) {
+            env.now.mono = due;
+            let Some(Timer::Probe(node)) = env.timers.pop(due) else { unreachable!() };
+            rpc.peers.probe(node, env);
+            probes += 1;
+        }
+        assert!((7 * 60..=9 * 60).contains(&probes), "{probes}");
+    }
 
     #[test]
     fn hedges_are_bounded_to_a_burst_and_two_percent() {
