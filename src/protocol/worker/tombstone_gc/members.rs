@@ -26,7 +26,7 @@ pub fn other_members(view: &View) -> impl Iterator<Item = Option<NodeId>> {
 
 /// Whether every member is reachable. Otherwise a new round would only wait.
 pub fn all_reachable(cx: &Context) -> bool {
-    unreachable_members(cx).is_empty()
+    cx.env.view().is_some_and(|view| cx.rpc.peers.should_ask_all(other_members(view)))
 }
 
 pub fn unreachable_members(cx: &Context) -> Vec<NodeName> {

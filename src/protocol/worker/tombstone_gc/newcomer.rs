@@ -36,7 +36,7 @@ impl StateQueries {
         let Some(view) = cx.env.view().cloned() else { return };
         let owned = view.all_partitions().filter(|&it| cx.env.owns(it));
         let unknown: Vec<_> =
-            owned.filter(|&it| cx.lacks_gc_state(it) && view.is_home(it)).collect();
+            owned.filter(|&it| view.is_home(it) && cx.lacks_gc_state(it)).collect();
         // A joining node asks about thousands of partitions, so each lane shares one message.
         let mut queries: BTreeMap<(NodeId, u16), Vec<Partition>> = BTreeMap::new();
         for &partition in &unknown {
