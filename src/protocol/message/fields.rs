@@ -3,7 +3,7 @@
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::expiry::TimeRange;
 use crate::protocol::record::Sealed;
-use crate::types::{Key, Wall};
+use crate::types::{Key, NodeId, Wall};
 
 pub(super) fn encode_sealed(record: &Sealed, out: &mut impl Write) {
     out.bytes(record.stored());
@@ -31,6 +31,15 @@ pub(super) fn list<T>(
 ) -> Result<Vec<T>, DecodeError> {
     let count = r.count(each)?;
     (0..count).map(|_| read(r)).collect()
+}
+
+pub(super) fn encode_nodes(nodes: &[NodeId], out: &mut impl Write) {
+    out.varint(nodes.len() as u64);
+    nodes.iter().for_each(|node| out.put_u128_le(node.0));
+}
+
+pub(super) fn decode_nodes(r: &mut Reader) -> Result<Vec<NodeId>, DecodeError> {
+    list(r, 16, |r| Ok(NodeId(r.u128()?)))
 }
 
 pub(super) fn encode_records(records: &[(Key, Sealed)], out: &mut impl Write) {

@@ -1,6 +1,6 @@
 //! The messages with which nodes measure each other's response time. They are sent from feature level 4.
 
-use super::fields::list;
+use super::fields::{decode_nodes, encode_nodes, list};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::types::{Boot, Mono, NodeId};
 
@@ -111,13 +111,4 @@ impl Gossip {
             reports: list(r, 18, report)?,
         })
     }
-}
-
-fn encode_nodes(nodes: &[NodeId], out: &mut impl Write) {
-    out.varint(nodes.len() as u64);
-    nodes.iter().for_each(|node| out.put_u128_le(node.0));
-}
-
-fn decode_nodes(r: &mut Reader) -> Result<Vec<NodeId>, DecodeError> {
-    list(r, 16, |r| Ok(NodeId(r.u128()?)))
 }

@@ -7,7 +7,7 @@
 //! ```
 
 use super::PlacementTag;
-use super::fields::list;
+use super::fields::{decode_nodes, encode_nodes, list};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::rounds::CutId;
 use crate::types::{LANES, NodeId, Partition, RoundNumber};
@@ -71,8 +71,7 @@ impl GcBatch {
         for GcEntry { hop, request, members } in &self.entries {
             out.put_u8(*hop as u8);
             request.encode(out);
-            out.varint(members.len() as u64);
-            members.iter().for_each(|member| out.put_u128_le(member.0));
+            encode_nodes(members, out);
         }
     }
 
@@ -84,7 +83,7 @@ impl GcBatch {
             let hops = [Hop::Ask, Hop::Request, Hop::Confirm, Hop::Confirmed];
             let hop = *hops.get(usize::from(r.u8()?)).ok_or(DecodeError::Malformed("hop"))?;
             let request = GcRequest::decode(r)?;
-            Ok(GcEntry { hop, request, members: list(r, 16, |r| r.u128().map(NodeId))? })
+            Ok(GcEntry { hop, request, members: decode_nodes(r)? })
         })?;
         Ok(Self { workers, entries })
     }

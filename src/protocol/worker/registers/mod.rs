@@ -135,13 +135,12 @@ impl Registers {
                 }
             }
             RegisterMessage::Vote(call, disk, vote) => {
-                if let Vote::Granted(Grant { time: time @ Some(_), .. }) = &vote {
-                    cx.env.on_peer_time(*time);
-                    router.check_lost_time(proposer, cx);
+                if let Vote::Granted(Grant { time: Some(time), .. }) = &vote {
+                    self.on_peer_time(*time, cx);
                 }
-                accepts.on_vote(call, sender.from, &vote, cx);
-                proposer.disks.on_report(sender.from, disk);
-                proposer.on_vote(partition, call, sender, vote, cx);
+                self.accepts.on_vote(call, sender.from, &vote, cx);
+                self.proposer.disks.on_report(sender.from, disk);
+                self.proposer.on_vote(partition, call, sender, vote, cx);
             }
         }
         self.settle(cx);
