@@ -44,6 +44,7 @@ mod pool;
 mod queue;
 pub(crate) mod quiet;
 mod registry;
+mod streams;
 mod transport;
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::inbox::PacketInbox;
 use super::link::{self, Ended, Link, Presented, Queued, ReadHalf, Wake, Writer};
 use super::liveness::Liveness;
 use super::pool::Pool;
+use super::streams::{Pending, Streams};
 use super::transport::{self, Socket, Tls};
 use crate::metrics::Limit;
 use crate::protocol::control::{ConnId, ControlInput};
@@ -30,8 +31,6 @@ use crate::types::NodeId;
 
 /// From the first byte to the control core's verdict.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Accepted streams from one peer: one is usual; more exist while old ones die.
-const STREAMS_A_PEER: usize = 4;
 /// When the process is out of file descriptors: try again after this.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// After a stream has broken, and at first between attempts: a node that was restarted is back
@@ -84,23 +83,6 @@ pub struct Report {
     pub unreadable: u64,
     /// Streams closed because the caller was none of us, or broke the rules.
     pub refused: u64,
-}
-
-/// A stream whose hello is with the control core.
-struct Pending {
-    link: Arc<Link>,
-    /// Present on a secured node.
-    session: Option<Session>,
-    /// The peer, or why the hello is rejected.
-    verdict: oneshot::Sender<Result<NodeId, String>>,
-}
-
-/// The streams by what has become of their hellos.
-#[derive(Default)]
-struct Streams {
-    pending: BTreeMap<ConnId, Pending>,
-    accepted: BTreeMap<ConnId, (NodeId, Arc<Link>)>,
-    dialling: BTreeMap<SocketAddr, CancellationToken>,
 }
 
 /// Returns the inbox without keeping it alive.
@@ -240,17 +222,7 @@ impl Peers {
         let Some(Pending { link, session, verdict }) = streams.pending.remove(&conn) else {
             return;
         };
-        let mut older: Vec<_> = streams.from(peer).filter(|link| !link.dialled).collect();
-        older.sort_by_key(|link| link.id);
-        if !link.dialled && older.len() >= STREAMS_A_PEER {
-            older[0].closing.cancel();
-        }
-        if !link.dialled {
-            // The peer has lost its stream. An idle one in the other direction may be dead too.
-            let is_doubtful = |it: &Arc<Link>| it.dialled && it.liveness.is_quiet();
-            streams.from(peer).filter(is_doubtful).for_each(|it| it.closing.cancel());
-        }
-        streams.accepted.insert(conn, (peer, link));
+        streams.accept(peer, link);
         self.route(&streams, peer);
         streams.drain_outdated(peer);
         if let Some((sessions, session)) = self.0.sessions.as_ref().zip(session) {
@@ -556,11 +528,7 @@ impl Peers {
         pass_on_refusal(inbox.as_ref(), id, &ended);
         if matches!(ended, Ended::Silent) {
             // The peer's idle streams would each take another message and another timeout.
-            let streams = self.streams();
-            streams
-                .from(peer)
-                .filter(|it| it.liveness.is_quiet())
-                .for_each(|it| it.closing.cancel());
+            self.streams().close_quiet(peer, |_| true);
         }
         drop(forget);
         // A peer closes a TLS stream cleanly only to drain it, and then still reads.
@@ -658,30 +626,12 @@ impl Peers {
         self.0.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Chooses the stream to send on: the newest dialled, else the newest accepted.
     fn route(&self, streams: &Streams, peer: NodeId) {
-        let open = streams.from(peer).filter(|link| !link.closing.is_cancelled());
-        let best = open.max_by_key(|link| (link.dialled, !link.is_outdated(), link.id));
         let mut routes = self.0.routes.write().unwrap_or_else(PoisonError::into_inner);
-        match best {
+        match streams.best(peer) {
             Some(link) => routes.insert(peer, link),
             None => routes.remove(&peer),
         };
-    }
-}
-
-impl Streams {
-    fn from(&self, peer: NodeId) -> impl Iterator<Item = Arc<Link>> {
-        let of_peer = move |(of, _): &&(NodeId, Arc<Link>)| *of == peer;
-        self.accepted.values().filter(of_peer).map(|(_, link)| link.clone())
-    }
-
-    /// Drains the outdated streams of a peer once a dialled one replaces them. An accepted one does
-    /// not count, because the peer may still refuse it.
-    fn drain_outdated(&self, peer: NodeId) {
-        if self.from(peer).any(|link| link.dialled && !link.is_outdated()) {
-            self.from(peer).filter(|link| link.is_outdated()).for_each(|link| link.drain());
-        }
     }
 }
 

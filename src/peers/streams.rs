@@ -1,0 +1,73 @@
+//! The table of a node's streams, and the choices among those of one peer.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::link::Link;
+use crate::protocol::control::ConnId;
+use crate::security::gossip::Session;
+use crate::types::NodeId;
+
+/// Streams that one peer may have dialled. One is usual, and more exist while old ones die.
+const STREAMS_PER_PEER: usize = 4;
+
+/// A stream whose hello is with the control core.
+pub(super) struct Pending {
+    pub(super) link: Arc<Link>,
+    /// Present on a secured node.
+    pub(super) session: Option<Session>,
+    /// The peer, or why the hello is rejected.
+    pub(super) verdict: oneshot::Sender<Result<NodeId, String>>,
+}
+
+/// The streams, by the state of their hellos.
+#[derive(Default)]
+pub(super) struct Streams {
+    pub(super) pending: BTreeMap<ConnId, Pending>,
+    pub(super) accepted: BTreeMap<ConnId, (NodeId, Arc<Link>)>,
+    pub(super) dialling: BTreeMap<SocketAddr, CancellationToken>,
+}
+
+impl Streams {
+    /// Adds a peer's stream, and closes those that it makes doubtful.
+    pub(super) fn accept(&mut self, peer: NodeId, link: Arc<Link>) {
+        if !link.dialled {
+            let older: Vec<_> = self.of(peer).filter(|it| !it.dialled).collect();
+            if older.len() >= STREAMS_PER_PEER {
+                older[0].closing.cancel();
+            }
+            // The peer has lost its stream. An idle one in the other direction may be dead too.
+            self.close_quiet(peer, |it| it.dialled);
+        }
+        self.accepted.insert(link.id, (peer, link));
+    }
+
+    /// The stream to send on: the newest that this node dialled, or else the newest.
+    pub(super) fn best(&self, peer: NodeId) -> Option<Arc<Link>> {
+        let open = self.of(peer).filter(|link| !link.closing.is_cancelled());
+        open.max_by_key(|link| (link.dialled, !link.is_outdated(), link.id)).cloned()
+    }
+
+    /// Closes the selected streams of a peer on which nothing has arrived for long.
+    pub(super) fn close_quiet(&self, peer: NodeId, select: impl Fn(&Link) -> bool) {
+        let quiet = self.of(peer).filter(|it| select(it) && it.liveness.is_quiet());
+        quiet.for_each(|it| it.closing.cancel());
+    }
+
+    /// Drains the outdated streams of a peer once a dialled one replaces them. An accepted one does
+    /// not count, because the peer may still refuse it.
+    pub(super) fn drain_outdated(&self, peer: NodeId) {
+        if self.of(peer).any(|link| link.dialled && !link.is_outdated()) {
+            self.of(peer).filter(|link| link.is_outdated()).for_each(|link| link.drain());
+        }
+    }
+
+    /// Oldest first.
+    fn of(&self, peer: NodeId) -> impl Iterator<Item = &Arc<Link>> {
+        self.accepted.values().filter(move |(of, _)| *of == peer).map(|(_, link)| link)
+    }
+}
