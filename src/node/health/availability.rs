@@ -28,6 +28,8 @@ const SLOW_FACTOR_MAX: u32 = 10;
 const SPREAD: std::ops::Range<f64> = 0.75..1.25;
 /// While every partition is fully replicated, the rest is this many times longer.
 const HEALTHY_FACTOR: u32 = 5;
+/// Neither reason lengthens the rest beyond this, because alerts wait for the gauges.
+const LENGTHENED_MAX: Duration = Duration::from_secs(120);
 
 /// Collects until `end`.
 pub(crate) async fn watch(node: impl LocalNode, end: CancellationToken) {
@@ -36,7 +38,7 @@ pub(crate) async fn watch(node: impl LocalNode, end: CancellationToken) {
             tokio::time::sleep(REST_MIN / 4).await;
         }
         let members = node.placements().last().map_or(0, |it| it.members.len());
-        tokio::time::sleep(rest(members, Duration::ZERO).mul_f64(rand::random())).await;
+        tokio::time::sleep(least_rest(members).mul_f64(rand::random())).await;
         loop {
             let view = collector::connected_view(&node).await;
             let (placements, vitals, began) = (node.placements(), node.vitals(), Instant::now());
@@ -47,20 +49,24 @@ pub(crate) async fn watch(node: impl LocalNode, end: CancellationToken) {
             let (gauges, view) = HEALTH_POOL.run(judge).await;
             let is_healthy = gauges.as_ref().is_some_and(|it| it.cluster == Counts::default());
             node.collector().gauges.set(view.asked(), gauges);
-            let usual = rest(view.nodes.len(), Duration::ZERO).max(REST_MIN);
-            let usual = if is_healthy { usual * HEALTHY_FACTOR } else { usual };
-            let rest = usual.max(rest(view.nodes.len(), began.elapsed()));
+            let rest = rest(view.nodes.len(), is_healthy, began.elapsed());
             tokio::time::sleep(rest.mul_f64(rand::random_range(SPREAD))).await;
         }
     };
     end.run_until_cancelled(run).await;
 }
 
-/// The rest that keeps a node's work the same in a cluster of any size, and reduces it under overload.
-fn rest(nodes: usize, judging: Duration) -> Duration {
+/// The rest that keeps a node's work the same in a cluster of any size.
+fn least_rest(nodes: usize) -> Duration {
     let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-    let usual = REST_PER_NODE.max(REST_PER_ENTRY * nodes) * nodes;
-    (judging * REST_PER_JUDGING).clamp(usual, usual * SLOW_FACTOR_MAX)
+    REST_PER_NODE.max(REST_PER_ENTRY * nodes) * nodes
+}
+
+fn rest(nodes: usize, is_healthy: bool, judging: Duration) -> Duration {
+    let least = least_rest(nodes);
+    let usual = least.max(REST_MIN) * if is_healthy { HEALTHY_FACTOR } else { 1 };
+    let slowed = (judging * REST_PER_JUDGING).min(least * SLOW_FACTOR_MAX);
+    usual.max(slowed).min(LENGTHENED_MAX).max(least)
 }
 
 /// The gauges of the node with this status. `None` before it knows the placement.
@@ -88,8 +94,8 @@ mod tests {
 
     #[test]
     fn slow_judging_lengthens_the_rest_up_to_a_bound() {
-        let seconds = |nodes, millis| rest(nodes, Duration::from_millis(millis)).as_secs();
-        assert_eq!([0, 1_000, 60_000].map(|millis| seconds(100, millis)), [40, 100, 400]);
-        assert_eq!(seconds(3, 60_000), 3);
+        let seconds = |nodes, millis| rest(nodes, false, Duration::from_millis(millis)).as_secs();
+        assert_eq!([0, 1_000, 60_000].map(|millis| seconds(100, millis)), [40, 100, 120]);
+        assert_eq!([seconds(3, 60_000), seconds(300, 60_000)], [3, 360]);
     }
 }

@@ -188,8 +188,9 @@ impl AntiEntropy {
             let Some((goal, node)) = next else { break };
             if !cx.rpc.peers.should_repair(node, &cx.env) {
                 // Thousands of exchanges may wait for this peer, and each would hold a session
-                // until it timed out. Their owners request them again.
+                // until it timed out.
                 self.schedule.queue.ended(goal, node);
+                self.schedule.skip(goal, node, cx);
             } else if let Some(session) = Session::new(goal, node, cx) {
                 self.last_session += 1;
                 let id = SessionId(self.last_session);

@@ -34,8 +34,18 @@ pub struct Schedule {
 
 impl Schedule {
     pub fn request(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
-        if cx.rpc.peers.should_repair(node, &cx.env) && self.queue.push(goal, node) {
+        if !cx.rpc.peers.should_repair(node, &cx.env) {
+            self.skip(goal, node, cx);
+        } else if self.queue.push(goal, node) {
             cx.env.signal(Signal::SessionWanted);
+        }
+    }
+
+    /// An exchange is due, but its peer does not answer. A comparison outlasts a silence, because only
+    /// a reconnection would request it again. Other exchanges have owners that do.
+    pub fn skip(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
+        if matches!(goal, Goal::Compare(_)) && is_connected(node, cx) {
+            self.retry_later(goal, node, cx);
         }
     }
 
@@ -66,7 +76,7 @@ impl Schedule {
     /// Compares with a peer that has come back, once it answers and its hints have been replayed.
     pub fn on_peer_timer(&mut self, node: NodeId, has_hints: bool, cx: &mut Context) {
         self.delayed.remove(&node);
-        if !cx.rpc.peers.should_send(node) || cx.env.is_unknown_peer(node) {
+        if !is_connected(node, cx) {
             return;
         }
         if has_hints || !cx.rpc.peers.should_ask(node) {
@@ -108,7 +118,7 @@ impl Schedule {
     fn compare(&mut self, node: NodeId, is_owed: bool, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
         let leads = is_owed || view.name_of(node).is_some_and(|name| view.name < *name);
-        if !leads || !cx.rpc.peers.should_ask(node) {
+        if !leads || !is_connected(node, cx) {
             return;
         }
         let overlap = Overlap::new(&view, node);
@@ -118,6 +128,10 @@ impl Schedule {
             }
         }
     }
+}
+
+fn is_connected(node: NodeId, cx: &Context) -> bool {
+    cx.rpc.peers.should_send(node) && !cx.env.is_unknown_peer(node)
 }
 
 fn delay(cx: &Context) -> u64 {
@@ -135,6 +149,18 @@ mod tests {
         schedule.on_peer_timer(node_id(1), true, cx);
         assert_eq!(schedule.queue.waiting(), 0);
         schedule.on_peer_timer(node_id(1), false, cx);
+        assert_eq!(schedule.queue.begin(|_| false), Some((Goal::Compare(0), node_id(1))));
+    }
+
+    #[test]
+    fn a_comparison_that_is_due_outlasts_a_silence() {
+        let (cx, mut schedule) = (&mut Context::for_test(3), Schedule::default());
+        cx.rpc.peers.on_silence(node_id(1), &mut cx.env);
+        schedule.request(Goal::Compare(0), node_id(1), cx);
+        schedule.on_retry_timer(Goal::Compare(0), node_id(1), cx);
+        assert_eq!(schedule.queue.waiting(), 0);
+        cx.rpc.peers.on_message(node_id(1), &mut cx.env);
+        schedule.on_retry_timer(Goal::Compare(0), node_id(1), cx);
         assert_eq!(schedule.queue.begin(|_| false), Some((Goal::Compare(0), node_id(1))));
     }
 }

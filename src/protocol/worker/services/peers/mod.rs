@@ -137,7 +137,8 @@ impl Peers {
 
     /// Records a completed round trip as a bound on the peer's distance.
     pub fn on_round_trip(&mut self, node: NodeId, sent: Mono, now: Mono) {
-        if !self.own_delay.explains(now.micros_since(sent), now) {
+        let micros = now.micros_since(sent);
+        if !self.own_delay.explains(micros, now) || micros < self.distance(node) {
             self.latency_mut(node).on_round_trip(sent, now);
         }
     }
@@ -284,6 +285,9 @@ mod tests {
         assert_eq!(peers.distance(NodeId(1)), 0);
         peers.on_round_trip(NodeId(1), at(5_000), at(5_200));
         assert_eq!(peers.distance(NodeId(1)), 200_000);
+        peers.own_delay.on_timer(at(6_000), at(6_100));
+        peers.on_round_trip(NodeId(1), at(6_100), at(6_115));
+        assert_eq!(peers.distance(NodeId(1)), 15_000, "it still bounds a known distance");
     }
 
     #[test]
