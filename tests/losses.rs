@@ -1,4 +1,4 @@
-//! `docs/losses.md` names the tests that keep each loss from happening here: they exist.
+//! `docs/internals/losses.md` names the tests that keep each loss from happening here: they exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -49,7 +49,7 @@ fn named(page: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_test_that_the_list_of_losses_names_exists() {
-    let page = fs::read_to_string(root().join("docs/losses.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/internals/losses.md")).unwrap();
     let tests: BTreeSet<String> =
         sources().iter().flat_map(|path| tests_in(&fs::read_to_string(path).unwrap())).collect();
     let named = named(&page);
@@ -60,7 +60,7 @@ fn every_test_that_the_list_of_losses_names_exists() {
 
 #[test]
 fn every_seeded_defect_that_the_list_names_exists() {
-    let page = fs::read_to_string(root().join("docs/losses.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/internals/losses.md")).unwrap();
     let defects = fs::read_to_string(root().join("src/protocol/defect.rs")).unwrap();
     let words = page.split('`').skip(1).step_by(2);
     let named = words.filter(|word| {
@@ -77,7 +77,7 @@ fn every_seeded_defect_that_the_list_names_exists() {
 
 #[test]
 fn every_loss_of_the_list_has_a_test_or_says_that_it_is_not_built() {
-    let page = fs::read_to_string(root().join("docs/losses.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/internals/losses.md")).unwrap();
     let lines: Vec<&str> = page.lines().collect();
     let mut rows = 0;
     for (row, next) in lines.iter().zip(lines[1..].iter().chain([&""])) {

@@ -1,5 +1,5 @@
 //! `balance`: how even tables are, and how little changes move, for clusters that need not exist.
-//! `docs/membership.md` quotes the last table that it prints.
+//! `docs/internals/membership.md` quotes the last table that it prints.
 
 use std::fmt::Write as _;
 
@@ -185,11 +185,14 @@ mod tests {
 
     #[test]
     fn the_manual_quotes_the_table_that_the_command_prints() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/membership.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/membership.md");
         let page = std::fs::read_to_string(path).unwrap();
         let text = in_a_row().unwrap();
         let (_, table) = text.split_once("\n\n").unwrap();
-        assert!(page.contains(table), "docs/membership.md must have this table:\n{table}");
+        assert!(
+            page.contains(table),
+            "docs/internals/membership.md must have this table:\n{table}"
+        );
     }
 
     #[test]

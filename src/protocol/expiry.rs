@@ -1,4 +1,4 @@
-//! The cluster time, as workers see it. docs/clocks.md has the rules.
+//! The cluster time, as workers see it. docs/internals/clocks.md has the rules.
 //!
 //! The control core (`control/clocks.rs`) publishes a range of times in the view. A majority of the
 //! members has confirmed its earliest end, so only that end expires, frees or collects a value. A new

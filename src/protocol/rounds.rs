@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Every copy of a record that is no home's own carries a number: the lowest round that it was formed
-//! from. The proof that nothing comes back and nothing is lost is in `docs/collection.md`; here is the
+//! from. The proof that nothing comes back and nothing is lost is in `docs/internals/collection.md`; here is the
 //! arithmetic that it rests on.
 //!
 //! Invariants of [`Rounds`]: `closed ≤ drained ≤ number`; `closed` and `drained` only grow, and so does `number`, but in a

@@ -1,6 +1,6 @@
 //! Fixed seeds whose trace hashes show that a restructuring did not change the core's behaviour.
 //!
-//! Record new hashes only in a commit that changes behaviour on purpose: see docs/testing.md.
+//! Record new hashes only in a commit that changes behaviour on purpose: see docs/internals/testing.md.
 
 use super::presets::run;
 use super::{Preset, RunConfig, Story};

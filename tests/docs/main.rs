@@ -75,12 +75,12 @@ fn documented_metrics_exist() {
 }
 
 #[test]
-fn the_readme_links_to_every_page_of_the_manual() {
-    let pages = pages(root());
-    let readme = pages.iter().find(|page| page.path == Path::new("README.md")).unwrap();
-    for page in pages.iter().filter(|page| page.path.starts_with("docs")) {
-        let linked = readme.links.iter().any(|link| Path::new(link) == page.path);
-        assert!(linked, "README.md does not link to {}", page.path.display());
+fn the_index_links_to_every_page_of_the_manual() {
+    let (pages, path) = (pages(root()), Path::new("docs/README.md"));
+    let index = pages.iter().find(|page| page.path == path).unwrap();
+    for page in pages.iter().filter(|page| page.path.starts_with("docs") && page.path != path) {
+        let linked = index.links.iter().any(|link| path.with_file_name(link) == page.path);
+        assert!(linked, "docs/README.md does not link to {}", page.path.display());
     }
 }
 

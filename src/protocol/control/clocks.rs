@@ -1,4 +1,4 @@
-//! Keeps the *cluster time*, and publishes it in the view as an [`ExpiryClock`]. docs/clocks.md gives
+//! Keeps the *cluster time*, and publishes it in the view as an [`ExpiryClock`]. docs/internals/clocks.md gives
 //! the reason for each rule.
 //!
 //! The time is a range that runs on the monotonic clock. It is unknown until a majority of the members

@@ -2,7 +2,7 @@
 //!
 //! Of a record that was cut, its *ghosts* are the writes that it had superseded. Whoever held the record when its round
 //! was opened has none of them, and takes none in. A copy that no round knows may hold one; it drops just those, and keeps
-//! the rest (see `docs/collection.md`).
+//! the rest (see `docs/internals/collection.md`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 

@@ -1,4 +1,4 @@
-//! More rules that were each found by a loss, as stories: see `docs/losses.md` for the whole list.
+//! More rules that were each found by a loss, as stories: see `docs/internals/losses.md` for the whole list.
 
 use super::support::{cluster_with_key, set, write};
 use crate::protocol::message::PeerMessage;

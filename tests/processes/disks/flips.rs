@@ -3,7 +3,7 @@
 //! The node either refuses to start, with a sentence that says where and what to do, or it serves,
 //! and then never anything wrong: what it cannot read it leaves to the other homes. Nothing that
 //! was acknowledged is lost to the cluster. What happens to which kind of file stands in the table
-//! of `docs/storage.md`; a file of a kind that is not in it fails the test, and so does a kind of which no file
+//! of `docs/internals/storage.md`; a file of a kind that is not in it fails the test, and so does a kind of which no file
 //! is there.
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@
 //!
 //! Replicas agree on each key's whole state, without a log. One replica of a partition, the
 //! *proposer*, runs all its reads and writes. A *quorum* is the proposer itself and a majority of the
-//! replicas in every live placement version. docs/register-protocol.md has the rules and their reasons.
+//! replicas in every live placement version. docs/internals/register-protocol.md has the rules and their reasons.
 
 mod acceptor;
 mod accepts;

@@ -1,5 +1,5 @@
 //! Tombstone garbage collection (GC): removes dead records for good, in rounds that every member
-//! confirms. [`crate::protocol::rounds`] has the arithmetic, and `docs/collection.md` the proof.
+//! confirms. [`crate::protocol::rounds`] has the arithmetic, and `docs/internals/collection.md` the proof.
 //!
 //! ```text
 //!   sweep ── candidates ──▶ driver ── survey, open, drain, close ──▶ participant (every member)

@@ -1,7 +1,7 @@
 //! The health of each peer, and the decisions that depend on it.
 //!
 //! This file keeps the state, from the control core's reports, timeouts and the slow-node verdict.
-//! Components cannot read it. They ask for one of the `decisions`, which `docs/membership.md` lists.
+//! Components cannot read it. They ask for one of the `decisions`, which `docs/internals/membership.md` lists.
 //! Health never changes who owns a partition.
 
 mod decisions;
