@@ -21,7 +21,7 @@ pub(super) async fn report(
     }
     let reachable = cluster::status(node).members.into_iter().filter(|member| member.reachable);
     let peers: Vec<_> = reachable.filter_map(|member| member.node_id.parse().ok()).collect();
-    let check = calls.silent(outlet, &peers);
+    let check = calls.silent(|peer, probe| outlet.send(peer, probe), &peers);
     let (report, silent) = tokio::join!(cluster::report(node, request), check);
     let mut report = report?;
     for member in report.status.iter_mut().flat_map(|status| &mut status.members) {

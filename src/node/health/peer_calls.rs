@@ -151,7 +151,11 @@ impl PeerCalls {
     }
 
     /// Probes those of `peers` that were not heard recently, and returns those that do not answer.
-    pub(crate) async fn silent(&self, outlet: &impl Outlet, peers: &[NodeId]) -> Vec<NodeId> {
+    pub(crate) async fn silent(
+        &self,
+        send: impl Fn(NodeId, Bytes),
+        peers: &[NodeId],
+    ) -> Vec<NodeId> {
         let now = Instant::now();
         let silent = || -> Vec<NodeId> {
             let state = lock(&self.state);
@@ -159,7 +163,7 @@ impl PeerCalls {
                 |peer: &NodeId| state.heard.get(peer).is_some_and(|at| *at + HEARD_WITHIN < now);
             peers.iter().copied().filter(is_old).collect()
         };
-        silent().into_iter().for_each(|peer| outlet.send(peer, self.probe.clone()));
+        silent().into_iter().for_each(|peer| send(peer, self.probe.clone()));
         loop {
             let (answered, silent) = (self.probe_answered.notified(), silent());
             if silent.is_empty() || timeout_at(now + PROBE_WITHIN, answered).await.is_err() {
@@ -310,5 +314,19 @@ mod tests {
 
         calls.begin_probe(peer);
         assert!(!calls.is_supported(peer).await, "an older build never answers");
+    }
+
+    #[tokio::test]
+    async fn only_idle_links_are_tested_and_those_that_do_not_answer_are_silent() {
+        let (calls, peers @ [busy, idle, cut]) = (PeerCalls::new(false), [1, 2, 3].map(NodeId));
+        let (now, long_ago) = (Instant::now(), Instant::now() - 2 * HEARD_WITHIN);
+        lock(&calls.state).heard = [(busy, now), (idle, long_ago), (cut, long_ago)].into();
+        let send = |peer, _| {
+            assert_ne!(peer, busy);
+            if peer == idle {
+                lock(&calls.state).heard.insert(idle, Instant::now());
+            }
+        };
+        assert_eq!(calls.silent(send, &peers).await, [cut]);
     }
 }
