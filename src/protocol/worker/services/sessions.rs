@@ -28,8 +28,10 @@ const CLOCK_READING_TTL: u64 = 60_000_000;
 /// The allowance for drift grows with the age of a reading. One that is older than this is used only if
 /// the allowance leaves a request half of its time.
 const FRESH_READING_TTL: u64 = 10_000_000;
-/// The time between two renewals with a peer, for each member. With up to 60, a worker sends two a second.
+/// The time between two renewals with a peer, for each member. A worker then sends two a second.
 const RENEWAL_PER_MEMBER: u64 = 500_000;
+/// By default, the allowance for drift takes half of a register request's time to start after 18 s.
+const REGISTER_RENEWAL_MAX: u64 = 15_000_000;
 /// Two monotonic clocks differ in rate by at most one part in this many.
 const DRIFT_DIVISOR: u64 = 50;
 /// How long sessions are kept warm after a request, in milliseconds.
@@ -282,8 +284,9 @@ impl OutboundSessions {
 
     fn renew_if_due(&mut self, node: NodeId, env: &mut Env) {
         let Some(view) = env.view() else { return };
-        let interval = (view.ids.len() as u64 * RENEWAL_PER_MEMBER)
-            .clamp(FRESH_READING_TTL / 2, CLOCK_READING_TTL / 2);
+        let most = if self.is_for_registers { REGISTER_RENEWAL_MAX } else { CLOCK_READING_TTL / 2 };
+        let interval =
+            (view.ids.len() as u64 * RENEWAL_PER_MEMBER).clamp(FRESH_READING_TTL / 2, most);
         if self.renewals.get(&node).is_none_or(|at| env.now.mono.micros_since(*at) >= interval) {
             let is_own = |&lane: &u16| {
                 let partition = lane_in(lane, self.is_for_registers);
