@@ -103,8 +103,9 @@ impl Member {
     /// Members with random ids.
     pub(crate) fn make(count: usize, rng: &mut ChaCha8Rng) -> Vec<Self> {
         let names = (0..count).filter_map(|at| NodeName::new(&format!("node-{at}")).ok());
-        let member = |(name, last): (NodeName, u8)| {
-            let address = SocketAddr::from(([10, 0, 0, last], 7401));
+        let member = |(name, number): (NodeName, u16)| {
+            let [high, low] = number.to_be_bytes();
+            let address = SocketAddr::from(([10, 0, high, low], 7401));
             Self { name, id: NodeId(rng.random()), address }
         };
         names.zip(1..).map(member).collect()
