@@ -21,8 +21,8 @@
 //! }
 //! ```
 //!
-//! [`client`] describes retries, batches and scans, and [`client::registers`] describes
-//! compare-and-set, locks and watches. [`proto`] has the generated gRPC messages and stubs.
+//! [`client`] describes retries, batches and scans, [`client::Group`] sorted items, and
+//! [`client::registers`] compare-and-set, locks and watches. [`proto`] has the generated gRPC messages and stubs.
 //!
 //! # Features
 //!
@@ -37,6 +37,7 @@ pub mod client;
 mod codec;
 mod consistency;
 mod files;
+mod item;
 mod security;
 mod sync;
 mod text;
@@ -110,6 +111,9 @@ pub mod proto {
     /// What the admin port says to a call: clients know it by these words, for it is no node's answer.
     pub const ADMIN_PORT_SPEAKS_HTTP: &str =
         "this is the admin port (HTTP); the port for clients is listen.client";
+
+    /// The context of a client that has read nothing. A write with it replaces no value.
+    pub(crate) const EMPTY_CONTEXT: &[u8] = &[0];
 
     /// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
     pub(crate) const UNCHECKED: &str = "coterie-unchecked";

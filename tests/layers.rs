@@ -20,7 +20,7 @@ use self::modules::Modules;
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
 const LAYERS: &[&[&str]] = &[
-    &["types", "text", "sync", "files", "codec", "consistency", "linearizability"],
+    &["types", "text", "sync", "files", "item", "codec", "consistency", "linearizability"],
     &["protocol"],
     &["metrics", "health"],
     &["security"],
@@ -35,6 +35,8 @@ const LAYERS: &[&[&str]] = &[
 
 /// Neighbours that may be imported though they are of the same layer: (who, whom).
 const NEIGHBOURS: &[(&str, &str)] = &[
+    // An item's name is encoded as a key.
+    ("item", "types"),
     // Settings are turned into what each driver is told.
     ("config", "store"),
     ("config", "gossip"),

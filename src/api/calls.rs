@@ -64,9 +64,11 @@ const STATUSES: [&str; 17] = [
 const OTHER: &str = "_OTHER";
 /// The start of the names of the methods that read and write keys.
 const KV: &str = "coterie.v1.Kv/";
+const GROUPS: &str = "coterie.v1.Groups/";
 const REGISTERS: &str = "coterie.v1.Registers/";
-const READS: &[&str] = &["Get", "BatchGet", "Scan"];
-const WRITES: &[&str] = &["Set", "Delete", "BatchSet", "Increment", "Expire", "Load"];
+const READS: &[&str] = &["Get", "BatchGet", "Scan", "Query"];
+const WRITES: &[&str] =
+    &["Set", "Delete", "BatchSet", "DeleteRange", "Increment", "Expire", "Load"];
 
 /// The calls of clients that have ended, by method and status.
 #[derive(Debug)]
@@ -158,7 +160,7 @@ impl Calls {
         self.requests(WRITES, &self.keys_written, Tally::Write)
     }
 
-    /// Adds register calls and Redis commands to the core's counters, which cover only ordinary keys.
+    /// Adds queries, register calls and Redis commands to the core's counters, which cover only single keys.
     pub(super) fn add_register_traffic(&self, stats: &mut Stats) {
         for (names, tally, served) in
             [(READS, Tally::Read, &mut stats.gets), (WRITES, Tally::Write, &mut stats.puts)]
@@ -168,12 +170,16 @@ impl Calls {
                 stats.failures += results.failures();
             }
         }
+        for (durations, results) in self.named(GROUPS, &["Query"]) {
+            stats.gets += durations.count();
+            stats.failures += results.failures();
+        }
         stats.failures += self.commands(Tally::Other).map(|it| it.1.failures()).sum::<u64>();
     }
 
     fn requests(&self, names: &[&str], keys: &ResultCounts, tally: Tally) -> Requests {
         let mut sum = Requests { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
-        let methods = self.named(KV, names).chain(self.named(REGISTERS, names));
+        let methods = [KV, GROUPS, REGISTERS].into_iter().flat_map(|it| self.named(it, names));
         for (durations, results) in methods.chain(self.commands(tally)) {
             sum.buckets.iter_mut().zip(durations.buckets()).for_each(|(sum, count)| *sum += count);
             sum.failed += results.failures();
@@ -230,6 +236,11 @@ impl Calls {
                 KV,
                 "coterie_requests_total",
                 "Calls of the Kv service, by method and result. A batch is one call.",
+            ),
+            (
+                GROUPS,
+                "coterie_group_requests_total",
+                "Calls of the Groups service, by method and result. A batch is one call.",
             ),
             (
                 REGISTERS,

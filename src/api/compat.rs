@@ -17,12 +17,14 @@ use super::{Settings, serve_node};
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::control::{Agreed, FeatureReport, Order, Refusal};
-use crate::protocol::op::{Failure, Op, Outcome};
+use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::{Placement, View};
+use crate::protocol::query::RangeQuery;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
-use crate::protocol::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::scan::{Direction, ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
@@ -450,6 +452,21 @@ impl<B: Backend> DataPath for Adapter<B> {
 
     fn scan(&self, query: ScanQuery, timeout: Duration) -> impl Future<Output = Scanned> {
         self.0.scan_filtered(query, timeout)
+    }
+
+    async fn range(
+        &self,
+        partition: Partition,
+        scan: RangeScan,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<MergedPage, Failure> {
+        // A released backend reads only forward.
+        if scan.direction == Direction::Backward {
+            return Err(Failure::before(Reason::NotFounded));
+        }
+        let query = RangeQuery { partition, scan, consistency, allowance: Allowance::UNLIMITED };
+        Ok(self.0.scan_filtered(query.as_scan(), timeout).await?.0)
     }
 }
 

@@ -19,6 +19,7 @@ use super::admission::guard;
 use super::admission::identity;
 use super::admission::usage::Usage;
 use super::calls::Calls;
+use super::data::groups::GroupService;
 use super::data::kv::{self, KvService};
 use super::data::registers::RegisterService;
 use super::node::NodeApi;
@@ -37,6 +38,7 @@ use crate::proto;
 use crate::proto::admin_server::AdminServer;
 use crate::proto::cluster_server::ClusterServer;
 use crate::proto::fencing_server::FencingServer;
+use crate::proto::groups_server::{Groups as _, GroupsServer};
 use crate::proto::identity::FINGERPRINT;
 use crate::proto::kv_server::{Kv as _, KvServer};
 use crate::proto::register_admin_server::RegisterAdminServer;
@@ -54,6 +56,7 @@ const HEALTH_BYTES_MAX: usize = 1 << 10;
 /// The services of the client port.
 pub(super) struct Dispatch<B: NodeApi> {
     keys: Arc<KvService<B>>,
+    groups: Arc<GroupService<B>>,
     registers: Arc<RegisterService<B>>,
     /// All services, for the calls that do not take the [`unary`] path.
     routes: Routes,
@@ -73,9 +76,13 @@ impl<B: NodeApi> Dispatch<B> {
         let admin = AdminServer::new(AdminService(backend.clone()));
         let health = HealthService::server(backend.clone(), settings.connections_max);
         let keys = Arc::new(KvService::new(backend.clone(), settings));
+        let groups = Arc::new(GroupService(keys.clone()));
         let registers = Arc::new(RegisterService::new(keys.clone()));
         let routes = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
             .add_service(KvServer::from_arc(keys.clone()).max_decoding_message_size(bytes_max))
+            .add_service(
+                GroupsServer::from_arc(groups.clone()).max_decoding_message_size(bytes_max),
+            )
             .add_service(
                 RegistersServer::from_arc(registers.clone()).max_decoding_message_size(bytes_max),
             )
@@ -86,6 +93,7 @@ impl<B: NodeApi> Dispatch<B> {
             .add_service(health);
         Self {
             keys,
+            groups,
             registers,
             routes: with_reflection(routes).prepare(),
             security: backend.security(),
@@ -172,6 +180,9 @@ impl<B: NodeApi> Dispatch<B> {
                 "/coterie.v1.Kv/Delete" => keys.delete,
                 "/coterie.v1.Kv/BatchGet" => keys.batch_get,
                 "/coterie.v1.Kv/BatchSet" => keys.batch_set,
+                "/coterie.v1.Groups/Query" => groups.query,
+                "/coterie.v1.Groups/Get" => groups.get,
+                "/coterie.v1.Groups/Set" => groups.set,
                 "/coterie.v1.Registers/Get" => registers.get,
                 "/coterie.v1.Registers/Set" => registers.set,
                 "/coterie.v1.Registers/Increment" => registers.increment,
@@ -242,9 +253,11 @@ impl<B: NodeApi> Dispatch<B> {
     }
 }
 
-/// Whether a call is for the `Kv` or the `Registers` service.
+/// Whether a call is for the `Kv`, `Groups` or `Registers` service.
 fn is_for_keys(path: &str) -> bool {
-    path.starts_with("/coterie.v1.Kv/") || path.starts_with("/coterie.v1.Registers/")
+    ["/coterie.v1.Kv/", "/coterie.v1.Groups/", "/coterie.v1.Registers/"]
+        .iter()
+        .any(|it| path.starts_with(it))
 }
 
 /// Abandons a call at its client's deadline.

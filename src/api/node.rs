@@ -17,8 +17,9 @@ use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{Agreed, FeatureReport, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
+use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
-use crate::protocol::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
@@ -83,6 +84,14 @@ pub(crate) trait DataPath: ClusterState {
         timeout: Duration,
     ) -> impl Future<Output = Option<Bytes>> + Send;
     fn scan(&self, query: ScanQuery, timeout: Duration) -> impl Future<Output = Scanned> + Send;
+    /// A page of a range, merged from R replicas. It can have keys on either side of the range.
+    fn range(
+        &self,
+        partition: Partition,
+        scan: RangeScan,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<MergedPage, Failure>> + Send;
     /// Some of the partitions in which R replicas hold no record with the query's prefix.
     fn empty_partitions(
         &self,

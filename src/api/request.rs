@@ -10,11 +10,11 @@ use tonic::metadata::MetadataMap;
 use tonic_types::FieldViolation;
 
 use super::error;
-use crate::proto;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::RegisterKey;
 use crate::telemetry::Caller;
 use crate::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext};
+use crate::{item, proto};
 
 // A header is looked up faster by its parsed name than by a string.
 static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
@@ -43,6 +43,22 @@ impl Fields {
         match Key::new(key) {
             Ok(key) => Some(key),
             Err(invalid) => self.refuse("key", invalid.to_string()),
+        }
+    }
+
+    /// The key of an item. `field` names the sort key, in case that is at fault.
+    pub(super) fn item(
+        &mut self,
+        group: &[u8],
+        sort: &[u8],
+        field: impl FnOnce() -> String,
+    ) -> Option<Key> {
+        match item::encode(group, sort) {
+            Ok(key) => Some(key),
+            Err(error) if item::encode(group, b"").is_err() => {
+                self.refuse("group", error.to_string())
+            }
+            Err(error) => self.refuse(&field(), error.to_string()),
         }
     }
 

@@ -91,6 +91,22 @@ impl SetEntry {
     }
 }
 
+impl Gets {
+    pub(super) fn new(client: &Client, options: &BatchOptions) -> Self {
+        let Sets { consistency, strict } = Sets::new(client, options);
+        Self { consistency, strict, all_siblings: options.all_siblings }
+    }
+}
+
+impl Sets {
+    pub(super) fn new(client: &Client, options: &BatchOptions) -> Self {
+        Self {
+            consistency: client.consistency(options.consistency),
+            strict: client.strict(options.strict),
+        }
+    }
+}
+
 impl Client {
     /// Reads many keys: a result for each, in their order.
     pub async fn get_many<K: Into<Bytes>>(
@@ -107,11 +123,7 @@ impl Client {
         keys: impl IntoIterator<Item = K>,
         options: &BatchOptions,
     ) -> Vec<Result<Reading, Error>> {
-        let kind = Gets {
-            consistency: self.consistency(options.consistency),
-            strict: options.strict.unwrap_or(self.shared.options.strict),
-            all_siblings: options.all_siblings,
-        };
+        let kind = Gets::new(self, options);
         self.run_batches(kind, keys.into_iter().map(Into::into).collect(), options).await
     }
 
@@ -130,6 +142,15 @@ impl Client {
         entries: impl IntoIterator<Item = SetEntry>,
         options: &BatchOptions,
     ) -> Vec<Result<Written, Error>> {
+        self.write_batches(Sets::new(self, options), entries, options).await
+    }
+
+    pub(super) async fn write_batches(
+        &self,
+        kind: impl Kind<Entry = proto::BatchSetEntry, Answer = Written>,
+        entries: impl IntoIterator<Item = SetEntry>,
+        options: &BatchOptions,
+    ) -> Vec<Result<Written, Error>> {
         let entries: Vec<_> = entries.into_iter().map(SetEntry::into_proto).collect();
         // Only here are all batches seen together.
         let mut keys = HashSet::with_capacity(entries.len());
@@ -140,14 +161,10 @@ impl Client {
             let error = || Err(Error::invalid(told.clone()));
             return entries.iter().map(|_| error()).collect();
         }
-        let kind = Sets {
-            consistency: self.consistency(options.consistency),
-            strict: options.strict.unwrap_or(self.shared.options.strict),
-        };
         self.run_batches(kind, entries, options).await
     }
 
-    async fn run_batches<K: Kind>(
+    pub(super) async fn run_batches<K: Kind>(
         &self,
         kind: K,
         entries: Vec<K::Entry>,
@@ -175,7 +192,7 @@ impl Client {
     ) -> Vec<Result<K::Answer, Error>> {
         let until = call::within(options.timeout.unwrap_or(self.shared.options.timeout));
         let count = entries.len();
-        let mut batches = plan::<K>(&self.shared, entries);
+        let mut batches = plan(&self.shared, &kind, entries);
         if batches.len() <= 1 {
             return match batches.pop() {
                 Some(batch) => run(self, &kind, batch.replica, batch.entries, until).await,
@@ -225,26 +242,26 @@ struct Batch<E> {
 }
 
 /// Splits entries into batches, and also by replica if that pays.
-fn plan<K: Kind>(shared: &Shared, entries: Vec<K::Entry>) -> Vec<Batch<K::Entry>> {
+fn plan<K: Kind>(shared: &Shared, kind: &K, entries: Vec<K::Entry>) -> Vec<Batch<K::Entry>> {
     let hops = entries.len() + entries.iter().map(K::bytes).sum::<usize>() / BYTES_PER_HOP;
     let guard = shared.router.as_ref().map(Router::routes);
     let routes = guard.as_deref().and_then(Option::as_ref);
     let routes =
         routes.filter(|it| entries.len() == 1 || hops >= KEYS_PER_REPLICA_MIN * it.node_count());
     let (turn, now) = (rand::random(), shared.nodes.now());
-    split::<K>(entries, |key| routes?.replica(key, turn, now))
+    split::<K>(entries, |entry| routes?.replica(kind.routing_key(entry), turn, now))
 }
 
 /// Batches within the limits, each for one replica, in the order of their first entries.
 fn split<K: Kind>(
     entries: Vec<K::Entry>,
-    replica_of: impl Fn(&Bytes) -> Option<Arc<Node>>,
+    replica_of: impl Fn(&K::Entry) -> Option<Arc<Node>>,
 ) -> Vec<Batch<K::Entry>> {
     let mut batches: Vec<Batch<K::Entry>> = Vec::new();
     // The index of each replica's last batch.
     let mut last = FxHashMap::<_, usize>::default();
     for (place, entry) in entries.into_iter().enumerate() {
-        let (replica, bytes) = (replica_of(K::key(&entry)), K::bytes(&entry));
+        let (replica, bytes) = (replica_of(&entry), K::bytes(&entry));
         let at = last.entry(replica.as_ref().map(Arc::as_ptr)).or_insert(batches.len());
         let fits = |it: &Batch<K::Entry>| it.entries.len() < KEYS && it.bytes + bytes <= BYTES;
         if !batches.get(*at).is_some_and(fits) {

@@ -1,4 +1,4 @@
-//! The two batch RPCs behind one trait, for explicit and automatic batches.
+//! The batch RPCs behind one trait, for explicit and automatic batches.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,8 +9,10 @@ use tonic::{Request, Response, Status};
 use super::connection::Connection;
 use super::options::millis;
 use super::results::{Reading, Written};
+use super::stub::{Stub, try_another_if_older};
 use super::transport::Effect;
 use crate::proto;
+use crate::proto::groups_client::GroupsClient;
 use crate::proto::kv_client::KvClient;
 
 /// What an entry takes beside key, value and context.
@@ -24,11 +26,17 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
     type Entry: Clone + Send + Sync + 'static;
     type Request: Clone + Send + prost::Message;
     type Answer: Send + 'static;
+    type Stub: Stub;
 
     const METHOD: &'static str;
     const EFFECT: Effect;
 
     fn key(entry: &Self::Entry) -> &Bytes;
+
+    /// A key in the entry's partition.
+    fn routing_key<'a>(&'a self, entry: &'a Self::Entry) -> &'a Bytes {
+        Self::key(entry)
+    }
 
     fn bytes(entry: &Self::Entry) -> usize;
 
@@ -39,7 +47,7 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
 
     /// Sends a request; there is a result for each entry.
     fn send(
-        kv: KvClient<Connection>,
+        stub: Self::Stub,
         request: Request<Self::Request>,
     ) -> impl Future<Output = Result<Response<Vec<Outcome<Self::Answer>>>, Status>> + Send;
 }
@@ -47,23 +55,32 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
 /// What a node says of one entry.
 pub(super) type Outcome<A> = Result<A, proto::KeyError>;
 
-#[derive(Clone, PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct Gets {
     pub(super) consistency: i32,
     pub(super) strict: bool,
     pub(super) all_siblings: bool,
 }
 
-#[derive(Clone, PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct Sets {
     pub(super) consistency: i32,
     pub(super) strict: bool,
+}
+
+/// Batches of one group's items. The keys of their entries are sort keys.
+#[derive(Clone, PartialEq)]
+pub(super) struct InGroup<K> {
+    pub(super) group: Bytes,
+    pub(super) routing_key: Bytes,
+    pub(super) kind: K,
 }
 
 impl Kind for Gets {
     type Entry = Bytes;
     type Request = proto::BatchGetRequest;
     type Answer = Reading;
+    type Stub = KvClient<Connection>;
 
     const METHOD: &'static str = "coterie.v1.Kv/BatchGet";
     const EFFECT: Effect = Effect::Reads;
@@ -85,14 +102,7 @@ impl Kind for Gets {
         mut kv: KvClient<Connection>,
         request: Request<proto::BatchGetRequest>,
     ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
-        use proto::batch_get_result::Result as Is;
-        let outcome = |result: proto::BatchGetResult| match result.result {
-            Some(Is::Ok(answer)) => Ok(answer.into()),
-            Some(Is::Error(error)) => Err(error),
-            None => Err(no_result()),
-        };
-        let answer = kv.batch_get(request).await?;
-        Ok(answer.map(|answer| answer.results.into_iter().map(outcome).collect()))
+        Ok(kv.batch_get(request).await?.map(readings))
     }
 }
 
@@ -100,6 +110,7 @@ impl Kind for Sets {
     type Entry = proto::BatchSetEntry;
     type Request = proto::BatchSetRequest;
     type Answer = Written;
+    type Stub = KvClient<Connection>;
 
     const METHOD: &'static str = "coterie.v1.Kv/BatchSet";
     const EFFECT: Effect = Effect::Writes;
@@ -127,15 +138,104 @@ impl Kind for Sets {
         mut kv: KvClient<Connection>,
         request: Request<proto::BatchSetRequest>,
     ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
-        use proto::batch_set_result::Result as Is;
-        let outcome = |result: proto::BatchSetResult| match result.result {
-            Some(Is::Ok(answer)) => Ok(answer.into()),
-            Some(Is::Error(error)) => Err(error),
-            None => Err(no_result()),
-        };
-        let answer = kv.batch_set(request).await?;
-        Ok(answer.map(|answer| answer.results.into_iter().map(outcome).collect()))
+        Ok(kv.batch_set(request).await?.map(written))
     }
+}
+
+impl Kind for InGroup<Gets> {
+    type Entry = Bytes;
+    type Request = proto::BatchGetItemsRequest;
+    type Answer = Reading;
+    type Stub = GroupsClient<Connection>;
+
+    const METHOD: &'static str = "coterie.v1.Groups/BatchGet";
+    const EFFECT: Effect = Effect::Reads;
+
+    fn key(entry: &Bytes) -> &Bytes {
+        entry
+    }
+
+    fn routing_key<'a>(&'a self, _: &'a Bytes) -> &'a Bytes {
+        &self.routing_key
+    }
+
+    fn bytes(entry: &Bytes) -> usize {
+        entry.len()
+    }
+
+    fn request(&self, sorts: Vec<Bytes>) -> Self::Request {
+        let (group, Gets { consistency, strict, all_siblings }) = (self.group.clone(), self.kind);
+        proto::BatchGetItemsRequest { group, sorts, consistency, strict, all_siblings }
+    }
+
+    async fn send(
+        mut stub: Self::Stub,
+        request: Request<Self::Request>,
+    ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
+        Ok(try_another_if_older(stub.batch_get(request)).await?.map(readings))
+    }
+}
+
+impl Kind for InGroup<Sets> {
+    type Entry = proto::BatchSetEntry;
+    type Request = proto::BatchSetItemsRequest;
+    type Answer = Written;
+    type Stub = GroupsClient<Connection>;
+
+    const METHOD: &'static str = "coterie.v1.Groups/BatchSet";
+    const EFFECT: Effect = Effect::Writes;
+
+    fn key(entry: &Self::Entry) -> &Bytes {
+        &entry.key
+    }
+
+    fn routing_key<'a>(&'a self, _: &'a Self::Entry) -> &'a Bytes {
+        &self.routing_key
+    }
+
+    fn bytes(entry: &Self::Entry) -> usize {
+        Sets::bytes(entry)
+    }
+
+    fn deduct_wait(entry: &mut Self::Entry, waited: Duration) {
+        Sets::deduct_wait(entry, waited);
+    }
+
+    fn request(&self, entries: Vec<Self::Entry>) -> Self::Request {
+        let entries = entries.into_iter().map(|entry| {
+            let proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete } = entry;
+            proto::ItemWrite { sort: key, value, context, ttl_ms, request_id, delete }
+        });
+        let (group, Sets { consistency, strict }) = (self.group.clone(), self.kind);
+        proto::BatchSetItemsRequest { group, entries: entries.collect(), consistency, strict }
+    }
+
+    async fn send(
+        mut stub: Self::Stub,
+        request: Request<Self::Request>,
+    ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
+        Ok(try_another_if_older(stub.batch_set(request)).await?.map(written))
+    }
+}
+
+fn readings(answer: proto::BatchGetResponse) -> Vec<Outcome<Reading>> {
+    use proto::batch_get_result::Result as Is;
+    let outcome = |result: proto::BatchGetResult| match result.result {
+        Some(Is::Ok(answer)) => Ok(answer.into()),
+        Some(Is::Error(error)) => Err(error),
+        None => Err(no_result()),
+    };
+    answer.results.into_iter().map(outcome).collect()
+}
+
+fn written(answer: proto::BatchSetResponse) -> Vec<Outcome<Written>> {
+    use proto::batch_set_result::Result as Is;
+    let outcome = |result: proto::BatchSetResult| match result.result {
+        Some(Is::Ok(answer)) => Ok(answer.into()),
+        Some(Is::Error(error)) => Err(error),
+        None => Err(no_result()),
+    };
+    answer.results.into_iter().map(outcome).collect()
 }
 
 /// A result that this client does not understand.

@@ -220,7 +220,7 @@ impl ClientBuilder {
         let zone = (!self.routing.zone.is_empty()).then(|| Zone::new(self.routing.zone.clone()));
         let batching = self.auto_batch.then(Handle::current);
         let shared = Shared { nodes, options, follow: Follow::default(), router, zone, batching };
-        Ok(Client { shared: Arc::new(shared), throttle: None })
+        Ok(Client { shared: Arc::new(shared), throttle: None, waits_for_quorum: true })
     }
 
     /// Loads the credentials for the addresses that the caller gave.

@@ -7,16 +7,15 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
-use super::connection::Connection;
 use super::error::Error;
 use super::follow::{self, Shared};
 use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::options::Options;
+use super::stub::Stub;
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
 use crate::proto::UNCHECKED;
-use crate::proto::kv_client::KvClient;
 
 /// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
 /// answer's way back (see `api::request`), and an attempt that ends in silence turns a failure that
@@ -49,7 +48,7 @@ pub(super) struct Preference<'a> {
 }
 
 /// Runs a call against one node after the other until one answers it.
-pub(super) async fn run<M, R, F, Called>(
+pub(super) async fn run<S: Stub, M, R, F, Called>(
     client: &Client,
     preference: Preference<'_>,
     method: &'static str,
@@ -60,7 +59,7 @@ pub(super) async fn run<M, R, F, Called>(
 ) -> Tried<R>
 where
     M: Clone + prost::Message,
-    F: Fn(KvClient<Connection>, Request<M>) -> Called,
+    F: Fn(S, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
     let bytes = message.encoded_len();
@@ -133,7 +132,7 @@ where
         let mut error = if settled { error } else { error.or_more_telling(told.take()) };
         error.note_attempts(attempts, outcome_unknown);
         let pause = pause_before_attempt(all.len(), tried.len());
-        let waits = waits_out(&error, options);
+        let waits = client.waits_for_quorum && waits_out(&error, options);
         let pause = if waits { pause.min(QUORUM_PAUSE_MAX) } else { pause };
         // Who takes no connection, or nothing on any more, was not asked, while there are others.
         let counts = so_far >= all.len() || !turned_away;
@@ -150,7 +149,7 @@ where
 }
 
 /// Sends one RPC to one node.
-pub(super) async fn attempt<M, R, F, Called>(
+pub(super) async fn attempt<S: Stub, M, R, F, Called>(
     node: &Node,
     method: &'static str,
     message: M,
@@ -158,7 +157,7 @@ pub(super) async fn attempt<M, R, F, Called>(
     send: &F,
 ) -> Result<R, Status>
 where
-    F: Fn(KvClient<Connection>, Request<M>) -> Called,
+    F: Fn(S, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
     let limit = end.saturating_duration_since(Instant::now());
@@ -167,7 +166,7 @@ where
     node.expect(request.metadata_mut());
     let attempt = Attempt::begin(method, &node.address);
     attempt.tell(request.metadata_mut());
-    let answer = match timeout_at(end, send(node.kv(), request)).await {
+    let answer = match timeout_at(end, send(S::of(node), request)).await {
         Ok(Ok(answer)) => {
             node.answered();
             if answer.metadata().contains_key(UNCHECKED) {

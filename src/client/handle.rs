@@ -26,6 +26,8 @@ use crate::proto;
 pub struct Client {
     pub(super) shared: Arc<Shared>,
     pub(super) throttle: Option<Arc<Throttle>>,
+    /// Whether a call that lacks a quorum is retried until its timeout.
+    pub(super) waits_for_quorum: bool,
 }
 
 impl Client {
@@ -46,6 +48,10 @@ impl Client {
     /// because one overloaded node is no reason to slow down.
     pub(super) fn leaves_to_throttle(&self, error: &Error, asked: usize) -> bool {
         self.throttle.is_some() && error.is_overload() && asked >= self.shared.nodes.all().len()
+    }
+
+    pub(super) fn strict(&self, asked: Option<bool>) -> bool {
+        asked.unwrap_or(self.shared.options.strict)
     }
 
     pub(super) fn consistency(&self, asked: Option<Consistency>) -> i32 {

@@ -15,8 +15,8 @@ use super::handle::Client;
 use super::nodes::Node;
 use super::options::{ReadOptions, WriteOptions, millis, request_id};
 use super::results::{Got, Reading, WriteReply, Written};
+use crate::proto;
 use crate::proto::kv_client::KvClient;
-use crate::proto::{self, UNCHECKED};
 
 impl Client {
     /// Reads a key. None if it is absent.
@@ -42,7 +42,7 @@ impl Client {
         let message = proto::GetRequest {
             key,
             consistency: self.consistency(options.consistency),
-            strict: options.strict.unwrap_or(self.shared.options.strict),
+            strict: self.strict(options.strict),
             all_siblings: options.all_siblings,
         };
         let send = |mut kv: KvClient<Connection>, request: Request<proto::GetRequest>| async move {
@@ -102,12 +102,12 @@ impl Client {
             value,
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
-            strict: options.strict.unwrap_or(self.shared.options.strict),
+            strict: self.strict(options.strict),
             ttl_ms: options.ttl.map_or(0, millis),
             request_id: request_id(options.request_id),
         };
         self.call(replica, message, options.timeout, batched, |mut kv, request| async move {
-            Ok(write_reply(kv.set(request).await?, Written::from))
+            Ok(WriteReply::of(kv.set(request).await?))
         })
         .await
     }
@@ -155,14 +155,11 @@ impl Client {
             key,
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
-            strict: options.strict.unwrap_or(self.shared.options.strict),
+            strict: self.strict(options.strict),
             request_id: request_id(options.request_id),
         };
         self.call(replica, message, options.timeout, batched, |mut kv, request| async move {
-            Ok(write_reply(kv.delete(request).await?, |answer| Written {
-                context: answer.context,
-                receipt: answer.receipt.unwrap_or_default(),
-            }))
+            Ok(WriteReply::of(kv.delete(request).await?))
         })
         .await
     }
@@ -208,11 +205,6 @@ impl Client {
             None => run().await,
         }
     }
-}
-
-fn write_reply<R>(response: Response<R>, written: fn(R) -> Written) -> Response<WriteReply> {
-    let unchecked = response.metadata().contains_key(UNCHECKED);
-    response.map(|answer| WriteReply { written: written(answer), unchecked })
 }
 
 /// Only for callers that ignore `unchecked`, which a batch does not report for each write.

@@ -18,6 +18,7 @@
 //! - The client also learns the ring. A key's first attempt goes to one of its replicas, and a
 //!   retry to any node.
 //! - With [`ClientBuilder::auto_batch`], concurrent calls to a node share batch RPCs.
+//! - [`Client::group`] keeps items in the order of their sort keys.
 //! - [`Client::registers`] serves a second key space, with atomic updates and its own retry rules.
 //! - For a secured cluster, give the credentials to a [`ClientBuilder`].
 //!
@@ -58,6 +59,7 @@ mod error;
 mod follow;
 #[cfg(feature = "server")]
 mod full_scan;
+mod group;
 mod handle;
 mod history;
 mod identity;
@@ -67,16 +69,19 @@ mod link;
 mod nodes;
 mod options;
 mod partial;
+mod query;
 pub mod registers;
 mod results;
 mod ring;
 mod scan;
+mod stub;
 mod throttle;
 mod tls;
 #[cfg(test)]
 mod tls_tests;
 mod trace;
 mod transport;
+mod update;
 mod zone;
 
 pub use self::batch::SetEntry;
@@ -86,9 +91,11 @@ pub(crate) use self::connection::Dialer;
 pub use self::error::{Error, ErrorKind};
 #[cfg(feature = "server")]
 pub(crate) use self::full_scan::{FullPage, FullScan};
+pub use self::group::Group;
 pub use self::handle::Client;
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
 pub(crate) use self::partial::Gaps;
+pub use self::query::{Item, Items, Query};
 pub use self::results::{Got, Reading, WriteReply, Written};
 pub use self::scan::{Entry, Scan, ScanOptions, ScanPage};
 pub(crate) use self::throttle::{Overload, Throttle};
@@ -96,4 +103,5 @@ pub(crate) use self::tls::{
     TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED, TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };
 pub use self::transport::ANSWER_BYTES_MAX;
+pub use self::update::UpdateOptions;
 pub use crate::consistency::Consistency;

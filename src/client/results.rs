@@ -1,8 +1,9 @@
 //! What reads and writes return.
 
 use bytes::Bytes;
+use tonic::Response;
 
-use crate::proto;
+use crate::proto::{self, UNCHECKED};
 
 /// A value that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,5 +75,18 @@ impl From<proto::GetResponse> for Reading {
 impl From<proto::SetResponse> for Written {
     fn from(answer: proto::SetResponse) -> Self {
         Self { context: answer.context, receipt: answer.receipt.unwrap_or_default() }
+    }
+}
+
+impl From<proto::DeleteResponse> for Written {
+    fn from(answer: proto::DeleteResponse) -> Self {
+        Self { context: answer.context, receipt: answer.receipt.unwrap_or_default() }
+    }
+}
+
+impl WriteReply {
+    pub(super) fn of(response: Response<impl Into<Written>>) -> Response<Self> {
+        let unchecked = response.metadata().contains_key(UNCHECKED);
+        response.map(|answer| Self { written: answer.into(), unchecked })
     }
 }

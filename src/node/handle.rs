@@ -38,11 +38,12 @@ use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, Refusal};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::op::{Op, Outcome};
+use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
+use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
-use crate::protocol::scan::{ProbeQuery, ScanQuery};
-use crate::protocol::step::ReadFailed;
+use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
+use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
 use crate::store::{Beat, Store};
@@ -378,6 +379,16 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
 
     async fn scan(&self, query: ScanQuery, timeout: Duration) -> Scanned {
         self.0.node.host.page(query, micros(timeout)).await
+    }
+
+    async fn range(
+        &self,
+        partition: Partition,
+        scan: RangeScan,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<MergedPage, Failure> {
+        self.requests(timeout).range(partition, scan, consistency).await
     }
 
     async fn empty_partitions(&self, query: ProbeQuery, timeout: Duration) -> Vec<Partition> {

@@ -186,6 +186,10 @@ seeded_defects! {
     StaleTree,
     /// A restart replays a log entry that builds on a refused commit.
     ReplayAfterRefusal,
+    /// The merged page of a forward query goes on after the shortest of its replicas' pages has ended.
+    ShortReadForward,
+    /// The same for a backward query.
+    ShortReadBackward,
 }
 
 impl SeededDefect {

@@ -37,6 +37,7 @@ pub(crate) mod meta;
 pub mod op;
 pub mod placement;
 pub mod progress;
+pub(crate) mod query;
 pub mod quorum;
 pub mod record;
 pub(crate) mod register;

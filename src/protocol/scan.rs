@@ -1,15 +1,20 @@
 //! What a scan asks of the data path: pages of one partition, and prefix probes of many.
 //!
 //! Keys are hashed, so any partition may hold keys with a given prefix. A *prefix probe* finds the
-//! partitions that hold none, and the scan reads pages only from the others.
+//! partitions that hold none, and the scan reads pages only from the others. A query knows its partition,
+//! and reads a range of it in either direction.
 
+use std::cmp::Ordering;
+use std::convert::Infallible;
 use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::allowance::Oversized;
 use super::quorum::Consistency;
 use super::record::Sealed;
-use crate::types::{Key, Partition};
+use super::step::Page;
+use crate::types::{KEY_BYTES_MAX, Key, Partition};
 
 /// Added to `bytes_max` for a *bounded* page, from feature level 4. Other pages have at least one record
 /// of any size, but a replica declines a bounded page if a record is larger than the page.
@@ -57,11 +62,113 @@ pub struct ProbeQuery {
     pub consistency: Consistency,
 }
 
+/// The order in which keys are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Direction {
+    /// Ascending.
+    Forward,
+    /// Descending.
+    Backward,
+}
+
+/// One page of a range of keys. It has at least one entry, if the range has any.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RangeScan {
+    /// The range.
+    pub keys: Range<Bytes>,
+    /// At which end the page starts.
+    pub direction: Direction,
+    /// The most entries.
+    pub count_max: u32,
+    /// The most bytes of keys and values.
+    pub bytes_max: u32,
+}
+
+impl Direction {
+    /// Compares two keys by the order in which they are read.
+    pub(crate) fn order(self, a: &Key, b: &Key) -> Ordering {
+        match self {
+            Self::Forward => a.cmp(b),
+            Self::Backward => b.cmp(a),
+        }
+    }
+}
+
+impl RangeScan {
+    /// The page, given all entries of the range in ascending order. It reads one more than it returns.
+    pub(crate) fn try_page_of<E>(
+        &self,
+        mut entries: impl DoubleEndedIterator<Item = Result<(Bytes, Bytes), E>>,
+    ) -> Result<Page, E> {
+        let (mut page, mut bytes) = (Page::default(), 0);
+        while let Some(entry) = match self.direction {
+            Direction::Forward => entries.next(),
+            Direction::Backward => entries.next_back(),
+        } {
+            let (key, value) = entry?;
+            bytes += key.len() + value.len();
+            let count = page.entries.len();
+            if count > 0 && (count >= self.count_max as usize || bytes > self.bytes_max as usize) {
+                return Ok(page);
+            }
+            page.entries.push((key, value));
+        }
+        Ok(Page { done: true, ..page })
+    }
+
+    /// The same for entries that cannot fail.
+    pub(crate) fn page_of(&self, entries: impl DoubleEndedIterator<Item = (Bytes, Bytes)>) -> Page {
+        let Ok(page) = self.try_page_of(entries.map(Ok::<_, Infallible>));
+        page
+    }
+
+    /// Drops the keys that are read before `key`.
+    pub(crate) fn skip_before(&mut self, key: &Key) {
+        match self.direction {
+            Direction::Forward => self.keys.start = key.bytes().clone(),
+            Direction::Backward => self.keys.end = just_after(key),
+        }
+    }
+
+    /// Drops those and `key` itself.
+    pub(crate) fn skip_through(&mut self, key: &Key) {
+        match self.direction {
+            Direction::Forward => self.keys.start = just_after(key),
+            Direction::Backward => self.keys.end = key.bytes().clone(),
+        }
+    }
+
+    /// What all keys of the range start with.
+    pub(crate) fn prefix(&self) -> Bytes {
+        let Range { start, end } = &self.keys;
+        start.slice(..start.iter().zip(end).take_while(|(a, b)| a == b).count())
+    }
+}
+
+/// A position before every key with `prefix`, and after nearly all smaller keys.
+pub(crate) fn just_before(prefix: &[u8]) -> Bytes {
+    let mut position = prefix.to_vec();
+    if let Some(smaller) = position.pop().and_then(|last| last.checked_sub(1)) {
+        position.push(smaller);
+        position.resize((position.len() + 8).min(KEY_BYTES_MAX), 0xff);
+    }
+    position.into()
+}
+
+fn just_after(key: &Key) -> Bytes {
+    [&key.bytes()[..], &[0]].concat().into()
+}
+
 /// The size of a page, if it is bounded.
 pub(crate) fn bound_of(bytes_max: u32) -> Option<u32> {
     bytes_max.checked_sub(BOUNDED).filter(|bytes| *bytes < (1 << 24))
 }
 
-pub(crate) fn exceeds(entries: &[(Key, Sealed)], bound: Option<u32>) -> bool {
-    bound.is_some_and(|bytes| entries.iter().any(|(_, it)| it.stored().len() > bytes as usize))
+/// The size of a page, if one of its records exceeds the bound.
+pub(crate) fn oversized(entries: &[(Key, Sealed)], bound: Option<u32>) -> Option<Oversized> {
+    let (bound, sizes) = (bound? as usize, entries.iter().map(|(_, it)| it.stored().len()));
+    let total = || Oversized(u32::try_from(sizes.clone().sum::<usize>()).unwrap_or(u32::MAX));
+    sizes.clone().any(|bytes| bytes > bound).then(total)
 }

@@ -35,7 +35,9 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::RunPassedTwice => &[P],
         SeededDefect::ClockBelowLast => &[D3],
         SeededDefect::LoseContext => &[C3],
-        SeededDefect::ScanFirstHome => &[S],
+        SeededDefect::ScanFirstHome
+        | SeededDefect::ShortReadForward
+        | SeededDefect::ShortReadBackward => &[S],
         SeededDefect::SkipLeaf => &[C6],
         SeededDefect::KeepLateRead
         | SeededDefect::TreeBeforeCommit

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::protocol::scan::RangeScan;
 pub use crate::protocol::step::{Change, Page, Space};
 
 /// Longest key that an engine takes, in bytes; the shortest has one.
@@ -97,6 +98,16 @@ pub trait Store: Send + Sync + 'static {
         after: &[u8],
         bytes_max: usize,
     ) -> Result<Page, StoreError>;
+
+    /// One page of a range of keys, on a snapshot. By default, it reads all keys with the range's common
+    /// prefix, so a store that can hold many must override this.
+    ///
+    /// # Errors
+    /// [`StoreError::Read`].
+    fn scan_range(&self, space: Space, scan: &RangeScan) -> Result<Page, StoreError> {
+        let all = self.scan(space, &scan.prefix(), &[], usize::MAX)?.entries;
+        Ok(scan.page_of(all.into_iter().filter(|(key, _)| scan.keys.contains(key))))
+    }
 
     /// Those of `prefixes` under which there may be a key, in their order. The result can include a
     /// prefix whose keys were all removed. No prefix may be empty.

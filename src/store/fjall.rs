@@ -44,6 +44,7 @@ use super::lookup::Reach;
 use super::reclaim::Reclaimer;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout, space};
+use crate::protocol::scan::RangeScan;
 use crate::sync::lock;
 
 /// Where the engine keeps its keyspaces.
@@ -352,6 +353,19 @@ impl Store for FjallStore {
         }
         page.done = true;
         Ok(page)
+    }
+
+    fn scan_range(&self, space: Space, scan: &RangeScan) -> Result<Page, StoreError> {
+        if scan.keys.is_empty() {
+            return Ok(Page { entries: Vec::new(), done: true });
+        }
+        let (snapshot, keys) = (self.trees.database.snapshot(), &scan.keys);
+        let entries =
+            snapshot.range::<&[u8], _>(self.keyspace(space), &keys.start[..]..&keys.end[..]);
+        scan.try_page_of(entries.map(|entry| {
+            let (key, value) = entry.into_inner().map_err(read_failed)?;
+            Ok((to_bytes(key), to_bytes(value)))
+        }))
     }
 
     fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
 use super::folder::raise_format;
 use crate::protocol::control::level_to_store;
+use crate::protocol::scan::RangeScan;
 
 /// A store whose directory older builds refuse from the moment that it prepares a feature level.
 pub(crate) struct FormatGuard {
@@ -47,6 +48,10 @@ impl Store for FormatGuard {
         bytes_max: usize,
     ) -> Result<Page, StoreError> {
         self.store.scan(space, prefix, after, bytes_max)
+    }
+
+    fn scan_range(&self, space: Space, scan: &RangeScan) -> Result<Page, StoreError> {
+        self.store.scan_range(space, scan)
     }
 
     fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {

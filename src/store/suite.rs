@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use super::{Change, Durability, FjallStore, MemoryStore, Space, Store, StoreOptions, scan_meta};
+use crate::protocol::scan::{Direction, RangeScan};
 
 const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta];
 
@@ -150,6 +151,23 @@ fn a_scan_is_in_order_of_bytes_and_keeps_to_its_prefix<E: Engine>() {
     assert_eq!(keys(&engine, "a", "A", 1000), &names[..5], "`after` before the prefix");
     assert_eq!(keys(&engine, "a", "b", 1000), Vec::<String>::new(), "`after` behind the prefix");
     assert_eq!(keys(&engine, "c", "", 1000), Vec::<String>::new());
+}
+
+fn a_range_is_read_from_either_end_within_its_limits<E: Engine>() {
+    let (engine, r) = (E::new(), Space::Records);
+    commit(&engine, &["a", "b", "c", "d", "e", "f"].map(|key| put(r, key, "old")));
+    commit(&engine, &[put(r, "c", "new"), remove(r, "d")]);
+    let page = |start, end, direction, count_max, bytes_max| {
+        let scan = RangeScan { keys: bytes(start)..bytes(end), direction, count_max, bytes_max };
+        let page = engine.store().scan_range(r, &scan).unwrap();
+        let text = page.entries.iter().flat_map(|(key, value)| [&key[..], &value[..1]]);
+        (String::from_utf8(text.flatten().copied().collect()).unwrap(), page.done)
+    };
+    assert_eq!(page("b", "f", Direction::Forward, 3, 99), ("bocneo".into(), true));
+    assert_eq!(page("b", "f", Direction::Backward, 9, 99), ("eocnbo".into(), true));
+    assert_eq!(page("b", "f", Direction::Backward, 2, 99), ("eocn".into(), false));
+    assert_eq!(page("b", "f", Direction::Forward, 9, 0), ("bo".into(), false));
+    assert_eq!(page("f", "b", Direction::Backward, 9, 99), (String::new(), true));
 }
 
 fn a_prefix_of_highest_bytes_has_an_end<E: Engine>() {
@@ -391,6 +409,7 @@ suite! {
     the_changes_of_a_batch_apply_in_order
     spaces_do_not_mix
     a_scan_is_in_order_of_bytes_and_keeps_to_its_prefix
+    a_range_is_read_from_either_end_within_its_limits
     a_prefix_of_highest_bytes_has_an_end
     a_prefix_is_occupied_if_a_key_of_its_space_starts_with_it
     pages_end_at_their_bytes_and_say_whether_anything_is_left

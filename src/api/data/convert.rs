@@ -11,6 +11,7 @@ use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::context::Context;
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling};
+use crate::protocol::record::VersionVector;
 use crate::types::{ClusterId, Key};
 
 /// Enough for a dot as text.
@@ -72,7 +73,7 @@ pub(super) fn put(
     else {
         return Err(fields.into_status());
     };
-    let context = context(parts.context, cluster()?, &key)?.map(|context| context.seen);
+    let context = context(parts.context, cluster()?, &key)?;
     Ok(Op {
         key,
         consistency,
@@ -81,12 +82,15 @@ pub(super) fn put(
     })
 }
 
-fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<Context>, Status> {
+fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<VersionVector>, Status> {
     if bytes.is_empty() {
         return Ok(None);
     }
+    if bytes == proto::EMPTY_CONTEXT {
+        return Ok(Some(VersionVector::default()));
+    }
     let refused = |error| error::failed(&Failure::before(Reason::Context(error)), &Action::Get);
-    Context::decode(bytes, cluster, key).map(Some).map_err(refused)
+    Context::decode(bytes, cluster, key).map(|context| Some(context.seen)).map_err(refused)
 }
 
 /// What a client is shown of a read: the last writer's value, and the others if it wants them.

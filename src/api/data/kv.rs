@@ -74,12 +74,25 @@ macro_rules! leveled {
 }
 
 leveled!(GetRequest, SetRequest, DeleteRequest, BatchGetRequest, BatchSetRequest);
+leveled!(
+    GetItemRequest,
+    SetItemRequest,
+    DeleteItemRequest,
+    BatchGetItemsRequest,
+    BatchSetItemsRequest
+);
 
-impl Leveled for proto::ScanRequest {
-    fn level(&self) -> (i32, bool) {
-        (self.consistency, false)
-    }
+macro_rules! never_strict {
+    ($($request:ident),+) => {$(
+        impl Leveled for proto::$request {
+            fn level(&self) -> (i32, bool) {
+                (self.consistency, false)
+            }
+        }
+    )+};
 }
+
+never_strict!(ScanRequest, QueryRequest, DeleteRangeRequest);
 
 impl PutParts {
     fn places(&self) -> usize {
@@ -105,7 +118,7 @@ impl<B: NodeApi> KvService<B> {
         Self { backend, settings, requests, scans, sampling }
     }
 
-    fn cluster(&self) -> Result<(ClusterId, u16), Status> {
+    pub(super) fn cluster(&self) -> Result<(ClusterId, u16), Status> {
         let not_founded = || error::failed(&Failure::before(Reason::NotFounded), &Action::Get);
         self.backend.cluster().ok_or_else(not_founded)
     }
@@ -123,7 +136,7 @@ impl<B: NodeApi> KvService<B> {
         (Call { metadata, grant, timeout, traced, unchecked: None }, message)
     }
 
-    async fn read(
+    pub(super) async fn read(
         &self,
         call: &mut Call,
         message: proto::GetRequest,
@@ -138,7 +151,7 @@ impl<B: NodeApi> KvService<B> {
         shown(outcome, cluster, &asked, message.all_siblings)
     }
 
-    async fn write(
+    pub(super) async fn write(
         &self,
         call: &mut Call,
         parts: PutParts,
@@ -160,7 +173,7 @@ impl<B: NodeApi> KvService<B> {
         Ok((context, Some(receipt)))
     }
 
-    async fn read_many(
+    pub(super) async fn read_many(
         &self,
         call: &mut Call,
         message: proto::BatchGetRequest,
@@ -182,7 +195,7 @@ impl<B: NodeApi> KvService<B> {
         Ok(proto::BatchGetResponse { results })
     }
 
-    async fn write_many(
+    pub(super) async fn write_many(
         &self,
         call: &mut Call,
         message: proto::BatchSetRequest,

@@ -16,9 +16,10 @@ use crate::api::node::Readiness;
 use crate::metrics::Limit;
 
 /// The services that can be asked about; the empty name is the node as a whole.
-const SERVICES: [&str; 6] = [
+const SERVICES: [&str; 7] = [
     "",
     "coterie.v1.Kv",
+    "coterie.v1.Groups",
     "coterie.v1.Registers",
     "coterie.v1.Admin",
     "coterie.v1.Cluster",

@@ -21,10 +21,11 @@ use crate::api::node::DataPath;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery, bound_of};
+use crate::protocol::register::RegisterKey;
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery, bound_of, just_before};
 use crate::protocol::step::MergedPage;
 use crate::protocol::window::Window;
-use crate::types::{KEY_BYTES_MAX, Key, Partition};
+use crate::types::{Key, Partition};
 
 /// Fetches that are due at a time. It bounds the pages that a scan holds outside the node's pool.
 const AHEAD: usize = 8;
@@ -112,6 +113,14 @@ struct Fetch {
     task: AbortOnDropHandle<Fetched>,
 }
 
+impl Selection {
+    /// Registers with the same hash tag share a partition.
+    fn only_partition(&self) -> Option<Partition> {
+        let name = self.prefix.get(1..).filter(|_| self.registers)?;
+        RegisterKey::only_partition(name, self.partitions).map(Partition::ordinary)
+    }
+}
+
 impl Position {
     pub(crate) fn start_of(partition: Partition) -> Self {
         Self { partition, after: Bytes::new() }
@@ -121,7 +130,10 @@ impl Position {
 impl<B: DataPath> Pager<B> {
     pub(crate) fn new(backend: B, selection: Selection, position: Position) -> Self {
         let (end, ahead) = (Partition(selection.partitions), VecDeque::new());
-        let plan = Plan::new(position.partition.0..end.0, !selection.prefix.is_empty());
+        let plan = match selection.only_partition() {
+            Some(only) => Plan::only(only, position.partition.0..end.0),
+            None => Plan::new(position.partition.0..end.0, !selection.prefix.is_empty()),
+        };
         let (current, window, peak_bytes) = (Fetched::default(), Window::default(), PAGE_BYTES / 2);
         Self { backend, selection, plan, position, current, ahead, window, peak_bytes, end }
     }
@@ -282,16 +294,6 @@ async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration)
         expired::remove(&backend, &mut page.entries, now, patience).await;
     }
     Ok((page, is_complete))
-}
-
-/// A position before every key with `prefix`, and after nearly all smaller keys.
-fn just_before(prefix: &[u8]) -> Bytes {
-    let mut position = prefix.to_vec();
-    if let Some(smaller) = position.pop().and_then(|last| last.checked_sub(1)) {
-        position.push(smaller);
-        position.resize((position.len() + 8).min(KEY_BYTES_MAX), 0xff);
-    }
-    position.into()
 }
 
 /// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or

@@ -19,6 +19,8 @@ const WINDOW: u16 = 1024;
 pub(super) struct Plan {
     rest: Range<u16>,
     has_prefix: bool,
+    /// Whether all but the first are known to be empty.
+    is_single: bool,
     /// Stays at [`EMPTY_IN_A_ROW`] once it gets there.
     empty_in_a_row: u8,
     /// The end of the last window, and the empty partitions in it.
@@ -29,7 +31,13 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(partitions: Range<u16>, has_prefix: bool) -> Self {
         let (rest, empty) = (partitions, BTreeSet::new());
-        Self { rest, has_prefix, empty_in_a_row: 0, probed_until: 0, empty }
+        Self { rest, has_prefix, is_single: false, empty_in_a_row: 0, probed_until: 0, empty }
+    }
+
+    /// A scan that needs only one of the partitions.
+    pub(super) fn only(partition: Partition, partitions: Range<u16>) -> Self {
+        let first = if partitions.contains(&partition.0) { partition.0 } else { partitions.end };
+        Self { is_single: true, ..Self::new(first..partitions.end, false) }
     }
 
     /// The first partition that has been neither requested nor skipped.
@@ -41,6 +49,9 @@ impl Plan {
     pub(super) fn next_read(&mut self) -> Option<Partition> {
         while self.due_probe().is_none() {
             let partition = Partition(self.rest.next()?);
+            if self.is_single {
+                self.rest.start = self.rest.end;
+            }
             if !self.empty.contains(&partition) {
                 return Some(partition);
             }
@@ -97,6 +108,15 @@ mod tests {
         let occupied = [1, 1029, 1030, 4095];
         let read = vec![0, 1, 2, 3, 4, 5, 1029, 1030, 4095];
         assert_eq!(walk(true, |it| occupied.contains(&it)), (read, 4));
+    }
+
+    #[test]
+    fn a_known_partition_is_the_only_one_read_unless_the_scan_has_passed_it() {
+        for (start, expected) in [(0, Some(Partition(7))), (7, Some(Partition(7))), (8, None)] {
+            let mut plan = Plan::only(Partition(7), start..4096);
+            assert_eq!([plan.next_read(), plan.next_read()], [expected, None]);
+            assert_eq!(plan.position(), Partition(4096));
+        }
     }
 
     #[test]

@@ -12,12 +12,12 @@ const FORMAT: u8 = 2;
 /// Where a walk goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PageToken {
-    pub(super) cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     /// The hash of the walk's prefix.
-    pub(super) prefix: u64,
+    pub(crate) prefix: u64,
     pub(crate) partition: Partition,
     /// Go on behind this key; empty: from the partition's start.
-    pub(super) after: Bytes,
+    pub(crate) after: Bytes,
 }
 
 /// Why a token is refused.

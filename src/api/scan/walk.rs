@@ -64,12 +64,12 @@ pub(crate) struct Walk {
 
 /// What is shown of each key, beside its name.
 #[derive(Clone, Copy)]
-struct Show {
-    scope: Scope,
-    values: bool,
-    all_siblings: bool,
+pub(crate) struct Show {
+    pub(crate) scope: Scope,
+    pub(crate) values: bool,
+    pub(crate) all_siblings: bool,
     /// For contexts: the cluster that they are of.
-    contexts: Option<ClusterId>,
+    pub(crate) contexts: Option<ClusterId>,
 }
 
 /// The message that is being put together.
@@ -266,7 +266,7 @@ impl Walk {
 
 impl Show {
     /// None if the key is absent to readers.
-    fn entry(self, key: &Key, record: &Record, now: Wall) -> Option<proto::ScanEntry> {
+    pub(crate) fn entry(self, key: &Key, record: &Record, now: Wall) -> Option<proto::ScanEntry> {
         let visible = record.visible(now);
         let winner = visible.last()?;
         let value = |sibling: &Sibling| {

@@ -18,6 +18,8 @@ pub(in crate::api) struct Details {
     pub consistency: i32,
     pub strict: bool,
     pub batch_size: Option<usize>,
+    /// The items that a query returned.
+    items: Option<usize>,
     /// The fewest acknowledgements of a write or a failed read, and how many of them were hints.
     acks: Option<(usize, usize)>,
     /// Whether a read has succeeded. A read is answered as soon as it has its quorum.
@@ -25,6 +27,10 @@ pub(in crate::api) struct Details {
 }
 
 impl Details {
+    pub(in crate::api) fn note_items(&mut self, items: usize) {
+        (self.items, self.has_read) = (Some(items), true);
+    }
+
     pub(super) fn note(&mut self, outcome: &Outcome) {
         let acks = match outcome {
             Outcome::Read(_) => return self.has_read = true,
@@ -53,6 +59,7 @@ impl Details {
         let acks = self.acks.map(|(acks, _)| acks).or(required.filter(|_| self.has_read));
         let counts = [
             ("db.operation.batch.size", self.batch_size),
+            ("db.response.returned_rows", self.items),
             ("coterie.acks.required", required),
             ("coterie.acks.received", acks),
             ("coterie.acks.hinted", self.acks.map(|(_, hints)| hints).filter(|hints| *hints > 0)),

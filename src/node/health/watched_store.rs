@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::protocol::scan::RangeScan;
 use crate::store::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
 use crate::sync::lock;
 
@@ -100,6 +101,11 @@ impl Store for WatchedStore {
     ) -> Result<Page, StoreError> {
         let _running = self.begin();
         self.store.scan(space, prefix, after, bytes_max)
+    }
+
+    fn scan_range(&self, space: Space, scan: &RangeScan) -> Result<Page, StoreError> {
+        let _running = self.begin();
+        self.store.scan_range(space, scan)
     }
 
     fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {

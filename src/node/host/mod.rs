@@ -48,6 +48,7 @@ use crate::protocol::message::Packet;
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
+use crate::protocol::query::RangeQuery;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{
     Job, Program, Refusal, RegisterError, RegisterResult, Request, Time,
@@ -308,6 +309,16 @@ impl<C: HostedWorker> Host<C> {
             turn.input(WorkerInput::ScanPage { ticket, query, deadline });
         });
         answered.await.unwrap_or_else(|_| Err(cut_off(false)))
+    }
+
+    pub(super) async fn range(&self, query: RangeQuery, timeout_micros: u64) -> turn::RangeAttempt {
+        let (answer, answered) = oneshot::channel();
+        self.0.turn(self.index(query.partition), |turn| {
+            let deadline = turn.now.mono.after_micros(timeout_micros);
+            let ticket = turn.state.expect(Waiter::Range(answer));
+            turn.input(WorkerInput::RangePage { ticket, query: Box::new(query), deadline });
+        });
+        answered.await.unwrap_or_else(|_| Ok(Err(cut_off(false))))
     }
 
     /// Gives every worker a prefix probe, and returns the partitions that they find empty.

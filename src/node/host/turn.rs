@@ -42,6 +42,9 @@ pub(super) const NEVER: u64 = u64::MAX;
 /// The reply to a request, unless it exceeds its allowance.
 pub(in crate::node) type Attempt = Result<FullReply, Oversized>;
 
+/// The same for a page of a range.
+pub(in crate::node) type RangeAttempt = Result<Result<MergedPage, Failure>, Oversized>;
+
 /// The workers, and what their turns share.
 pub(super) struct Shared<C> {
     pub around: Surroundings,
@@ -180,6 +183,7 @@ pub(super) enum Waiter {
     Op(oneshot::Sender<Attempt>),
     /// A page, and whether R replicas contributed to it.
     Scan(oneshot::Sender<Result<(MergedPage, bool), Failure>>),
+    Range(oneshot::Sender<RangeAttempt>),
     Probe(oneshot::Sender<Vec<Partition>>),
     Register(oneshot::Sender<RegisterResult>),
 }
@@ -287,11 +291,18 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::IncompletePage(ticket, page) => {
                 self.reply_page(ticket, Ok((page, false)));
             }
-            WorkerEffect::Oversized(ticket, size) => self.reply(ticket, Err(size)),
+            WorkerEffect::Oversized(ticket, size) => match self.state.waiting.remove(&ticket) {
+                Some(Waiter::Op(answer)) => _ = answer.send(Err(size)),
+                Some(Waiter::Range(answer)) => _ = answer.send(Err(size)),
+                _ => {}
+            },
             WorkerEffect::Run(id, job) => self.wakeups.jobs.push((id, job)),
             WorkerEffect::Read { token, space, key } => self.read(token, space, key),
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 self.scan(token, move |store| store.scan(space, &prefix, &after, bytes_max));
+            }
+            WorkerEffect::ScanRange(token, scan) => {
+                self.scan(token, move |store| store.scan_range(Space::Records, &scan));
             }
             WorkerEffect::Seek { token, prefixes } => self.scan(token, move |store| {
                 store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
@@ -364,8 +375,10 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn reply_page(&mut self, ticket: Ticket, page: Result<(MergedPage, bool), Failure>) {
-        if let Some(Waiter::Scan(answer)) = self.state.waiting.remove(&ticket) {
-            let _ = answer.send(page);
+        match self.state.waiting.remove(&ticket) {
+            Some(Waiter::Scan(answer)) => _ = answer.send(page),
+            Some(Waiter::Range(answer)) => _ = answer.send(Ok(page.map(|(page, _)| page))),
+            _ => {}
         }
     }
 

@@ -18,11 +18,15 @@ use super::host::{Attempt, Host, overloaded};
 use crate::api::admission::caller::Caller;
 use crate::api::full_reply::FullReply;
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::op::{Action, Op, Outcome};
+use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
+use crate::protocol::query::RangeQuery;
+use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{
     Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request,
 };
-use crate::types::TraceContext;
+use crate::protocol::scan::RangeScan;
+use crate::protocol::step::MergedPage;
+use crate::types::{Partition, TraceContext};
 
 type Trace = Option<TraceContext>;
 
@@ -56,6 +60,30 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         let begun =
             self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
         join_all(self.finish_each(ops, begun, turn, trace)).await
+    }
+
+    /// Reads a page of a range, which is admitted like a Get. Its allowance bounds the page.
+    pub async fn range(
+        self,
+        partition: Partition,
+        scan: RangeScan,
+        consistency: Consistency,
+    ) -> Result<MergedPage, Failure> {
+        let attempt = |allowance: Allowance, left| {
+            let scan = RangeScan { bytes_max: scan.bytes_max.min(allowance.0), ..scan.clone() };
+            self.host.range(RangeQuery { partition, scan, consistency, allowance }, micros(left))
+        };
+        let turn = self.window.enter_reads(1);
+        let first = attempt(turn.allowance, self.left()).await;
+        drop(turn);
+        let page = match first {
+            Ok(page) => page,
+            Err(size) => Box::pin(self.window.retry(size, false, self.deadline, attempt))
+                .await
+                .unwrap_or_else(|_| Err(Failure::before(Reason::Overloaded))),
+        }?;
+        Caller::note_read(page.entries.iter().map(|(_, it)| it.encoded_len_max()).sum());
+        Ok(page)
     }
 
     /// Starts reads together, and returns their future replies in order.

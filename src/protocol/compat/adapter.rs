@@ -4,7 +4,7 @@ use super::message::DataMessage;
 use super::step::{Effect, Event, Input};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::message::{Disk, PeerMessage, RegisterMessage, Vote};
-use crate::protocol::op::Outcome;
+use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::register::{Refusal, RegisterError};
 use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::protocol::worker::{Sender, Worker, WorkerEffect, WorkerEvent, WorkerInput};
@@ -91,6 +91,10 @@ fn released_input(input: WorkerInput, refusals: &mut Vec<WorkerEffect>) -> Optio
             let message = DataMessage::of(message)?;
             Input::Message { from, placement, confirmed, trace, partition, message }
         }
+        WorkerInput::RangePage { ticket, .. } => {
+            refusals.push(WorkerEffect::ScanReply(ticket, Err(Failure::before(Reason::NotFounded))));
+            return None;
+        }
         WorkerInput::Register { ticket, .. } => {
             let error = RegisterError::NotStarted(Refusal::UpgradeRequired);
             refusals.push(WorkerEffect::RegisterReply(ticket, Err(error)));
@@ -144,9 +148,10 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
             Effect::ScanReply(ticket, Ok(page))
         }
         WorkerEffect::Event(event) => Effect::Event(released_event(event)),
-        // A released driver has no registers or allowances, and does not look for slow nodes.
+        // A released driver has no registers, queries or allowances, and does not look for slow nodes.
         WorkerEffect::RegisterReply(..)
         | WorkerEffect::Run(..)
+        | WorkerEffect::ScanRange(..)
         | WorkerEffect::Oversized(..)
         | WorkerEffect::Activity(_)
         | WorkerEffect::RegistersInUse

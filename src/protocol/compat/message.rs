@@ -130,7 +130,7 @@ impl DataMessage {
             // The leader walks the partition if it gets the leaves without a cursor.
             PeerMessage::Search(call, SearchAsk::Snapshot) => Self::Sync(call, SyncAsk::Leaves),
             PeerMessage::Search(..) | PeerMessage::SearchReply(..) | PeerMessage::GcBatch(_) |
-            PeerMessage::Offer(_) | PeerMessage::OfferReply(..) |
+            PeerMessage::Offer(_) | PeerMessage::OfferReply(..) | PeerMessage::Range(_) |
             PeerMessage::OpenSessions(_) | PeerMessage::Sessions(_) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |
             PeerMessage::Register(_) | PeerMessage::Heartbeat(_) | PeerMessage::Oversized(..) => return None,

@@ -49,6 +49,7 @@ pub(crate) use self::register::{
 };
 pub(crate) use self::relay::{GcBatch, GcEntry, GcRequest, GcStep, Hop};
 pub use self::round::{Reached, RoundMessage};
+pub(crate) use self::scan::RangeRequest;
 pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub(crate) use self::search::{Cursor, KeyList, SearchAnswer, SearchAsk};
 pub(crate) use self::sessions::{Lanes, OpenSessions, Sessions};

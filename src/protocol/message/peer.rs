@@ -3,6 +3,7 @@
 use super::heartbeat::Heartbeat;
 use super::register::RegisterMessage;
 use super::relay::GcBatch;
+use super::scan::RangeRequest;
 use super::sessions::{OpenSessions, Sessions};
 use super::{
     CallId, OpenSession, Pass, PassAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
@@ -60,6 +61,8 @@ pub enum PeerMessage {
     Scan(ScanRequest),
     /// Sent from feature level 2.
     FilteredScan(ScanRequest, ScanFilter),
+    /// Sent from feature level 5.
+    Range(Box<RangeRequest>),
     ScanReply(CallId, ScanAnswer),
     /// Sent from feature level 2.
     Probe(CallId, ProbeRequest),

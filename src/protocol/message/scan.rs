@@ -1,10 +1,12 @@
-//! The messages of prefix scans. They are sent from feature level 2.
+//! The messages of prefix scans, which are sent from feature level 2, and of queries.
 
 use bytes::Bytes;
 
+use super::CallId;
 use super::fields::{list, option};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::codec::{DecodeError, Reader, Write};
-use crate::protocol::scan::ScanFilter;
+use crate::protocol::scan::{Direction, RangeScan, ScanFilter};
 use crate::types::{KEY_BYTES_MAX, Partition};
 
 /// Asks a replica which partitions hold a record with a prefix.
@@ -25,6 +27,40 @@ pub struct ProbeAnswer {
     pub empty: Vec<Partition>,
     /// Partitions that may have such a record. Sorted.
     pub occupied: Vec<Partition>,
+}
+
+/// Asks a replica for a page of a range. It answers like a scan, in the order of the range's direction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeRequest {
+    pub(crate) call: CallId,
+    pub(crate) scan: RangeScan,
+    /// The replica declines a page with a larger record.
+    pub(crate) allowance: Allowance,
+}
+
+impl RangeRequest {
+    pub(super) const TAG: u8 = 54;
+
+    pub(super) fn encode(&self, out: &mut impl Write) {
+        let RangeScan { keys, direction, count_max, bytes_max } = &self.scan;
+        out.put_u8(Self::TAG);
+        out.put_u64_le(self.call.0);
+        out.bytes(&keys.start);
+        out.bytes(&keys.end);
+        out.bool(*direction == Direction::Backward);
+        [*count_max, *bytes_max, self.allowance.0].into_iter().for_each(|it| out.put_u32_le(it));
+    }
+
+    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (call, keys) = (CallId(r.u64()?), r.bytes()?..r.bytes()?);
+        // A bound can be a key with a zero byte appended.
+        if keys.is_empty() || keys.start.len().max(keys.end.len()) > KEY_BYTES_MAX + 1 {
+            return Err(DecodeError::Malformed("range"));
+        }
+        let direction = if r.bool()? { Direction::Backward } else { Direction::Forward };
+        let scan = RangeScan { keys, direction, count_max: r.u32()?, bytes_max: r.u32()? };
+        Ok(Self { call, scan, allowance: Allowance(r.u32()?) })
+    }
 }
 
 impl ProbeRequest {
@@ -82,6 +118,20 @@ fn decode_partitions(r: &mut Reader) -> Result<Vec<Partition>, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_range_request_comes_back_unless_its_range_is_empty() {
+        let trip = |start: &'static str, direction| {
+            let keys = Bytes::from(start)..Bytes::from("m");
+            let scan = RangeScan { keys, direction, count_max: 20, bytes_max: 4096 };
+            let (request, mut out) =
+                (RangeRequest { call: CallId(7), scan, allowance: Allowance(9) }, vec![]);
+            request.encode(&mut out);
+            RangeRequest::decode(&mut Reader::new(out.split_off(1).into())) == Ok(request)
+        };
+        assert!(trip("a", Direction::Forward) && trip("a", Direction::Backward));
+        assert!(!trip("m", Direction::Forward) && !trip("z", Direction::Backward));
+    }
 
     #[test]
     fn a_probe_with_a_repeated_partition_or_an_overlong_prefix_is_rejected() {

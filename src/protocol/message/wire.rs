@@ -11,8 +11,8 @@ use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::sessions::{OpenSessions, Sessions};
 use super::{
     CallId, Known, Offer, OfferAnswer, OpenSession, PartialRecord, PartialSibling, Pass,
-    PassAnswer, PeerMessage, ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer,
-    ScanRequest, SearchAnswer, SearchAsk, Session, WriteAnswer, WriteRequest, sync,
+    PassAnswer, PeerMessage, RangeRequest, ReadAnswer, ReadRequest, Refusal, RoundMessage,
+    ScanAnswer, ScanRequest, SearchAnswer, SearchAsk, Session, WriteAnswer, WriteRequest, sync,
 };
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
@@ -94,6 +94,7 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         }
         PeerMessage::GcBatch(batch) => batch.encode(out),
         PeerMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
+        PeerMessage::Range(request) => request.encode(out),
         PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
         PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
         PeerMessage::Heartbeat(message) => message.encode(out),
@@ -126,6 +127,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         13 => PeerMessage::Round(RoundMessage::decode(r)?),
         GcBatch::TAG => PeerMessage::GcBatch(GcBatch::decode(r)?),
         20 => PeerMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
+        RangeRequest::TAG => PeerMessage::Range(Box::new(RangeRequest::decode(r)?)),
         21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
         22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
         Heartbeat::TAG | Heartbeat::GOSSIP_TAG => {

@@ -26,12 +26,12 @@ impl RegisterKey {
 
     /// If the name has text between its first `{` and the next `}`, only that text is hashed.
     pub(crate) fn slot(name: &[u8]) -> u32 {
-        let tag = name.iter().position(|&byte| byte == b'{').and_then(|open| {
-            let rest = &name[open + 1..];
-            rest.iter().position(|&byte| byte == b'}').map(|close| &rest[..close])
-        });
-        u32::from(SLOT_HASH.checksum(tag.filter(|tag| !tag.is_empty()).unwrap_or(name)))
-            % Self::SLOTS
+        u32::from(SLOT_HASH.checksum(tag(name).unwrap_or(name))) % Self::SLOTS
+    }
+
+    /// The partition of every register whose name starts with `prefix`, if that holds a whole tag.
+    pub(crate) fn only_partition(prefix: &[u8], partitions: u16) -> Option<Partition> {
+        tag(prefix).map(|_| partition_of(prefix, partitions))
     }
 
     /// A register of database 0. `None` if the name is too long. It may be empty.
@@ -89,6 +89,11 @@ impl RegisterKey {
     }
 }
 
+fn tag(name: &[u8]) -> Option<&[u8]> {
+    let rest = &name[name.iter().position(|&byte| byte == b'{')? + 1..];
+    Some(&rest[..rest.iter().position(|&byte| byte == b'}')?]).filter(|tag| !tag.is_empty())
+}
+
 fn partition_of(name: &[u8], partitions: u16) -> Partition {
     let index = RegisterKey::slot(name) * u32::from(partitions) / RegisterKey::SLOTS;
     Partition(u16::try_from(index).expect("it is below `partitions`")).registers()
@@ -106,6 +111,13 @@ mod tests {
         assert_eq!(slot(b"a{{foo}}"), slot(b"{foo"));
         assert_ne!(slot(b"a{}{foo}"), 12_182);
         assert_eq!(RegisterKey::one_in_each(&(0..4096), 4096).len(), 4096);
+    }
+
+    #[test]
+    fn only_a_whole_tag_in_a_prefix_fixes_the_partition() {
+        let only = |prefix: &str| RegisterKey::only_partition(prefix.as_bytes(), 4096);
+        assert_eq!([only("{foo}"), only("a{foo}b{")], [Some(Partition(3045).registers()); 2]);
+        assert_eq!([only(""), only("foo"), only("a{foo"), only("{}{foo}")], [None; 4]);
     }
 
     #[test]

@@ -20,8 +20,9 @@ use crate::protocol::message::{CallId, PeerMessage, PlacementTag};
 use crate::protocol::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progress;
+use crate::protocol::query::RangeQuery;
 use crate::protocol::register::{Job, RegisterResult, Request};
-use crate::protocol::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
 };
@@ -70,6 +71,8 @@ pub enum WorkerInput {
     Register { ticket: Ticket, request: Request, deadline: Mono, trace: Option<TraceContext> },
     /// A request for a page of a partition, merged from R replicas.
     ScanPage { ticket: Ticket, query: ScanQuery, deadline: Mono },
+    /// The same for a page of a range. Below feature level 5, a backward one is refused.
+    RangePage { ticket: Ticket, query: Box<RangeQuery>, deadline: Mono },
     /// A scan asks which of this worker's partitions it can skip.
     PrefixProbe { ticket: Ticket, query: ProbeQuery, deadline: Mono },
 
@@ -122,11 +125,11 @@ pub enum WorkerEffect {
     UncheckedReply(Ticket, Receipt),
     /// Fail a write because of `replication.min_zones`.
     ZoneFailure(Ticket, ZoneShortage, Failure),
-    /// Refuse a [`WorkerInput::Client`] that exceeds its allowance.
+    /// Refuse a [`WorkerInput::Client`] or [`WorkerInput::RangePage`] that exceeds its allowance.
     Oversized(Ticket, Oversized),
     /// Answer [`WorkerInput::Register`].
     RegisterReply(Ticket, RegisterResult),
-    /// Answer [`WorkerInput::ScanPage`].
+    /// Answer [`WorkerInput::ScanPage`] or [`WorkerInput::RangePage`].
     ScanReply(Ticket, Result<MergedPage, Failure>),
     /// Answer a partial scan with a page that fewer than R replicas contributed to.
     IncompletePage(Ticket, MergedPage),
@@ -144,6 +147,8 @@ pub enum WorkerEffect {
     Read { token: Token, space: Space, key: Bytes },
     /// Read about `bytes_max` of the entries under a prefix. An empty `after` starts at the first.
     Scan { token: Token, space: Space, prefix: Bytes, after: Bytes, bytes_max: usize },
+    /// Read a page of a range of [`Space::Records`]. It is answered like [`WorkerEffect::Scan`].
+    ScanRange(Token, Box<RangeScan>),
     /// Find which of these non-empty prefixes may have a record. They are the keys of the answer's page.
     Seek { token: Token, prefixes: Vec<Bytes> },
     /// Make changes durable atomically, together with the worker's clock.

@@ -14,6 +14,7 @@ mod newcomers;
 mod partial_scans;
 mod passing;
 mod prefix_scans;
+mod ranges;
 mod recent;
 mod refusals;
 mod requests;
@@ -276,6 +277,18 @@ impl Cluster {
                 let page = page(&self.nodes[node].disk, space, &prefix, after, bytes_max);
                 let records = page.entries.iter().filter(|_| space == Space::Records);
                 self.nodes[node].record_bytes_read += records.map(|it| it.1.len()).sum::<usize>();
+                return self.answer_scan(node, token, page);
+            }
+            WorkerEffect::ScanRange(token, scan) => {
+                let all = page(
+                    &self.nodes[node].disk,
+                    Space::Records,
+                    &scan.prefix(),
+                    Bytes::new(),
+                    usize::MAX,
+                );
+                let page =
+                    scan.page_of(all.entries.into_iter().filter(|it| scan.keys.contains(&it.0)));
                 return self.answer_scan(node, token, page);
             }
             WorkerEffect::Seek { token, mut prefixes } => {

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::node::SimNode;
 use super::place::Place;
+use crate::item;
 use crate::protocol::message::{
     Body, PassAnswer, PeerMessage, ReadAnswer, ScanAnswer, SearchAnswer, SearchAsk, SyncAnswer,
     SyncAsk, SyncDifference, WriteAnswer, WriteRequest,
@@ -16,7 +17,8 @@ use crate::types::{Dot, Key, Partition};
 
 /// A key as text.
 pub(crate) fn key(key: &Key) -> String {
-    String::from_utf8_lossy(key.bytes()).into_owned()
+    let name = item::decode(key.bytes()).map(|it| [&it.group[..], b":", &it.sort].concat());
+    String::from_utf8_lossy(name.as_deref().unwrap_or(key.bytes())).into_owned()
 }
 
 /// A dot, short: the last digits of the actor are enough to tell actors of one run apart.
@@ -180,6 +182,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         PeerMessage::FilteredScan(scan, filter) => {
             format!("Scan {partition} {filter:?}, call {}", scan.call.0)
         }
+        PeerMessage::Range(it) => format!("Range {partition} {:?}, call {}", it.scan, it.call.0),
         PeerMessage::Probe(call, request) => format!("{request:?}, call {}", call.0),
         PeerMessage::ProbeReply(call, answer) => format!("{answer:?}, call {}", call.0),
         PeerMessage::ScanReply(call, ScanAnswer::Page { entries, .. }) => {

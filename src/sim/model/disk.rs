@@ -21,6 +21,7 @@ use rand::{Rng, RngExt};
 use super::clock::Time;
 use super::place::Place;
 use super::tally::{FaultCounts, FaultKind};
+use crate::protocol::scan::RangeScan;
 use crate::protocol::step::{Change, CommitId, Page, Space};
 use crate::types::{CommitNumber, Partition, Stamp};
 
@@ -392,6 +393,17 @@ impl Disk {
         bytes_max: usize,
     ) -> Page {
         let page = self.scan(space, prefix, after, bytes_max);
+        self.note_served(space, page)
+    }
+
+    /// The same for a range of records.
+    pub(crate) fn serve_range(&mut self, scan: &RangeScan) -> Page {
+        let entries = self.spaces[index(Space::Records)].range(scan.keys.clone());
+        let page = scan.page_of(entries.map(|(key, value)| (key.clone(), value.clone())));
+        self.note_served(Space::Records, page)
+    }
+
+    fn note_served(&mut self, space: Space, page: Page) -> Page {
         for (key, _) in &page.entries {
             if let Some(kind) = self.hurt.remove(&(space, key.clone())) {
                 self.took_effect.count(kind);

@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use super::clock::Time;
 use crate::protocol::op::{Failure, Op, ReadOutcome, Receipt};
+use crate::protocol::query::Query;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{RegisterResult, Request};
-use crate::protocol::scan::ScanFilter;
+use crate::protocol::scan::{Direction, ScanFilter};
 use crate::types::{Key, Partition};
 
 /// One thing that a client wants, with all its attempts.
@@ -59,9 +60,21 @@ pub(crate) struct ScanRecord {
     pub(crate) filter: ScanFilter,
     /// Whether it is a probe of all partitions of the worker that owns `partition`.
     pub(crate) is_probe: bool,
+    /// If set, it is the next page of this query, which decides what is read.
+    pub(crate) query: Option<QueryRecord>,
     pub(crate) consistency: Consistency,
     pub(crate) invoked: Time,
     pub(crate) answered: bool,
+}
+
+/// One response of a query in progress.
+#[derive(Clone, Debug)]
+pub(crate) struct QueryRecord {
+    pub(crate) query: Query,
+    pub(crate) direction: Direction,
+    pub(crate) limit: u32,
+    /// The live records so far.
+    pub(crate) found: u32,
 }
 
 /// One request for a register.

@@ -10,7 +10,8 @@
 //! | `s…` | strict reads and writes | C8 |
 //! | `p…` | written in sequence by one client: see [`super::sequential`] | C5 |
 //!
-//! In some worlds one more client scans the partitions of these keys: see `world/scans.rs`.
+//! In some worlds one more client scans the partitions of these keys, and queries them: see
+//! `world/scans.rs` and `world/queries.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
 
+use crate::item;
 use crate::protocol::op::{Action, Op, Put, ReadOutcome};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{FREED_BYTES_MIN, VersionVector};
@@ -427,7 +429,13 @@ impl Workload {
     }
 
     fn key(&mut self, name: String) -> Key {
-        let key = Key::new(name).unwrap_or_else(|_| unreachable!("a key is one letter and digits"));
+        // Half of the runs with a scanner keep each class of keys in a group.
+        let key = if self.scans_every.is_some_and(|every| every.is_multiple_of(2)) {
+            item::encode(&name.as_bytes()[..1], &name.as_bytes()[1..]).ok()
+        } else {
+            Key::new(name).ok()
+        };
+        let key = key.unwrap_or_else(|| unreachable!("a key is one letter and digits"));
         self.keys.insert(key.clone());
         key
     }

@@ -6,6 +6,7 @@ mod disks;
 mod dispatch;
 mod orders;
 mod process;
+mod queries;
 mod registers;
 mod remembered;
 mod reports;

@@ -307,6 +307,10 @@ impl World {
                 let page = self.nodes[at].disk.serve_page(space, &prefix, &after, bytes_max);
                 self.answer_scan(at, worker, token, page);
             }
+            WorkerEffect::ScanRange(token, scan) => {
+                let page = self.nodes[at].disk.serve_range(&scan);
+                self.answer_scan(at, worker, token, page);
+            }
             WorkerEffect::Seek { token, mut prefixes } => {
                 let disk = &self.nodes[at].disk;
                 prefixes.retain(|it| !disk.scan(Space::Records, it, b"", 0).entries.is_empty());

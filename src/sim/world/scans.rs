@@ -16,10 +16,13 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::state::World;
+use crate::item;
+use crate::protocol::allowance::Allowance;
 use crate::protocol::op::{Action, Failure, Put};
+use crate::protocol::query::RangeQuery;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
+use crate::protocol::scan::{ProbeQuery, RangeScan, ScanFilter, ScanQuery};
 use crate::protocol::step::{MergedPage, Ticket};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::model::clock::Time;
@@ -38,7 +41,8 @@ const TIMEOUT: Time = 1_000_000;
 const PAGE_BYTES: [u32; 3] = [1, 300, 1 << 20];
 
 impl World {
-    /// The client asks some node for the first page of a key's partition, or probes for its prefix.
+    /// The client asks some node for the first page of a key's partition, probes for its prefix, or
+    /// begins a query.
     pub(crate) fn scan_some(&mut self, key: &Key) {
         let consistency = match self.rng.random_range(0..4) {
             0 => Consistency::One,
@@ -56,10 +60,17 @@ impl World {
                 prefix,
                 omit_values_above: self.rng.random_ratio(1, 3).then_some(0),
             },
+            query: None,
             consistency,
             invoked: 0,
             answered: false,
         };
+        if item::decode(key.bytes()).is_some() && self.rng.random_ratio(1, 2)
+            || self.rng.random_ratio(1, 4)
+        {
+            let (query, filter) = (Some(self.draw_query(key)), ScanFilter::default());
+            return self.ask_page(ScanRecord { query, filter, is_probe: false, ..scan });
+        }
         self.ask_page(scan);
     }
 
@@ -71,8 +82,17 @@ impl World {
     }
 
     pub(crate) fn page_is_asked_for(&mut self, scan: usize) {
-        let ScanRecord { node, partition, after, bytes_max, filter, is_probe, consistency, .. } =
-            self.history.scans[scan].clone();
+        let ScanRecord {
+            node,
+            partition,
+            after,
+            bytes_max,
+            filter,
+            is_probe,
+            query,
+            consistency,
+            ..
+        } = self.history.scans[scan].clone();
         if self.nodes[node].process.is_none() {
             // Connection refused: this walk ends here.
             return;
@@ -85,6 +105,13 @@ impl World {
             let query = ProbeQuery { partitions, prefix, consistency };
             self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
             WorkerInput::PrefixProbe { ticket, query, deadline }
+        } else if let Some(scan) = query.as_ref().and_then(|run| run.query.next_page()) {
+            // A node shortens the page to the request's allowance in the same way.
+            let scan = RangeScan { bytes_max: scan.bytes_max.min(bytes_max), ..scan.clone() };
+            let query =
+                RangeQuery { partition, scan, consistency, allowance: Allowance::UNLIMITED };
+            self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
+            WorkerInput::RangePage { ticket, query: Box::new(query), deadline }
         } else {
             let query =
                 ScanQuery { partition, after, bytes_max, consistency, partial: false, filter };
@@ -109,7 +136,16 @@ impl World {
         };
         self.trace.say(self.time, Some(node), line);
         let Ok(page) = page else { return };
-        for what in self.faults_of(&scan, &page) {
+        if let Some(run) = scan.query.clone() {
+            if let query @ Some(_) = self.advance_query(&scan, run, page) {
+                self.ask_page(ScanRecord { query, ..scan });
+            }
+            return;
+        }
+        let inside = |key: &Key| {
+            *key.bytes() > scan.after && page.next.as_ref().is_none_or(|next| key <= next)
+        };
+        for what in self.faults_within(&scan, &page, inside) {
             self.observer.violate(Check::S, self.time, what);
         }
         if let Some(next) = page.next {
@@ -143,11 +179,14 @@ impl World {
         Some(asked.clone())
     }
 
-    fn faults_of(&self, scan: &ScanRecord, page: &MergedPage) -> Vec<String> {
+    /// What is wrong with a page that covers the keys `inside`.
+    pub(super) fn faults_within(
+        &self,
+        scan: &ScanRecord,
+        page: &MergedPage,
+        inside: impl Fn(&Key) -> bool,
+    ) -> Vec<String> {
         let mut found = Vec::new();
-        let inside = |key: &Key| {
-            *key.bytes() > scan.after && page.next.as_ref().is_none_or(|next| key <= next)
-        };
         let in_order = page.entries.is_sorted_by(|a, b| a.0 < b.0);
         let in_place = |key: &Key| key.partition(self.config.partitions) == scan.partition;
         if !in_order || !page.entries.iter().all(|(key, _)| inside(key) && in_place(key)) {

@@ -408,6 +408,7 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::Scan(_)
         | PeerMessage::ScanReply(..)
         | PeerMessage::FilteredScan(..)
+        | PeerMessage::Range(_)
         | PeerMessage::Probe(..)
         | PeerMessage::ProbeReply(..)
         | PeerMessage::Sync(..)

@@ -16,7 +16,10 @@ use crate::protocol::record::{Record, Sibling};
 use crate::protocol::worker::continuation::{OpId, RecordId, Task};
 use crate::protocol::worker::services::{Context, Env, Route};
 use crate::protocol::zones::MinZones;
-use crate::types::{Mono, NodeId, RoundNumber, TraceContext};
+use crate::types::{Key, Mono, NodeId, RoundNumber, TraceContext};
+
+/// How long a read for repair waits for the replicas.
+const REPAIR_MS: u64 = 1_000;
 
 /// A get request in progress.
 #[derive(Debug)]
@@ -63,6 +66,28 @@ impl GetRequest {
             local_due,
             has_lost_answer: false,
             write_back: None,
+        }
+    }
+
+    /// Asks every connected replica, and replies to nobody. The caller follows as after [`Self::start`].
+    pub fn for_repair(op: OpId, route: Arc<Route>, key: Key, cx: &mut Context) -> Self {
+        let replicas = route.slots.len();
+        let mut read = QuorumRead::new(op, route, key, replicas, false, None, cx);
+        read.skip_hints();
+        read.skip_away(cx);
+        while read.ask_next(cx) {}
+        let deadline = cx.env.now.mono.after_millis(REPAIR_MS);
+        let timer = RequestTimer::start(op, u64::MAX, deadline, &mut cx.env);
+        let (origin, write_back) = (None, None);
+        Self {
+            op,
+            origin,
+            timer,
+            strict: false,
+            read,
+            local_due: deadline,
+            has_lost_answer: false,
+            write_back,
         }
     }
 

@@ -15,6 +15,7 @@ mod get;
 mod majority_check;
 mod offer;
 mod origin;
+mod page_merge;
 mod plan;
 mod probe;
 mod put;

@@ -15,18 +15,24 @@ use super::replication::Replication;
 use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
+use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
     OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer,
 };
 use crate::protocol::op::{Failure, Op, Reason};
+use crate::protocol::query::RangeQuery;
 use crate::protocol::record::Record;
-use crate::protocol::scan::ScanQuery;
+use crate::protocol::scan::{Direction, ScanQuery};
 use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Signal, Waiter};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Route, Seeded};
 use crate::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
+
+/// Queries repair only while a worker has fewer requests than this, so they add nothing to an overload.
+const REPAIR_BELOW_IN_FLIGHT: usize = 128;
 
 /// Coordinates gets, puts and scans. An event for a request that has ended is ignored.
 #[derive(Debug)]
@@ -133,6 +139,7 @@ impl Coordinator {
         &mut self,
         ticket: Ticket,
         query: ScanQuery,
+        range: Option<RangeQuery>,
         deadline: Mono,
         forwarded: usize,
         cx: &mut Context,
@@ -140,7 +147,8 @@ impl Coordinator {
         let reason = match (cx.env.route(query.partition), self.refusal(forwarded, &cx.env)) {
             (Some(route), None) => {
                 let op = self.next_op();
-                let mut scan = Box::new(PageScan::new(op, ticket, route, query, deadline, cx));
+                let mut scan =
+                    Box::new(PageScan::new(op, ticket, route, query, range, deadline, cx));
                 let status = scan.advance(cx);
                 return self.insert(op, Request::Scan(scan), status, cx);
             }
@@ -148,6 +156,36 @@ impl Coordinator {
             (None, _) => Reason::NotFounded,
         };
         cx.env.emit(WorkerEffect::ScanReply(ticket, Err(Failure::before(reason))));
+    }
+
+    /// Starts the page of a query. Below feature level 5 it is a scan, which only goes forward.
+    pub fn scan_range(
+        &mut self,
+        ticket: Ticket,
+        query: RangeQuery,
+        deadline: Mono,
+        forwarded: usize,
+        cx: &mut Context,
+    ) {
+        let has_ranges = cx.env.has_level(FeatureLevel::SCALE);
+        if !has_ranges && query.scan.direction == Direction::Backward {
+            let refusal = Failure::before(Reason::NotFounded);
+            return cx.env.emit(WorkerEffect::ScanReply(ticket, Err(refusal)));
+        }
+        self.scan(ticket, query.as_scan(), has_ranges.then_some(query), deadline, forwarded, cx);
+    }
+
+    /// Reads keys on which a query's replicas differed from all replicas, which then repairs them.
+    fn repair_keys(&mut self, (partition, keys): (Partition, Vec<Key>), cx: &mut Context) {
+        for key in keys {
+            let is_due =
+                self.in_flight() < REPAIR_BELOW_IN_FLIGHT && !self.putting.contains_key(&key);
+            let Some(route) = cx.env.route(partition).filter(|_| is_due) else { continue };
+            let op = self.next_op();
+            let mut get = Box::new(GetRequest::for_repair(op, route, key, cx));
+            let status = get.check_quorum(cx);
+            self.insert(op, Request::Get(get), status, cx);
+        }
     }
 
     pub fn on_timer(&mut self, op: OpId, cx: &mut Context) {
@@ -325,8 +363,8 @@ impl Coordinator {
         self.update_scan(op, cx, |scan, cx| scan.on_reply(from, answer, cx));
     }
 
-    pub fn on_scan_oversized(&mut self, op: OpId, cx: &mut Context) {
-        self.update_scan(op, cx, |scan, _| scan.on_oversized());
+    pub fn on_scan_oversized(&mut self, op: OpId, size: Oversized, cx: &mut Context) {
+        self.update_scan(op, cx, |scan, _| scan.on_oversized(size));
     }
 
     pub fn on_scan_late(&mut self, op: OpId, node: NodeId, cx: &mut Context) {
@@ -588,7 +626,8 @@ impl Coordinator {
                     cx.env.signal(Signal::WriteDeclined);
                 }
             }
-            Some(Request::Scan(_)) | None => {}
+            Some(Request::Scan(scan)) => self.repair_keys(scan.into_stale(), cx),
+            None => {}
         }
     }
 }

@@ -1,21 +1,23 @@
 //! A scan request: one page of a partition from each of R replicas, merged by key.
 //!
-//! The merged page ends where the shortest unfinished page ends, so every key in it reflects R
-//! replicas. Copies are compared in their stored form, and only one of equal copies is decoded. A
-//! replica with a corrupt copy does not count, and another is asked.
+//! A replica with a corrupt copy does not count, and another is asked. The page of a query is a range,
+//! in either direction.
 //!
 //! A *partial* scan asks only reachable replicas, and settles for fewer than R. Before it does, it adds
 //! what is readable of a local copy that could not count, because that may be the last one.
 
 use std::sync::Arc;
 
+use super::page_merge::{Corrupt, ReplicaPage, common_end, is_well_formed, merge_pages};
 use super::timing::{RequestTimer, Status};
+use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{PeerMessage, ScanAnswer, ScanRequest};
+use crate::protocol::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::scan::{ScanFilter, ScanQuery, bound_of, exceeds};
+use crate::protocol::query::RangeQuery;
+use crate::protocol::record::Record;
+use crate::protocol::scan::{Direction, ScanFilter, ScanQuery, bound_of, oversized};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
 use crate::protocol::worker::interface::WorkerEffect;
@@ -24,6 +26,8 @@ use crate::types::{Key, Mono, NodeId, Partition, RoundNumber};
 
 /// Names a malformed page in the warning about its sender.
 const SCAN_PAGE: &str = "a page of a scan";
+/// The keys that one page of a range repairs. Each costs a Get.
+const REPAIRS_MAX: usize = 32;
 
 /// A scan of one page in progress.
 #[derive(Debug)]
@@ -31,6 +35,10 @@ pub struct PageScan {
     op: OpId,
     ticket: Ticket,
     query: ScanQuery,
+    /// If set, replicas are asked for this instead of what `query` selects.
+    range: Option<RangeQuery>,
+    /// The keys of the range's merged page on which the replicas differ.
+    stale: Vec<Key>,
     route: Arc<Route>,
     timer: RequestTimer,
     needed: usize,
@@ -45,23 +53,8 @@ pub struct PageScan {
     pages: Vec<ReplicaPage>,
     /// Whether the local copy has been asked although it does not count toward R.
     is_last_resort: bool,
-    /// Whether a replica has declined a bounded page. Asking another could hide the record that is too large.
-    is_declined: bool,
-}
-
-#[derive(Debug)]
-struct ReplicaPage {
-    /// Sorted by key, without duplicates.
-    entries: Vec<(Key, Sealed)>,
-    done: bool,
-    from: NodeId,
-}
-
-/// A copy that cannot be decoded.
-#[derive(Debug, PartialEq, Eq)]
-struct Corrupt {
-    page: usize,
-    key: Key,
+    /// Set once a replica has declined a bounded page. Asking another could hide the record that is too large.
+    declined: Option<Oversized>,
 }
 
 impl PageScan {
@@ -71,6 +64,7 @@ impl PageScan {
         ticket: Ticket,
         route: Arc<Route>,
         mut query: ScanQuery,
+        range: Option<RangeQuery>,
         deadline: Mono,
         cx: &mut Context,
     ) -> Self {
@@ -91,13 +85,15 @@ impl PageScan {
             needed: query.consistency.of(replicas),
             round: cx.gc.own_round(route.partition),
             query,
+            range,
+            stale: vec![],
             route,
             candidates,
             outstanding: vec![],
             late: vec![],
             pages: vec![],
             is_last_resort: false,
-            is_declined: false,
+            declined: None,
         }
     }
 
@@ -119,11 +115,11 @@ impl PageScan {
 
     /// Asks as many replicas as are needed. Replies once enough have answered, or none is left.
     pub fn advance(&mut self, cx: &mut Context) -> Status {
-        if self.is_declined {
-            return self.fail(&mut cx.env);
+        if let Some(size) = self.declined {
+            return self.decline(size, &mut cx.env);
         }
         while self.pages.len() >= self.needed && !self.is_last_resort {
-            match self.merge() {
+            match self.merge(&cx.env) {
                 Ok(page) if self.query.partial => return self.reply(Ok(page), &mut cx.env),
                 Ok(page) => return self.reply(check_expiry(page, &cx.env), &mut cx.env),
                 Err(corrupt) => self.discard(corrupt, cx),
@@ -143,8 +139,9 @@ impl PageScan {
         let from = self.route.view.me;
         self.stop_awaiting(from);
         let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
-        if exceeds(&entries, bound_of(self.query.bytes_max)) {
-            return self.on_oversized();
+        let allowance = self.range.as_ref().map(|range| range.allowance.0);
+        if let Some(size) = oversized(&entries, allowance.or(bound_of(self.query.bytes_max))) {
+            return self.on_oversized(size);
         }
         let partition = self.route.partition;
         if self.is_last_resort {
@@ -170,7 +167,9 @@ impl PageScan {
         self.stop_awaiting(from);
         match answer {
             ScanAnswer::Page { round, .. } if cx.is_below_drained(self.route.partition, round) => {}
-            ScanAnswer::Page { entries, done, round } if is_well_formed(&entries, done) => {
+            ScanAnswer::Page { entries, done, round }
+                if is_well_formed(&entries, done, self.direction()) =>
+            {
                 self.lower_round(round);
                 self.pages.push(ReplicaPage { entries, done, from });
             }
@@ -179,8 +178,13 @@ impl PageScan {
         }
     }
 
-    pub fn on_oversized(&mut self) {
-        self.is_declined = true;
+    pub fn on_oversized(&mut self, size: Oversized) {
+        self.declined = Some(size);
+    }
+
+    /// The keys to repair, once it has replied.
+    pub fn into_stale(self) -> (Partition, Vec<Key>) {
+        (self.route.partition, self.stale)
     }
 
     pub fn on_late(&mut self, node: NodeId) {
@@ -208,7 +212,7 @@ impl PageScan {
     /// The deadline has passed, or nobody is left to ask.
     fn give_up(&mut self, cx: &mut Context) -> Status {
         while self.query.partial && !self.pages.is_empty() {
-            match self.merge() {
+            match self.merge(&cx.env) {
                 Ok(page) => {
                     self.timer.cancel(&mut cx.env);
                     cx.env.emit(WorkerEffect::IncompletePage(self.ticket, page));
@@ -220,8 +224,25 @@ impl PageScan {
         self.fail(&mut cx.env)
     }
 
-    fn merge(&self) -> Result<MergedPage, Corrupt> {
-        let mut page = merge_pages(self.route.partition, &self.pages)?;
+    fn direction(&self) -> Direction {
+        self.range.as_ref().map_or(Direction::Forward, |range| range.scan.direction)
+    }
+
+    fn merge(&mut self, env: &Env) -> Result<MergedPage, Corrupt> {
+        let (direction, is_range) = (self.direction(), self.range.is_some());
+        let (defect, opposite) = match direction {
+            Direction::Forward => (SeededDefect::ShortReadForward, Direction::Backward),
+            Direction::Backward => (SeededDefect::ShortReadBackward, Direction::Forward),
+        };
+        let end =
+            common_end(&self.pages, if is_range && env.has(defect) { opposite } else { direction });
+        self.stale.clear();
+        let note = |key: &Key| {
+            if is_range && self.stale.len() < REPAIRS_MAX {
+                self.stale.push(key.clone());
+            }
+        };
+        let mut page = merge_pages(self.route.partition, &self.pages, direction, end, note)?;
         if self.query.filter.omit_values_above.is_some() {
             for (_, record) in &mut page.entries {
                 record.resolve_stand_ins();
@@ -244,6 +265,16 @@ impl PageScan {
         self.candidates.push(me);
         self.ask_next(cx);
         true
+    }
+
+    /// A query is repeated once there is room for its page. A scan reads the page again when it is due.
+    fn decline(&self, size: Oversized, env: &mut Env) -> Status {
+        if self.range.is_none() {
+            return self.fail(env);
+        }
+        self.timer.cancel(env);
+        env.emit(WorkerEffect::Oversized(self.ticket, size));
+        Status::Done
     }
 
     fn fail(&self, env: &mut Env) -> Status {
@@ -269,6 +300,9 @@ impl PageScan {
             let due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
             self.timer.reset(due, &mut cx.env);
             let reading = Reading::LocalScan { op };
+            if let Some(range) = &self.range {
+                return cx.store.scan_range(partition, &range.scan, reading, &mut cx.env);
+            }
             cx.store.scan_prefix(
                 partition,
                 &filter.prefix,
@@ -280,7 +314,9 @@ impl PageScan {
         } else {
             let message = |call| {
                 let request = ScanRequest { call, after, bytes_max };
-                if filter == ScanFilter::default() {
+                if let Some(RangeQuery { scan, allowance, .. }) = self.range.clone() {
+                    PeerMessage::Range(Box::new(RangeRequest { call, scan, allowance }))
+                } else if filter == ScanFilter::default() {
                     PeerMessage::Scan(request)
                 } else {
                     PeerMessage::FilteredScan(request, filter)
@@ -316,132 +352,4 @@ fn check_expiry(page: MergedPage, env: &Env) -> Result<MergedPage, Failure> {
     let clock = env.expiry_clock();
     let in_doubt = page.entries.iter().any(|(_, record)| clock.cannot_judge(env.now, record));
     if in_doubt { Err(Failure::before(Reason::NotConfirmed)) } else { Ok(page) }
-}
-
-/// Whether a peer's page is sorted, and is not empty unless it is the last.
-fn is_well_formed(entries: &[(Key, Sealed)], done: bool) -> bool {
-    entries.is_sorted_by(|a, b| a.0 < b.0) && (done || !entries.is_empty())
-}
-
-/// Merges the pages up to the last key that all of them cover.
-fn merge_pages(partition: Partition, pages: &[ReplicaPage]) -> Result<MergedPage, Corrupt> {
-    let unfinished = pages.iter().filter(|page| !page.done);
-    let end = unfinished.filter_map(|page| page.entries.last()).map(|last| &last.0).min();
-    let longest = pages.iter().map(|page| page.entries.len()).max().unwrap_or(0);
-    let mut merged = Vec::with_capacity(longest);
-    let mut rest: Vec<&[(Key, Sealed)]> = pages.iter().map(|page| &page.entries[..]).collect();
-    while let Some(key) = rest.iter().filter_map(|rest| rest.first()).map(|first| &first.0).min() {
-        if end.is_some_and(|end| key > end) {
-            break;
-        }
-        merged.push((key.clone(), merge_copies(partition, key, &mut rest)?));
-    }
-    Ok(MergedPage { entries: merged, next: end.cloned() })
-}
-
-/// Takes the copies of `key` from the fronts of `rest`, and merges them.
-fn merge_copies<'a>(
-    partition: Partition,
-    key: &Key,
-    rest: &mut [&'a [(Key, Sealed)]],
-) -> Result<Record, Corrupt> {
-    let mut merged: Option<(Record, &'a Sealed)> = None;
-    for (page, rest) in rest.iter_mut().enumerate() {
-        let Some(((_, copy), tail)) = rest.split_first().filter(|(first, _)| first.0 == *key)
-        else {
-            continue;
-        };
-        *rest = tail;
-        let open = || copy.open(partition, key).map_err(|_| Corrupt { page, key: key.clone() });
-        merged = Some(match merged {
-            None => (open()?, copy),
-            Some((record, first)) if first == copy => (record, first),
-            Some((record, first)) => (record.merge(&open()?), first),
-        });
-    }
-    Ok(merged.map(|(record, _)| record).unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::protocol::record::{Content, Sibling, VersionVector};
-    use crate::types::{Actor, Dot, Stamp};
-
-    const PARTITION: Partition = Partition(3);
-
-    fn key(text: &'static str) -> Key {
-        Key::new(text).unwrap()
-    }
-
-    fn record(actor: u64, stamp: u64) -> Record {
-        let sibling = Sibling {
-            dot: Dot::new(Actor(actor), Stamp(stamp)),
-            content: Content::Value(Bytes::new()),
-            expiry: None,
-            request: None,
-        };
-        Record::default().write(&VersionVector::default(), sibling)
-    }
-
-    fn part(keys: &[&'static str], done: bool) -> ReplicaPage {
-        let seal = |text| {
-            let key = key(text);
-            let sealed = record(1, 7).seal(PARTITION, &key);
-            (key, sealed)
-        };
-        ReplicaPage { entries: keys.iter().map(|text| seal(text)).collect(), done, from: NodeId(1) }
-    }
-
-    fn merged(parts: &[ReplicaPage]) -> MergedPage {
-        merge_pages(PARTITION, parts).unwrap()
-    }
-
-    #[test]
-    fn a_merged_page_ends_with_the_shortest_unfinished_page() {
-        let page = merged(&[part(&["a", "c"], false), part(&["a", "b", "d"], true)]);
-        let keys: Vec<&[u8]> = page.entries.iter().map(|entry| &entry.0.bytes()[..]).collect();
-        assert_eq!(keys, [b"a", b"b", b"c"]);
-        assert_eq!(page.next, Some(key("c")));
-    }
-
-    #[test]
-    fn the_last_page_has_no_next() {
-        let page = merged(&[part(&["a"], true), part(&[], true)]);
-        assert_eq!((page.entries.len(), page.next), (1, None));
-    }
-
-    #[test]
-    fn copies_that_differ_are_merged_and_equal_ones_are_unchanged() {
-        let mut other = part(&["a", "b"], true);
-        other.entries[1].1 = record(2, 9).seal(PARTITION, &key("b"));
-        let page = merged(&[part(&["a", "b"], true), other, part(&["b"], true)]);
-        let both = record(1, 7).merge(&record(2, 9));
-        assert_eq!(page.entries, [(key("a"), record(1, 7)), (key("b"), both)]);
-    }
-
-    #[test]
-    fn a_corrupt_copy_is_traced_to_its_page() {
-        for damaged in 0..3 {
-            let mut parts = [&["a", "b"][..], &["b"], &["b", "c"]].map(|keys| part(keys, true));
-            let entry = parts[damaged].entries.iter_mut().find(|entry| entry.0 == key("b"));
-            let entry = entry.unwrap();
-            let mut bytes = entry.1.stored().to_vec();
-            *bytes.last_mut().unwrap() ^= 1;
-            entry.1 = Sealed::from_stored(bytes.into()).unwrap();
-            let found = merge_pages(PARTITION, &parts).unwrap_err();
-            assert_eq!(found, Corrupt { page: damaged, key: key("b") });
-        }
-    }
-
-    #[test]
-    fn a_malformed_page_is_rejected() {
-        let is_well_formed = |part: ReplicaPage| is_well_formed(&part.entries, part.done);
-        assert!(is_well_formed(part(&["a", "b"], false)) && is_well_formed(part(&[], true)));
-        assert!(!is_well_formed(part(&["b", "a"], true)), "out of order");
-        assert!(!is_well_formed(part(&["a", "a"], true)), "a key twice");
-        assert!(!is_well_formed(part(&[], false)), "the scan would never advance");
-    }
 }

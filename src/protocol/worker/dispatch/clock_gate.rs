@@ -47,6 +47,7 @@ impl ClockGate {
             _ if self.doubt == Some(Doubt::Unverified) => return Some(input),
             WorkerInput::Client { deadline, .. }
             | WorkerInput::Register { deadline, .. }
+            | WorkerInput::RangePage { deadline, .. }
             | WorkerInput::ScanPage { deadline, .. } => Some(deadline),
             WorkerInput::Message(_, _, message) if is_forwarded(message) => None,
             WorkerInput::Message(_, partition, message)

@@ -83,6 +83,7 @@ impl Worker {
             PeerMessage::FilteredScan(scan, filter) => {
                 replica::scan::on_scan(sender, partition, scan, filter, cx);
             }
+            PeerMessage::Range(request) => replica::scan::on_range(sender, partition, &request, cx),
             PeerMessage::Probe(call, request) => {
                 replica::scan::on_probe(sender, partition, call, request, cx);
             }
@@ -150,7 +151,7 @@ impl Worker {
                     coordinator.on_read_failed(op, ask, cx);
                 }
                 Some(Purpose::Forward { op }) => forwarder.on_oversized(op, size, &mut cx.env),
-                Some(Purpose::Scan { op }) => coordinator.on_scan_oversized(op, cx),
+                Some(Purpose::Scan { op }) => coordinator.on_scan_oversized(op, size, cx),
                 _ => {}
             },
             PeerMessage::ReadReply(call, round, answer, time) => {

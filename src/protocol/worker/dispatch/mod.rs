@@ -83,6 +83,7 @@ impl Worker {
             WorkerInput::Client { .. }
                 | WorkerInput::Register { .. }
                 | WorkerInput::ScanPage { .. }
+                | WorkerInput::RangePage { .. }
         );
         if is_request {
             self.anti_entropy.on_foreground(&self.cx);
@@ -162,7 +163,10 @@ impl Worker {
                 self.registers.on_request(ticket, request, deadline, trace, cx);
             }
             WorkerInput::ScanPage { ticket, query, deadline } => {
-                coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
+                coordinator.scan(ticket, query, None, deadline, forwarder.in_flight(), cx);
+            }
+            WorkerInput::RangePage { ticket, query, deadline } => {
+                coordinator.scan_range(ticket, *query, deadline, forwarder.in_flight(), cx);
             }
             WorkerInput::PrefixProbe { ticket, query, deadline } => {
                 coordinator.probes.start(ticket, query, deadline, cx);

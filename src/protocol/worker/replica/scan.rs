@@ -1,10 +1,11 @@
 //! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
 
 use super::{is_retired, reply};
-use crate::protocol::allowance::Oversized;
-use crate::protocol::message::{CallId, PeerMessage, ProbeRequest, ScanAnswer, ScanRequest};
+use crate::protocol::message::{
+    CallId, PeerMessage, ProbeRequest, RangeRequest, ScanAnswer, ScanRequest,
+};
 use crate::protocol::record::Sealed;
-use crate::protocol::scan::{ScanFilter, bound_of, exceeds};
+use crate::protocol::scan::{ScanFilter, bound_of, oversized};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{Reading, ReplicaProbe, ReplicaScan};
 use crate::protocol::worker::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
@@ -30,6 +31,17 @@ pub fn on_scan(
     cx.store.scan_prefix(partition, &prefix, &after, bytes_max, reading, &mut cx.env);
 }
 
+/// Starts reading a page of a range.
+pub fn on_range(sender: Sender, partition: Partition, request: &RangeRequest, cx: &mut Context) {
+    let &RangeRequest { call, ref scan, allowance } = request;
+    if !can_answer(sender, partition, cx) {
+        return reply(sender, partition, PeerMessage::ScanReply(call, ScanAnswer::NotMine), cx);
+    }
+    let (round, bound) = (cx.gc.read_round(partition, false), Some(allowance.0));
+    let waiting = ReplicaScan { sender, call, partition, round, omit_values_above: None, bound };
+    cx.store.scan_range(partition, scan, Reading::ReplicaScan(waiting), &mut cx.env);
+}
+
 /// Answers a scan. Records are verified and sent as stored, unless their values are left out.
 pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &mut Context) {
     let &ReplicaScan { sender, call, partition, round, omit_values_above, bound } = scan;
@@ -46,12 +58,13 @@ pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &m
         }
         ScanAnswer::Page { entries, done, round }
     });
-    let message = match answer {
-        ScanAnswer::Page { entries, .. } if exceeds(&entries, bound) => {
-            let bytes: usize = entries.iter().map(|(_, it)| it.stored().len()).sum();
-            PeerMessage::Oversized(call, Oversized(u32::try_from(bytes).unwrap_or(u32::MAX)))
-        }
-        answer => PeerMessage::ScanReply(call, answer),
+    let size = match &answer {
+        ScanAnswer::Page { entries, .. } => oversized(entries, bound),
+        ScanAnswer::NotMine => None,
+    };
+    let message = match size {
+        Some(size) => PeerMessage::Oversized(call, size),
+        None => PeerMessage::ScanReply(call, answer),
     };
     reply(sender, partition, message, cx);
 }

@@ -32,6 +32,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::Question;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::register::Ballot;
+use crate::protocol::scan::RangeScan;
 use crate::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
 use crate::protocol::worker::continuation::{
     CacheVersion, Decoded, HintChange, Incoming, Reading, RecordId, Task, TreeChange, Waiter,
@@ -255,6 +256,20 @@ impl Storage {
         let after = if after.is_empty() { Bytes::new() } else { position(partition, after) };
         let bytes_max = (bytes_max as usize).min(PAGE_BYTES_MAX);
         self.scan(Space::Records, position(partition, prefix), after, bytes_max, reading, env);
+    }
+
+    /// Reads a page of a range of a partition's records.
+    pub fn scan_range(
+        &mut self,
+        partition: Partition,
+        scan: &RangeScan,
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        let keys = position(partition, &scan.keys.start)..position(partition, &scan.keys.end);
+        let bytes_max = scan.bytes_max.min(u32::try_from(PAGE_BYTES_MAX).unwrap_or(u32::MAX));
+        let scan = Box::new(RangeScan { keys, bytes_max, ..*scan });
+        self.issue(reading, |token| WorkerEffect::ScanRange(token, scan), env);
     }
 
     /// Reads the records of at least one key, as a page with an entry for each of the first keys. The

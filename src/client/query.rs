@@ -1,0 +1,211 @@
+//! Queries and range deletes of a [`Group`].
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::error::Error;
+use super::group::Group;
+use super::transport::Effect;
+use crate::consistency::Consistency;
+use crate::proto;
+use crate::proto::groups_client::GroupsClient;
+
+/// An item that a query has found.
+pub type Item = proto::Item;
+
+/// Which items of a group to read or delete. An item must meet every condition, and the conditions do
+/// not depend on the direction. Sort keys are compared byte by byte.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct Query {
+    request: proto::QueryRequest,
+    limit: Option<u64>,
+    consistency: Option<Consistency>,
+    timeout: Option<Duration>,
+}
+
+/// The items of a query. It holds one page, and reads the next only when that is wanted.
+#[derive(Debug)]
+pub struct Items {
+    group: Group,
+    /// What has not been requested yet. `None` after the last page.
+    rest: Option<Query>,
+    page: std::vec::IntoIter<Item>,
+}
+
+impl Query {
+    /// Every item, in ascending order.
+    pub fn all() -> Self {
+        Self::default()
+    }
+
+    /// Only sort keys that start with `prefix`.
+    pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
+        self.range().prefix = prefix.into();
+        self
+    }
+
+    /// Only sort keys that are at least `sort`.
+    pub fn gte(mut self, sort: impl Into<Bytes>) -> Self {
+        self.range().gte = Some(sort.into());
+        self
+    }
+
+    /// Only sort keys that are greater than `sort`.
+    pub fn gt(mut self, sort: impl Into<Bytes>) -> Self {
+        self.range().gt = Some(sort.into());
+        self
+    }
+
+    /// Only sort keys that are at most `sort`.
+    pub fn lte(mut self, sort: impl Into<Bytes>) -> Self {
+        self.range().lte = Some(sort.into());
+        self
+    }
+
+    /// Only sort keys that are less than `sort`.
+    pub fn lt(mut self, sort: impl Into<Bytes>) -> Self {
+        self.range().lt = Some(sort.into());
+        self
+    }
+
+    /// Starts at the greatest sort key.
+    pub fn reverse(mut self) -> Self {
+        self.request.reverse = true;
+        self
+    }
+
+    /// Ends after this many items.
+    pub fn limit(self, items: u64) -> Self {
+        Self { limit: Some(items), ..self }
+    }
+
+    /// Continues where [`Items::page_token`] says. The group, range and direction must be the same.
+    pub fn page_token(mut self, token: impl Into<Bytes>) -> Self {
+        self.request.page_token = token.into();
+        self
+    }
+
+    /// Replaces the client's consistency level.
+    pub fn consistency(self, level: Consistency) -> Self {
+        Self { consistency: Some(level), ..self }
+    }
+
+    /// Replaces the client's timeout, which applies to each page.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+
+    /// Fills `all` of each item.
+    pub fn all_siblings(mut self) -> Self {
+        self.request.all_siblings = true;
+        self
+    }
+
+    /// Fills `context` of each item. An item with siblings also needs [`Self::all_siblings`].
+    pub fn contexts(mut self) -> Self {
+        self.request.contexts = true;
+        self
+    }
+
+    /// Leaves out the values.
+    pub fn keys_only(mut self) -> Self {
+        self.request.keys_only = true;
+        self
+    }
+
+    fn range(&mut self) -> &mut proto::SortRange {
+        self.request.range.get_or_insert_default()
+    }
+}
+
+impl Group {
+    /// Reads items in order. It is no snapshot: each page shows the items as they are when it is read.
+    #[must_use]
+    pub fn query(&self, query: Query) -> Items {
+        Items { group: self.clone(), rest: Some(query), page: Vec::new().into_iter() }
+    }
+
+    /// Deletes the items in the range of `query`, and returns how many there were.
+    ///
+    /// It is not atomic. It reads a page and deletes what that read saw, so concurrent writes survive.
+    /// After a retry, the count misses what the failed attempt deleted.
+    ///
+    /// # Errors
+    /// See [`Error`]. Some items may have been deleted. A query with a limit or in reverse is refused.
+    pub async fn delete_range(&self, query: Query) -> Result<u64, Error> {
+        if query.limit.is_some() || query.request.reverse {
+            return Err(Error::invalid("a range delete has no limit and no direction".to_owned()));
+        }
+        let mut message = proto::DeleteRangeRequest {
+            group: self.name.clone(),
+            range: query.request.range,
+            page_token: query.request.page_token,
+            consistency: self.client.consistency(query.consistency),
+        };
+        let (method, mut deleted) = ("coterie.v1.Groups/DeleteRange", 0);
+        loop {
+            let send = |mut stub: GroupsClient<_>, request| async move {
+                stub.delete_range(request).await
+            };
+            let page =
+                self.call(method, message.clone(), Effect::Writes, query.timeout, send).await?;
+            deleted += u64::from(page.deleted);
+            if page.page_token.is_empty() {
+                return Ok(deleted);
+            }
+            message.page_token = page.page_token;
+        }
+    }
+}
+
+impl Items {
+    /// The next item, or `None` at the end. After an error, it can be called again.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn next(&mut self) -> Result<Option<Item>, Error> {
+        loop {
+            if let Some(item) = self.page.next() {
+                return Ok(Some(item));
+            }
+            let Some(query) = self.rest.as_mut().filter(|it| it.limit != Some(0)) else {
+                return Ok(None);
+            };
+            let message = proto::QueryRequest {
+                group: self.group.name.clone(),
+                limit: query.limit.map_or(0, |it| u32::try_from(it).unwrap_or(u32::MAX)),
+                consistency: self.group.client.consistency(query.consistency),
+                ..query.request.clone()
+            };
+            let send =
+                |mut stub: GroupsClient<_>, request| async move { stub.query(request).await };
+            let method = "coterie.v1.Groups/Query";
+            let page = self.group.call(method, message, Effect::Reads, query.timeout, send).await?;
+            query.limit = query.limit.map(|it| it.saturating_sub(page.items.len() as u64));
+            query.request.page_token = page.page_token;
+            self.rest.take_if(|it| it.request.page_token.is_empty());
+            self.page = page.items.into_iter();
+        }
+    }
+
+    /// All remaining items.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn collect(&mut self) -> Result<Vec<Item>, Error> {
+        let mut items = Vec::new();
+        while let Some(item) = self.next().await? {
+            items.push(item);
+        }
+        Ok(items)
+    }
+
+    /// Once the limit has ended the items, the token that continues after them. `None` if the range has
+    /// no further item.
+    #[must_use]
+    pub fn page_token(&self) -> Option<Bytes> {
+        self.rest.as_ref().map(|query| query.request.page_token.clone())
+    }
+}

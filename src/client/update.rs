@@ -1,0 +1,160 @@
+//! Read, merge and write, for keys and items.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::error::Error;
+use super::group::Group;
+use super::handle::Client;
+use super::options::{ReadOptions, WriteOptions};
+use super::results::Reading;
+use crate::consistency::Consistency;
+use crate::proto::EMPTY_CONTEXT;
+
+/// The reasons for which a key has no room for another sibling. The next read covers those in the way.
+const CONFLICTS: [&str; 2] = ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"];
+/// The pause after such a conflict is random, up to this.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// How [`Client::update`] and [`Group::update`] read and write. What is unset comes from
+/// [`Options`](super::Options).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct UpdateOptions {
+    /// R and W.
+    pub consistency: Option<Consistency>,
+    /// How long the new value lives. Without it, the value never expires.
+    pub ttl: Option<Duration>,
+    /// For each read and write.
+    pub timeout: Option<Duration>,
+    /// If the read lacks a quorum, go on with what one replica has, or with nothing if none answers.
+    /// Values that were not read stay as siblings of the new one, until a later update merges them.
+    pub allow_stale: bool,
+}
+
+/// A key, or an item of a group.
+enum Target {
+    Key(Bytes),
+    Item(Bytes, Bytes),
+}
+
+impl UpdateOptions {
+    /// The defaults, with [`Self::allow_stale`].
+    #[must_use]
+    pub fn allowing_stale() -> Self {
+        Self { allow_stale: true, ..Self::default() }
+    }
+}
+
+impl Client {
+    /// Replaces the values of a key with the result of `merge`, and returns that. `None` deletes them.
+    ///
+    /// `merge` gets all siblings, latest first, and none if the key is absent. This is no compare-and-set:
+    /// concurrent updates become siblings, which the next update merges. If they leave no room for
+    /// another, `merge` is called again.
+    ///
+    /// # Errors
+    /// See [`Error`]. If the outcome is unknown, the last result of `merge` may have been written.
+    pub async fn update(
+        &self,
+        key: impl Into<Bytes>,
+        options: &UpdateOptions,
+        merge: impl FnMut(&[Bytes]) -> Option<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        Target::Key(key.into()).update(self, options, merge).await
+    }
+}
+
+impl Group {
+    /// Like [`Client::update`], for an item.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn update(
+        &self,
+        sort: impl Into<Bytes>,
+        options: &UpdateOptions,
+        merge: impl FnMut(&[Bytes]) -> Option<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        Target::Item(self.name.clone(), sort.into()).update(&self.client, options, merge).await
+    }
+}
+
+impl Target {
+    async fn update(
+        &self,
+        client: &Client,
+        options: &UpdateOptions,
+        mut merge: impl FnMut(&[Bytes]) -> Option<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        let UpdateOptions { consistency, ttl, timeout, .. } = *options;
+        let mut patience = timeout.unwrap_or(client.shared.options.timeout);
+        loop {
+            let (values, context) = self.read(client, options).await?;
+            let merged = merge(&values);
+            let write = WriteOptions { consistency, context, ttl, timeout, ..Default::default() };
+            match self.write(client, merged.clone(), &write).await {
+                Err(error) if CONFLICTS.contains(&error.reason()) && error.outcome_is_known() => {
+                    let pause = PAUSE_MAX.mul_f64(rand::random());
+                    patience = patience.checked_sub(pause).ok_or(error)?;
+                    tokio::time::sleep(pause).await;
+                }
+                result => return result.map(|()| merged),
+            }
+        }
+    }
+
+    /// The siblings and their context.
+    async fn read(
+        &self,
+        client: &Client,
+        options: &UpdateOptions,
+    ) -> Result<(Vec<Bytes>, Bytes), Error> {
+        let UpdateOptions { consistency, timeout, allow_stale, .. } = *options;
+        let client = &Client { waits_for_quorum: !allow_stale, ..client.clone() };
+        let may_go_on = |read: &Result<Reading, Error>| {
+            allow_stale && read.as_ref().is_err_and(Error::lacks_quorum)
+        };
+        let all = ReadOptions { consistency, all_siblings: true, timeout, strict: None };
+        let mut read = self.get(client, &all).await;
+        if may_go_on(&read) {
+            let one =
+                ReadOptions { consistency: Some(Consistency::One), strict: Some(false), ..all };
+            read = self.get(client, &one).await;
+        }
+        if may_go_on(&read) {
+            return Ok((Vec::new(), Bytes::from_static(EMPTY_CONTEXT)));
+        }
+        read.map(|it| (it.all.into_iter().map(|sibling| sibling.value).collect(), it.context))
+    }
+
+    async fn get(&self, client: &Client, options: &ReadOptions) -> Result<Reading, Error> {
+        match self {
+            Self::Key(key) => client.get_with(key.clone(), options).await,
+            Self::Item(group, sort) => {
+                client.group(group.clone()).get_with(sort.clone(), options).await
+            }
+        }
+    }
+
+    async fn write(
+        &self,
+        client: &Client,
+        value: Option<Bytes>,
+        options: &WriteOptions,
+    ) -> Result<(), Error> {
+        match (self, value) {
+            (Self::Key(key), Some(value)) => {
+                client.set_with(key.clone(), value, options).await.map(drop)
+            }
+            (Self::Key(key), None) => client.delete_with(key.clone(), options).await.map(drop),
+            (Self::Item(group, sort), Some(value)) => {
+                client.group(group.clone()).set_with(sort.clone(), value, options).await.map(drop)
+            }
+            (Self::Item(group, sort), None) => {
+                client.group(group.clone()).delete_with(sort.clone(), options).await.map(drop)
+            }
+        }
+    }
+}

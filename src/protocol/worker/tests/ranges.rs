@@ -1,0 +1,78 @@
+//! The pages of queries.
+
+use super::*;
+use crate::item;
+use crate::protocol::query::RangeQuery;
+use crate::protocol::scan::{Direction, RangeScan};
+
+fn item_key(sort: &str) -> Key {
+    item::encode(b"cart", sort.as_bytes()).unwrap()
+}
+
+fn with_items(sorts: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(3, 3);
+    sorts.iter().for_each(|sort| _ = cluster.set(0, &item_key(sort), "value"));
+    cluster
+}
+
+/// The sort keys in a page that node 0 reads from all replicas. `None` if there is no page.
+fn page(cluster: &mut Cluster, direction: Direction, count_max: u32) -> Option<String> {
+    let keys = item::keys_with_prefix(b"cart", b"");
+    let query = Box::new(RangeQuery {
+        partition: item_key("").partition(64),
+        scan: RangeScan { keys, direction, count_max, bytes_max: 1 << 20 },
+        consistency: Consistency::All,
+        allowance: cluster.allowance,
+    });
+    let deadline = cluster.now.mono.after_micros(SECOND);
+    cluster.input(0, WorkerInput::RangePage { ticket: Ticket(0), query, deadline });
+    cluster.deliver();
+    let entries = cluster.pages.pop()?.ok()?.entries;
+    let sorts = entries.iter().flat_map(|it| item::decode(it.0.bytes()).unwrap().sort);
+    Some(sorts.map(char::from).collect())
+}
+
+#[test]
+fn a_page_has_the_items_that_any_replica_has_and_repairs_the_others() {
+    for (direction, expected) in [(Direction::Forward, "abc"), (Direction::Backward, "dcb")] {
+        for stale in 0..3 {
+            let mut cluster = with_items(&["a", "b", "c", "d"]);
+            cluster.erase(stale, &item_key("b"));
+            assert_eq!(page(&mut cluster, direction, 3).unwrap(), expected);
+            assert!(cluster.stored(stale, &item_key("b")).is_some(), "{direction:?} {stale}");
+        }
+    }
+}
+
+#[test]
+fn replicas_that_agree_cost_one_message_each_way() {
+    let mut cluster = with_items(&["a", "b"]);
+    cluster.sent.clear();
+    assert_eq!(page(&mut cluster, Direction::Backward, 9).unwrap(), "ba");
+    let is_heartbeat = |it: &PeerMessage| matches!(it, PeerMessage::Heartbeat(_));
+    assert_eq!(cluster.sent.iter().filter(|it| !is_heartbeat(&it.2)).count(), 4);
+}
+
+#[test]
+fn a_record_above_the_allowance_refuses_the_page_with_its_size() {
+    for lacks_local_copy in [false, true] {
+        let mut cluster = with_items(&["a"]);
+        if lacks_local_copy {
+            cluster.erase(0, &item_key("a"));
+        }
+        cluster.allowance = Allowance(8);
+        assert_eq!(page(&mut cluster, Direction::Forward, 9), None);
+        cluster.allowance = cluster.oversized.pop().unwrap().next_allowance();
+        assert_eq!(page(&mut cluster, Direction::Forward, 9).unwrap(), "a");
+    }
+}
+
+#[test]
+fn below_feature_level_5_a_page_is_read_forward_with_released_messages() {
+    let mut cluster = with_items(&["a", "b"]);
+    let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
+    cluster.input(0, WorkerInput::View(Arc::new(view.at_feature_level(FeatureLevel::RESILIENCE))));
+    assert_eq!(page(&mut cluster, Direction::Forward, 9).unwrap(), "ab");
+    assert_eq!(page(&mut cluster, Direction::Backward, 9), None);
+    assert!(!cluster.sent.iter().any(|it| matches!(it.2, PeerMessage::Range(_))));
+}
