@@ -48,6 +48,7 @@ groups:
               and on (job, namespace, cluster, instance) coterie_uptime_seconds < 300
             or rate(coterie_requests_total[5m])
             or label_replace(rate(coterie_register_requests_total[5m]), "method", "Registers/$1", "method", "(.*)")
+            or label_replace(rate(coterie_group_requests_total[5m]), "method", "Groups/$1", "method", "(.*)")
             or label_replace(rate(coterie_redis_commands_total[5m]), "method", "Redis/$1", "method", "(.*)")
             or label_replace(
               rate(coterie_limit_reached_total{limit=~"client_connections|client_handshakes"}[5m]),
@@ -275,7 +276,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 0.1% of requests are failing.
-          description: The metrics coterie_requests_total, coterie_register_requests_total, coterie_redis_commands_total and coterie_batch_keys_total give the cause, and coterie_limit_reached_total names the limits that were reached.
+          description: The metrics coterie_requests_total, coterie_group_requests_total, coterie_register_requests_total, coterie_redis_commands_total and coterie_batch_keys_total give the cause, and coterie_limit_reached_total names the limits that were reached.
       - alert: CoterieCommitsSlow
         expr: histogram_quantile(0.99, rate(coterie_commit_duration_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -268,6 +268,23 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="CoterieRequestsFail", cluster_fingerprint="a"}'}
 
+  - name: CoterieRequestsFail sees group requests beside ordinary ones of the same method
+    interval: 1m
+    input_series:
+      - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
+        values: 1x5
+      - series: 'coterie_requests_total{instance="a0", method="Get", result="ok"}'
+        values: 0+100x5
+      - series: 'coterie_requests_total{instance="a0", method="Get", result="unavailable"}'
+        values: 0x5
+      - series: 'coterie_group_requests_total{instance="a0", method="Get", result="unavailable"}'
+        values: 0+1x5
+    promql_expr_test:
+      - eval_time: 3m
+        expr: group by (alertname, cluster_fingerprint) (ALERTS{alertstate="firing", alertname=~"CoterieRequestsFail"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieRequestsFail", cluster_fingerprint="a"}'}
+
   - name: CoterieRequestsFail sees failed Redis commands, but not the mistakes of Redis clients
     interval: 1m
     input_series:
