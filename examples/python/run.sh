@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the Python example against a temporary cluster.
+# Runs the Python examples against a temporary cluster.
 #
 #   run.sh [PATH OF coterie]        by default the newest of target/release and target/debug
 #
@@ -46,3 +46,5 @@ grep -q '^ready after' "$dir/cluster.log" || fails "the cluster is not ready: $(
 addresses=()
 for node in 0 1 2; do addresses+=("127.0.0.1:$((port + 10 * node))"); done
 timeout 60 "$dir/venv/bin/python" "$here/example.py" "${addresses[@]}" || fails "example.py exited with code $?"
+PYTHONPATH=$root/clients/python/src timeout 60 "$dir/venv/bin/python" -B "$here/inbox.py" "${addresses[@]}" \
+    || fails "inbox.py exited with code $?"

@@ -1,4 +1,4 @@
-"""A real three-node cluster on free loopback ports."""
+"""A real cluster on free loopback ports."""
 
 import contextlib
 import json
@@ -26,25 +26,26 @@ def eventually(condition):
     raise AssertionError("the condition did not become true")
 
 
-def free_base_port():
-    """Finds room for three nodes below the range of outgoing connections."""
+def free_base_port(nodes):
+    """Finds room for the nodes below the range of outgoing connections."""
     for base in random.sample(range(12_000, 30_000, 30), 50):
         with contextlib.ExitStack() as sockets, contextlib.suppress(OSError):
-            for port in range(base, base + 23):
+            for port in range(base, base + 10 * (nodes - 1) + 3):
                 sockets.enter_context(socket.socket()).bind(("127.0.0.1", port))
             return base
     raise AssertionError("no free ports")
 
 
 class Cluster:
-    def __init__(self, directory, *flags):
+    def __init__(self, directory, *flags, nodes=3):
         self.binary = os.environ["COTERIE_BINARY"]
         self.directory = directory
         self.security = directory / "security"
-        self._flags = flags
+        self._flags, self._nodes = flags, nodes
 
     def __enter__(self):
-        command = [self.binary, "local", "--data", self.directory, "--port", str(free_base_port())]
+        command = [self.binary, "local", "--data", self.directory, "--nodes", str(self._nodes)]
+        command += ["--port", str(free_base_port(self._nodes))]
         command += ["--durability", "buffered", "-o", "json", *self._flags]
         self._processes = [subprocess.Popen(command, stdout=subprocess.PIPE, text=True)]
         try:

@@ -34,6 +34,9 @@ class Blocking:
     def registers(self):
         return Blocking(self._client.registers, self._loop)
 
+    def group(self, name):
+        return Blocking(self._client.group(name), self._loop)
+
     @contextlib.contextmanager
     def lock(self, *arguments, **options):
         manager = self._client.lock(*arguments, **options)

@@ -39,6 +39,8 @@ class FakeNode(grpc.GenericRpcHandler):
         handler = grpc.unary_unary_rpc_method_handler
         if name == "Scan":
             handler = grpc.unary_stream_rpc_method_handler
+        if service.endswith("Groups") and name in ("Get", "Set"):
+            name += "Item"
         decode = getattr(proto, f"{prefix}{name}Request").FromString
         return handler(self._answer, decode, lambda response: response.SerializeToString())
 

@@ -1,10 +1,10 @@
 """Client for Coterie, a leaderless replicated key-value store.
 
-`Client` and `AsyncClient` only perform I/O. They share the operations in `_operations`, which are
+`Client` and `AsyncClient` only perform I/O. They share the operations in `_keys` and `_groups`,
 generators that yield the requests and pauses of `_retry` and receive the replies.
 """
 
-from ._async import AsyncClient
+from ._async import AsyncClient, AsyncGroup
 from ._async_registers import AsyncLock, AsyncRegisters
 from ._credentials import Credentials
 from ._errors import (
@@ -19,7 +19,7 @@ from ._errors import (
     RefusedError,
     UnavailableError,
 )
-from ._sync import Client
+from ._sync import Client, Group
 from ._sync_registers import Lock, Registers
 from ._types import (
     DELETE,
@@ -27,7 +27,10 @@ from ._types import (
     Consistency,
     Delete,
     Entry,
+    Item,
+    Merged,
     Outcome,
+    Page,
     Put,
     Record,
     Register,
@@ -41,6 +44,7 @@ __all__ = [
     "KEEP",
     "AccessDeniedError",
     "AsyncClient",
+    "AsyncGroup",
     "AsyncLock",
     "AsyncRegisters",
     "BatchError",
@@ -51,12 +55,16 @@ __all__ = [
     "Credentials",
     "Delete",
     "Entry",
+    "Group",
     "InvalidRequestError",
+    "Item",
     "Lock",
     "LockLostError",
     "LockTimeoutError",
+    "Merged",
     "Outcome",
     "OutcomeUnknownError",
+    "Page",
     "Put",
     "Record",
     "RefusedError",

@@ -11,6 +11,7 @@ from ._types import Consistency, Data, Delete, Duration, Options, Put, Writes
 
 DEFAULT_PORT = 7400
 KEY_BYTES_MAX = 4096
+ITEM_NAME_BYTES_MAX = 219
 REQUEST_ID_BYTES = 16
 # Nodes accept a TTL from one millisecond to 100 years.
 SECONDS_MIN = 0.001
@@ -86,20 +87,40 @@ def data(name: str, given: object) -> bytes:
     raise TypeError(f"{name} must be str or bytes, not {type(given).__name__}")
 
 
-def key(given: Data) -> bytes:
+def group_name(given: Data) -> bytes:
+    if not (encoded := data("group", given)):
+        raise ValueError("a group's name must not be empty")
+    sort_key(b"", encoded)
+    return encoded
+
+
+def sort_key(given: Data, group: bytes) -> bytes:
+    encoded = data("sort key", given)
+    if (size := len(name := group + encoded) + name.count(0)) > ITEM_NAME_BYTES_MAX:
+        raise ValueError(
+            f"a group's name and a sort key can have {ITEM_NAME_BYTES_MAX} bytes together, "
+            f"where a zero byte counts twice, not {size}"
+        )
+    return encoded
+
+
+def key(given: Data, group: bytes | None = None) -> bytes:
+    """Encodes a key or, with a group, a sort key."""
+    if group is not None:
+        return sort_key(given, group)
     encoded = data("key", given)
     if not 0 < len(encoded) <= KEY_BYTES_MAX:
         raise ValueError(f"a key must have 1 to {KEY_BYTES_MAX} bytes, not {len(encoded)}")
     return encoded
 
 
-def keys(given: Iterable[Data]) -> list[bytes]:
+def keys(given: Iterable[Data], group: bytes | None) -> list[bytes]:
     if isinstance(given, str | bytes | bytearray | memoryview):
         raise TypeError("expected a collection of keys, not a single key")
-    return [key(one) for one in given]
+    return [key(one, group) for one in given]
 
 
-def entry(write: Put | Delete | tuple[Data, Data]) -> Write:
+def entry(write: Put | Delete | tuple[Data, Data], group: bytes | None) -> Write:
     """Encodes a write, and gives it the request ID that all its attempts use."""
     if isinstance(write, tuple):
         write = Put(*write)
@@ -108,7 +129,8 @@ def entry(write: Put | Delete | tuple[Data, Data]) -> Write:
     request_id = os.urandom(REQUEST_ID_BYTES) if write.request_id is None else write.request_id
     if len(request_id) != REQUEST_ID_BYTES:
         raise ValueError(f"request_id must have {REQUEST_ID_BYTES} bytes, not {len(request_id)}")
-    encoded = proto.BatchSetEntry(key=key(write.key), context=write.context, request_id=request_id)
+    name = key(write.key, group)
+    encoded = proto.BatchSetEntry(key=name, context=write.context, request_id=request_id)
     if isinstance(write, Delete):
         encoded.delete = True
     else:
@@ -117,8 +139,10 @@ def entry(write: Put | Delete | tuple[Data, Data]) -> Write:
     return Write(encoded, repeated=write.request_id is not None)
 
 
-def entries(writes: Writes) -> list[Write]:
-    encoded = [entry(it) for it in (writes.items() if isinstance(writes, Mapping) else writes)]
+def entries(writes: Writes, group: bytes | None) -> list[Write]:
+    encoded = [
+        entry(it, group) for it in (writes.items() if isinstance(writes, Mapping) else writes)
+    ]
     # A node checks this too, but it sees only one request of a large batch.
     if len({it.message.key for it in encoded}) < len(encoded):
         raise ValueError("a key may appear only once in a batch of writes")

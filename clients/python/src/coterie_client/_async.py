@@ -8,22 +8,32 @@ from typing import TYPE_CHECKING
 from . import _methods as methods
 from ._async_driver import AsyncDriver
 from ._async_registers import AsyncRegisters
-from ._types import Data, Delete, Duration, Entry, Merge, Options, Put, Record, Writes, Written
+from ._groups import GroupOperations
+from ._keys import KeyOperations
+from ._retry import R, Steps
+from ._types import (
+    Data,
+    Delete,
+    Duration,
+    Entry,
+    Item,
+    Merge,
+    Options,
+    Page,
+    Put,
+    QueryOptions,
+    RangeOptions,
+    Record,
+    Writes,
+    Written,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
 
-class AsyncClient(AsyncDriver):
-    """The calls of `Client` for asyncio. Tasks of one event loop can share it.
-
-    Cancelling a call stops its retries. A cancelled write may still be applied.
-    """
-
-    @property
-    def registers(self) -> AsyncRegisters:
-        """A second key space, with compare-and-set, counters, locks and watches."""
-        return AsyncRegisters(self)
+class AsyncKeys(KeyOperations):
+    """The calls that a client has for keys, and a group for items."""
 
     async def get(self, key: Data, **options: Unpack[Options]) -> bytes | None:
         """Returns the key's latest value, or None if the key is absent."""
@@ -66,10 +76,12 @@ class AsyncClient(AsyncDriver):
         *,
         ttl: Duration | None = None,
         keep_ttl: bool = False,
+        allow_stale: bool = False,
         **options: Unpack[Options],
     ) -> bytes | None:
         """Replaces the key's values with `fn(values)`, a plain function. See `Client.update`."""
-        return await self._run(self._update(key, fn, ttl, options, keep_ttl=keep_ttl))
+        steps = self._update(key, fn, ttl, options, keep_ttl=keep_ttl, allow_stale=allow_stale)
+        return await self._run(steps)
 
     async def get_many(
         self, keys: Iterable[Data], **options: Unpack[Options]
@@ -88,6 +100,25 @@ class AsyncClient(AsyncDriver):
     async def delete_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[Written]:
         """Deletes the keys. Raises BatchError if any key fails."""
         return await self._run(self._delete_many(keys, options))
+
+    async def _run(self, steps: Steps[R]) -> R:
+        raise NotImplementedError
+
+
+class AsyncClient(AsyncDriver, AsyncKeys):
+    """The calls of `Client` for asyncio. Tasks of one event loop can share it.
+
+    Cancelling a call stops its retries. A cancelled write may still be applied.
+    """
+
+    @property
+    def registers(self) -> AsyncRegisters:
+        """A second key space, with compare-and-set, counters, locks and watches."""
+        return AsyncRegisters(self)
+
+    def group(self, name: Data) -> AsyncGroup:
+        """The group of sorted items with this name. A group exists while it has items."""
+        return AsyncGroup(self, name)
 
     def scan(self, prefix: Data = b"", **options: Unpack[Options]) -> AsyncIterator[Entry]:
         """Yields the entries with this prefix, unsorted. `timeout` applies to each page."""
@@ -114,3 +145,27 @@ class AsyncClient(AsyncDriver):
                 stream, prefix, token, options, keys_only=keys_only
             )
         )
+
+
+class AsyncGroup(GroupOperations, AsyncKeys):
+    """The calls of `Group` for asyncio."""
+
+    _client: AsyncDriver
+
+    def query(
+        self, *, limit: int | None = None, **options: Unpack[QueryOptions]
+    ) -> AsyncIterator[Item]:
+        """Yields at most `limit` items in order. See `Group.query`."""
+        cursor = self._query(limit, options)
+        return self._client._pages(lambda *_: cursor.advance())
+
+    async def page(self, *, limit: int, **options: Unpack[QueryOptions]) -> Page:
+        """Returns the first `limit` items of `query`, and a token for the next page."""
+        return await self._run(self._page(limit, options))
+
+    async def delete_range(self, **options: Unpack[RangeOptions]) -> int:
+        """Deletes the items in a range, or the whole group. See `Group.delete_range`."""
+        return await self._run(self._delete_range(options))
+
+    async def _run(self, steps: Steps[R]) -> R:
+        return await self._client._run(steps)

@@ -51,6 +51,7 @@ class OutcomeUnknownError(CoterieError):
     """The write may have been applied. To settle it, send it again with `request_id`.
 
     A write to a register has no request ID. Read the register instead.
+    A range delete has none either. Repeat it.
     """
 
     outcome_known = False

@@ -78,6 +78,10 @@ class Failure:
         return self.reason in _NODE_FAULTS if self.reason else self.transient
 
     @property
+    def lacks_quorum(self) -> bool:
+        return self.reason in ("QUORUM_NOT_REACHED", "ZONES_NOT_REACHED")
+
+    @property
     def error_type(self) -> type[errors.CoterieError]:
         """The exception to raise if nothing was written."""
         if self.transient:
@@ -90,6 +94,13 @@ CUT_OFF = Failure(StatusCode.UNAVAILABLE, "the node reaches no other zone", outc
 NO_REGISTERS = Failure(
     StatusCode.FAILED_PRECONDITION,
     "this node does not serve registers and needs an upgrade; they work once all are upgraded",
+    "UPGRADE_REQUIRED",
+    outcome_known=True,
+)
+# Transient, because another node may have been upgraded already.
+NO_GROUPS = Failure(
+    StatusCode.UNAVAILABLE,
+    "this node runs an older build, which has no groups; upgrade it",
     "UPGRADE_REQUIRED",
     outcome_known=True,
 )

@@ -2,13 +2,16 @@
 
 from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
+from operator import attrgetter, itemgetter
 from typing import Any, TypeVar
+
+from google.protobuf.message import Message
 
 from . import _proto as proto
 from ._arguments import Settings, Write
 from ._failure import Failure
-from ._retry import Method, Send, Stream
-from ._types import Entry, Record, RegisterEntry, Sibling, Written
+from ._retry import Method, Resend, Send, Stream
+from ._types import Entry, Item, Record, RegisterEntry, Sibling, Written
 
 R = TypeVar("R")
 Page = tuple[list[R], bytes]  # The token is empty after the last page.
@@ -19,50 +22,84 @@ _TIME_MS_MAX = 253_402_300_799_999
 _EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
-def get(settings: Settings, *, siblings: bool) -> Method[bytes, proto.GetResponse]:
+def get(
+    settings: Settings, group: bytes | None, *, siblings: bool
+) -> Method[bytes, proto.GetResponse]:
+    def request(keys: list[bytes]) -> Message:
+        common = {"all_siblings": siblings, **_level(settings)}
+        if group is None:
+            return proto.GetRequest(key=keys[0], **common)
+        return proto.GetItemRequest(group=group, sort=keys[0], **common)
+
     return Method(
-        "Get",
-        proto.GetResponse,
-        lambda keys: proto.GetRequest(key=keys[0], all_siblings=siblings, **_level(settings)),
-        lambda send: send.responses,
+        "Get", proto.GetResponse, request, lambda send: send.responses, service=_service(group)
     )
 
 
-def batch_get(settings: Settings, *, siblings: bool) -> Method[bytes, proto.GetResponse]:
+def batch_get(
+    settings: Settings, group: bytes | None, *, siblings: bool
+) -> Method[bytes, proto.GetResponse]:
+    def request(keys: list[bytes]) -> Message:
+        common = {"all_siblings": siblings, **_level(settings)}
+        if group is None:
+            return proto.BatchGetRequest(keys=keys, **common)
+        return proto.BatchGetItemsRequest(group=group, sorts=keys, **common)
+
     return Method(
         "BatchGet",
         proto.BatchGetResponse,
-        lambda keys: proto.BatchGetRequest(keys=keys, all_siblings=siblings, **_level(settings)),
+        request,
         lambda send: _each(send, lambda response: response),
+        service=_service(group),
     )
 
 
-def write(settings: Settings, *, delete: bool) -> Method[Write, Written]:
-    def request(writes: list[Write]) -> proto.SetRequest | proto.DeleteRequest:
+def write(settings: Settings, group: bytes | None, *, delete: bool) -> Method[Write, Written]:
+    def request(writes: list[Write]) -> Message:
         it = writes[0].message
-        common = _level(settings)
-        common.update(key=it.key, context=it.context, request_id=it.request_id)
-        if delete:
-            return proto.DeleteRequest(**common)
-        return proto.SetRequest(value=it.value, ttl_ms=it.ttl_ms, **common)
+        common = {**_payload(it), **_level(settings)}
+        if group is None:
+            return (proto.DeleteRequest if delete else proto.SetRequest)(key=it.key, **common)
+        kind = proto.DeleteItemRequest if delete else proto.SetItemRequest
+        return kind(group=group, sort=it.key, **common)
 
     return Method(
         "Delete" if delete else "Set",
         proto.DeleteResponse if delete else proto.SetResponse,
         request,
         lambda send: [_written(send, send.responses[0].context)],
+        service=_service(group),
     )
 
 
-def batch_set(settings: Settings) -> Method[Write, Written]:
+def batch_set(settings: Settings, group: bytes | None) -> Method[Write, Written]:
+    def request(writes: list[Write]) -> Message:
+        entries = [it.message for it in writes]
+        if group is None:
+            return proto.BatchSetRequest(entries=entries, **_level(settings))
+        items = [proto.ItemWrite(sort=it.key, delete=it.delete, **_payload(it)) for it in entries]
+        return proto.BatchSetItemsRequest(group=group, entries=items, **_level(settings))
+
     return Method(
         "BatchSet",
         proto.BatchSetResponse,
-        lambda writes: proto.BatchSetRequest(
-            entries=[it.message for it in writes], **_level(settings)
-        ),
+        request,
         lambda send: _each(send, lambda response: _written(send, response.context)),
+        service=_service(group),
     )
+
+
+QUERY: Method[proto.QueryRequest, proto.QueryResponse] = Method(
+    "Query", proto.QueryResponse, itemgetter(0), attrgetter("responses"), service="Groups"
+)
+DELETE_RANGE: Method[proto.DeleteRangeRequest, proto.DeleteRangeResponse] = Method(
+    "DeleteRange",
+    proto.DeleteRangeResponse,
+    itemgetter(0),
+    attrgetter("responses"),
+    service="Groups",
+    resend=Resend.IDEMPOTENT,
+)
 
 
 def scan(start: proto.ScanRequest, stream: Stream) -> Method[Any, Page[Entry]]:
@@ -105,9 +142,23 @@ def value(response: proto.GetResponse) -> bytes | None:
     return response.value if response.found else None
 
 
-def record(response: proto.GetResponse) -> Record:
+def record(response: proto.GetResponse | proto.Item) -> Record:
     each = (Sibling(it.value, _time(it.written_ms), _expiry(it.expires_ms)) for it in response.all)
     return Record(tuple(each), response.context)
+
+
+def item(it: proto.Item) -> Item:
+    whole = record(it) if it.all else None
+    return Item(it.sort, it.value, it.siblings > 0, _expiry(it.expires_ms), whole)
+
+
+def _service(group: bytes | None) -> str:
+    return "Kv" if group is None else "Groups"
+
+
+def _payload(it: proto.BatchSetEntry) -> dict[str, Any]:
+    common = {"context": it.context, "request_id": it.request_id}
+    return common if it.delete else {"value": it.value, "ttl_ms": it.ttl_ms, **common}
 
 
 def _level(settings: Settings) -> dict[str, Any]:

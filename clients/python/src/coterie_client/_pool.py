@@ -113,6 +113,11 @@ class Pool(Generic[ChannelT]):
             self._links[address].users += 1
             return self._links[address]
 
+    def has_untried(self, tried: Counter[str]) -> bool:
+        """Whether a call has an address left whose last attempt did not fail."""
+        with self._lock:
+            return any(it not in tried and it not in self._avoid_seconds for it in self.addresses)
+
     def reacquire(self, link: Link[ChannelT]) -> bool:
         """Acquires a link again, unless it was retired. The caller must then release it."""
         with self._lock:

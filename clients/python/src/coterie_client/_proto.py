@@ -178,6 +178,77 @@ RegisterScanRequest = _message("coterie.v1.RegisterScanRequest")
 RegisterScanResponse = _message("coterie.v1.RegisterScanResponse")
 RegisterEntry = _message("coterie.v1.RegisterEntry")
 _pool.AddSerializedFile(
+    b'\n\x17coterie/v1/groups.proto\x12\ncoterie.v1\x1a\x13coterie/v'
+    b'1/kv.proto"\xb0\x01\n\x0eGetItemRequest\x12\x14\n\x05group\x18\x01 \x01(\x0cR\x05gr'
+    b'oup\x12\x12\n\x04sort\x18\x02 \x01(\x0cR\x04sort\x129\n\x0bconsistency\x18\x03 \x01(\x0e2\x17.c'
+    b'oterie.v1.ConsistencyR\x0bconsistency\x12\x16\n\x06strict\x18\x04 \x01'
+    b'(\x08R\x06strict\x12!\n\x0call_siblings\x18\x05 \x01(\x08R\x0ballSiblings"\xf3\x01'
+    b'\n\x0eSetItemRequest\x12\x14\n\x05group\x18\x01 \x01(\x0cR\x05group\x12\x12\n\x04sort\x18\x02'
+    b' \x01(\x0cR\x04sort\x12\x14\n\x05value\x18\x03 \x01(\x0cR\x05value\x12\x18\n\x07context\x18\x04 \x01('
+    b'\x0cR\x07context\x129\n\x0bconsistency\x18\x05 \x01(\x0e2\x17.coterie.v1.Con'
+    b'sistencyR\x0bconsistency\x12\x16\n\x06strict\x18\x06 \x01(\x08R\x06strict\x12\x15\n'
+    b'\x06ttl_ms\x18\x07 \x01(\x04R\x05ttlMs\x12\x1d\n\nrequest_id\x18\x08 \x01(\x0cR\treques'
+    b'tId"\xc9\x01\n\x11DeleteItemRequest\x12\x14\n\x05group\x18\x01 \x01(\x0cR\x05group\x12'
+    b'\x12\n\x04sort\x18\x02 \x01(\x0cR\x04sort\x12\x18\n\x07context\x18\x03 \x01(\x0cR\x07context\x129\n'
+    b'\x0bconsistency\x18\x04 \x01(\x0e2\x17.coterie.v1.ConsistencyR\x0bcon'
+    b'sistency\x12\x16\n\x06strict\x18\x05 \x01(\x08R\x06strict\x12\x1d\n\nrequest_id\x18\x06'
+    b' \x01(\x0cR\trequestId"\xb8\x01\n\x14BatchGetItemsRequest\x12\x14\n\x05grou'
+    b'p\x18\x01 \x01(\x0cR\x05group\x12\x14\n\x05sorts\x18\x02 \x03(\x0cR\x05sorts\x129\n\x0bconsiste'
+    b'ncy\x18\x03 \x01(\x0e2\x17.coterie.v1.ConsistencyR\x0bconsistency\x12'
+    b'\x16\n\x06strict\x18\x04 \x01(\x08R\x06strict\x12!\n\x0call_siblings\x18\x05 \x01(\x08R\x0ba'
+    b'llSiblings"\xb0\x01\n\x14BatchSetItemsRequest\x12\x14\n\x05group\x18\x01 \x01'
+    b'(\x0cR\x05group\x12/\n\x07entries\x18\x02 \x03(\x0b2\x15.coterie.v1.ItemWrit'
+    b'eR\x07entries\x129\n\x0bconsistency\x18\x03 \x01(\x0e2\x17.coterie.v1.Con'
+    b'sistencyR\x0bconsistency\x12\x16\n\x06strict\x18\x04 \x01(\x08R\x06strict"\x9d\x01'
+    b'\n\tItemWrite\x12\x12\n\x04sort\x18\x01 \x01(\x0cR\x04sort\x12\x14\n\x05value\x18\x02 \x01(\x0cR\x05'
+    b'value\x12\x18\n\x07context\x18\x03 \x01(\x0cR\x07context\x12\x15\n\x06ttl_ms\x18\x04 \x01(\x04R'
+    b'\x05ttlMs\x12\x1d\n\nrequest_id\x18\x05 \x01(\x0cR\trequestId\x12\x16\n\x06delete\x18'
+    b'\x06 \x01(\x08R\x06delete"\x99\x01\n\tSortRange\x12\x16\n\x06prefix\x18\x01 \x01(\x0cR\x06pre'
+    b'fix\x12\x15\n\x03gte\x18\x02 \x01(\x0cH\x00R\x03gte\x88\x01\x01\x12\x13\n\x02gt\x18\x03 \x01(\x0cH\x01R\x02gt\x88\x01\x01\x12'
+    b'\x15\n\x03lte\x18\x04 \x01(\x0cH\x02R\x03lte\x88\x01\x01\x12\x13\n\x02lt\x18\x05 \x01(\x0cH\x03R\x02lt\x88\x01\x01B\x06\n\x04_'
+    b'gteB\x05\n\x03_gtB\x06\n\x04_lteB\x05\n\x03_lt"\xb7\x02\n\x0cQueryRequest\x12\x14\n\x05gr'
+    b'oup\x18\x01 \x01(\x0cR\x05group\x12+\n\x05range\x18\x02 \x01(\x0b2\x15.coterie.v1.Sor'
+    b'tRangeR\x05range\x12\x18\n\x07reverse\x18\x03 \x01(\x08R\x07reverse\x12\x14\n\x05limit'
+    b'\x18\x04 \x01(\rR\x05limit\x12\x1d\n\npage_token\x18\x05 \x01(\x0cR\tpageToken\x129\n\x0b'
+    b'consistency\x18\x06 \x01(\x0e2\x17.coterie.v1.ConsistencyR\x0bcons'
+    b'istency\x12!\n\x0call_siblings\x18\x07 \x01(\x08R\x0ballSiblings\x12\x1a\n\x08co'
+    b'ntexts\x18\x08 \x01(\x08R\x08contexts\x12\x1b\n\tkeys_only\x18\t \x01(\x08R\x08keysO'
+    b'nly"V\n\rQueryResponse\x12&\n\x05items\x18\x01 \x03(\x0b2\x10.coterie.v1'
+    b'.ItemR\x05items\x12\x1d\n\npage_token\x18\x02 \x01(\x0cR\tpageToken"\xac\x01\n\x04'
+    b'Item\x12\x12\n\x04sort\x18\x01 \x01(\x0cR\x04sort\x12\x14\n\x05value\x18\x02 \x01(\x0cR\x05value\x12\x1a'
+    b'\n\x08siblings\x18\x03 \x01(\rR\x08siblings\x12\x18\n\x07context\x18\x04 \x01(\x0cR\x07con'
+    b'text\x12\x1d\n\nexpires_ms\x18\x05 \x01(\x04R\texpiresMs\x12%\n\x03all\x18\x06 \x03(\x0b'
+    b'2\x13.coterie.v1.SiblingR\x03all"\xb1\x01\n\x12DeleteRangeReques'
+    b't\x12\x14\n\x05group\x18\x01 \x01(\x0cR\x05group\x12+\n\x05range\x18\x02 \x01(\x0b2\x15.coterie'
+    b'.v1.SortRangeR\x05range\x12\x1d\n\npage_token\x18\x03 \x01(\x0cR\tpageTo'
+    b'ken\x129\n\x0bconsistency\x18\x04 \x01(\x0e2\x17.coterie.v1.Consistenc'
+    b'yR\x0bconsistency"N\n\x13DeleteRangeResponse\x12\x18\n\x07deleted'
+    b'\x18\x01 \x01(\rR\x07deleted\x12\x1d\n\npage_token\x18\x02 \x01(\x0cR\tpageToken2\xeb'
+    b'\x03\n\x06Groups\x12:\n\x03Get\x12\x1a.coterie.v1.GetItemRequest\x1a\x17.c'
+    b'oterie.v1.GetResponse\x12:\n\x03Set\x12\x1a.coterie.v1.SetIte'
+    b'mRequest\x1a\x17.coterie.v1.SetResponse\x12C\n\x06Delete\x12\x1d.co'
+    b'terie.v1.DeleteItemRequest\x1a\x1a.coterie.v1.DeleteRe'
+    b'sponse\x12J\n\x08BatchGet\x12 .coterie.v1.BatchGetItemsReq'
+    b'uest\x1a\x1c.coterie.v1.BatchGetResponse\x12J\n\x08BatchSet\x12 '
+    b'.coterie.v1.BatchSetItemsRequest\x1a\x1c.coterie.v1.Ba'
+    b'tchSetResponse\x12<\n\x05Query\x12\x18.coterie.v1.QueryReques'
+    b't\x1a\x19.coterie.v1.QueryResponse\x12N\n\x0bDeleteRange\x12\x1e.co'
+    b'terie.v1.DeleteRangeRequest\x1a\x1f.coterie.v1.DeleteR'
+    b'angeResponseb\x06proto3'
+)
+GetItemRequest = _message("coterie.v1.GetItemRequest")
+SetItemRequest = _message("coterie.v1.SetItemRequest")
+DeleteItemRequest = _message("coterie.v1.DeleteItemRequest")
+BatchGetItemsRequest = _message("coterie.v1.BatchGetItemsRequest")
+BatchSetItemsRequest = _message("coterie.v1.BatchSetItemsRequest")
+ItemWrite = _message("coterie.v1.ItemWrite")
+SortRange = _message("coterie.v1.SortRange")
+QueryRequest = _message("coterie.v1.QueryRequest")
+QueryResponse = _message("coterie.v1.QueryResponse")
+Item = _message("coterie.v1.Item")
+DeleteRangeRequest = _message("coterie.v1.DeleteRangeRequest")
+DeleteRangeResponse = _message("coterie.v1.DeleteRangeResponse")
+_pool.AddSerializedFile(
     b'\n\rdetails.proto\x12\x0fcoterie.details";\n\x06Status\x121\n\x07de'
     b'tails\x18\x03 \x03(\x0b2\x17.coterie.details.DetailR\x07details"9\n'
     b'\x06Detail\x12\x19\n\x08type_url\x18\x01 \x01(\tR\x07typeUrl\x12\x14\n\x05value\x18\x02 \x01('

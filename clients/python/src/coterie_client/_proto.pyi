@@ -448,6 +448,186 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class GetItemRequest(_message.Message):
+    __slots__ = ("group", "sort", "consistency", "strict", "all_siblings")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    STRICT_FIELD_NUMBER: _ClassVar[int]
+    ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    sort: bytes
+    consistency: Consistency
+    strict: bool
+    all_siblings: bool
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ...) -> None: ...
+
+class SetItemRequest(_message.Message):
+    __slots__ = ("group", "sort", "value", "context", "consistency", "strict", "ttl_ms", "request_id")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    STRICT_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    sort: bytes
+    value: bytes
+    context: bytes
+    consistency: Consistency
+    strict: bool
+    ttl_ms: int
+    request_id: bytes
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class DeleteItemRequest(_message.Message):
+    __slots__ = ("group", "sort", "context", "consistency", "strict", "request_id")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    STRICT_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    sort: bytes
+    context: bytes
+    consistency: Consistency
+    strict: bool
+    request_id: bytes
+    def __init__(self, group: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., context: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., request_id: _Optional[bytes] = ...) -> None: ...
+
+class BatchGetItemsRequest(_message.Message):
+    __slots__ = ("group", "sorts", "consistency", "strict", "all_siblings")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SORTS_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    STRICT_FIELD_NUMBER: _ClassVar[int]
+    ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    sorts: _containers.RepeatedScalarFieldContainer[bytes]
+    consistency: Consistency
+    strict: bool
+    all_siblings: bool
+    def __init__(self, group: _Optional[bytes] = ..., sorts: _Optional[_Iterable[bytes]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ..., all_siblings: _Optional[bool] = ...) -> None: ...
+
+class BatchSetItemsRequest(_message.Message):
+    __slots__ = ("group", "entries", "consistency", "strict")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    STRICT_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    entries: _containers.RepeatedCompositeFieldContainer[ItemWrite]
+    consistency: Consistency
+    strict: bool
+    def __init__(self, group: _Optional[bytes] = ..., entries: _Optional[_Iterable[_Union[ItemWrite, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., strict: _Optional[bool] = ...) -> None: ...
+
+class ItemWrite(_message.Message):
+    __slots__ = ("sort", "value", "context", "ttl_ms", "request_id", "delete")
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    sort: bytes
+    value: bytes
+    context: bytes
+    ttl_ms: int
+    request_id: bytes
+    delete: bool
+    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., context: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., request_id: _Optional[bytes] = ..., delete: _Optional[bool] = ...) -> None: ...
+
+class SortRange(_message.Message):
+    __slots__ = ("prefix", "gte", "gt", "lte", "lt")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    GTE_FIELD_NUMBER: _ClassVar[int]
+    GT_FIELD_NUMBER: _ClassVar[int]
+    LTE_FIELD_NUMBER: _ClassVar[int]
+    LT_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    gte: bytes
+    gt: bytes
+    lte: bytes
+    lt: bytes
+    def __init__(self, prefix: _Optional[bytes] = ..., gte: _Optional[bytes] = ..., gt: _Optional[bytes] = ..., lte: _Optional[bytes] = ..., lt: _Optional[bytes] = ...) -> None: ...
+
+class QueryRequest(_message.Message):
+    __slots__ = ("group", "range", "reverse", "limit", "page_token", "consistency", "all_siblings", "contexts", "keys_only")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    ALL_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    CONTEXTS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    range: SortRange
+    reverse: bool
+    limit: int
+    page_token: bytes
+    consistency: Consistency
+    all_siblings: bool
+    contexts: bool
+    keys_only: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., all_siblings: _Optional[bool] = ..., contexts: _Optional[bool] = ..., keys_only: _Optional[bool] = ...) -> None: ...
+
+class QueryResponse(_message.Message):
+    __slots__ = ("items", "page_token")
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedCompositeFieldContainer[Item]
+    page_token: bytes
+    def __init__(self, items: _Optional[_Iterable[_Union[Item, _Mapping]]] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+
+class Item(_message.Message):
+    __slots__ = ("sort", "value", "siblings", "context", "expires_ms", "all")
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    ALL_FIELD_NUMBER: _ClassVar[int]
+    sort: bytes
+    value: bytes
+    siblings: int
+    context: bytes
+    expires_ms: int
+    all: _containers.RepeatedCompositeFieldContainer[Sibling]
+    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., siblings: _Optional[int] = ..., context: _Optional[bytes] = ..., expires_ms: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ...) -> None: ...
+
+class DeleteRangeRequest(_message.Message):
+    __slots__ = ("group", "range", "page_token", "consistency")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    range: SortRange
+    page_token: bytes
+    consistency: Consistency
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+
+class DeleteRangeResponse(_message.Message):
+    __slots__ = ("deleted", "page_token")
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    deleted: int
+    page_token: bytes
+    def __init__(self, deleted: _Optional[int] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
 class Status(_message.Message):
     __slots__ = ("details",)
     DETAILS_FIELD_NUMBER: _ClassVar[int]

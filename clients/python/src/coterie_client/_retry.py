@@ -19,7 +19,7 @@ from grpc import StatusCode
 from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import CUT_OFF, NO_REGISTERS, Failure, Metadata
+from ._failure import CUT_OFF, NO_GROUPS, NO_REGISTERS, Failure, Metadata
 from ._pool import LOCATE_SECONDS, Link, Pool
 
 T = TypeVar("T")
@@ -36,6 +36,8 @@ RETRY_SECONDS_MIN = 0.25
 SECONDS_PER_BYTE = 1e-6
 # An attempt that used this share of its time has timed out. A node gives up just before the client.
 TIMED_OUT_SHARE = 0.75
+# A read that does not wait for a quorum asks this many nodes, as one may be on the majority's side.
+QUORUM_FAILURES_MAX = 3
 
 
 @dataclass(repr=False)
@@ -94,7 +96,7 @@ Steps: TypeAlias = Generator[Send | Pause | TakeSlot, None, R]
 
 
 class Resend(enum.Enum):
-    """When a write to a register may be sent again. It has no request ID."""
+    """When a write without a request ID may be sent again."""
 
     IF_NOT_APPLIED = enum.auto()
     GUARDED = enum.auto()  # Its condition lets it take effect at most once.
@@ -112,8 +114,9 @@ class Method(Generic[T, R]):
     stream: Stream | None = None
     enough: Callable[[Any], bool] = lambda _: True
     service: str = "Kv"
-    resend: Resend | None = None  # Set only for a write to a register.
+    resend: Resend | None = None  # Set only for a write to a register, or a range delete.
     hold: float = 0.0  # For how long the node may hold its answer back.
+    waits_for_quorum: bool = True
 
     def may_retry(self, failure: Failure) -> bool:
         if self.resend is None:
@@ -141,8 +144,9 @@ class Progress(Generic[T]):
         if self._writes_register and self._in_doubt:
             return
         self._in_doubt |= self._request_id is not None and not failure.outcome_known
-        # A node's answer explains more than a later connection failure.
-        if failure.reason or not failure.transient or not (self._failure and self._failure.reason):
+        # A node's answer explains more than a later connection failure, or an older build.
+        explains = failure.reason and failure is not NO_GROUPS
+        if explains or not failure.transient or not (self._failure and self._failure.reason):
             self._failure, self._address = failure, address
 
     def doubt(self) -> CoterieError | None:
@@ -175,6 +179,7 @@ class Call:
     ) -> None:
         # Set if the last result came after an attempt that may have been applied.
         self.doubt: CoterieError | None = None
+        self.quorum_failures = 0  # How many attempts lacked a quorum.
         self._pool = pool
         self._slots = slots
         self._timeout = timeout
@@ -241,6 +246,9 @@ class Call:
             retried = self._settle(method, results, link, pending, done)
             if retried:
                 tried[link.address] += 1
+                self.quorum_failures += any(it.lacks_quorum for it in retried)
+                if not method.waits_for_quorum and self._found_no_quorum(tried):
+                    break
                 asked = max(it.retry_after for it in retried)
                 spare = self._remaining() - min(RETRY_SECONDS_MIN, self._timeout / 4)
                 if spare < asked:
@@ -287,6 +295,8 @@ class Call:
         unimplemented = send.failure and send.failure.code is StatusCode.UNIMPLEMENTED
         if unimplemented and method.service == "Registers":
             return [NO_REGISTERS] * len(entries)
+        if unimplemented and method.service == "Groups":
+            return [NO_GROUPS] * len(entries)
         if len(results) != len(entries):
             incomplete = Failure(StatusCode.INTERNAL, "the response is incomplete")
             return [send.failure or incomplete] * len(entries)
@@ -366,6 +376,10 @@ class Call:
         elif any(it.transient and it.code is not StatusCode.RESOURCE_EXHAUSTED for it in failures):
             self._pool.leave(link)
         return retried
+
+    def _found_no_quorum(self, tried: Counter[str]) -> bool:
+        enough = QUORUM_FAILURES_MAX if self._pool.has_untried(tried) else 1
+        return self.quorum_failures >= enough
 
     def _backoff(self, tried: Counter[str]) -> float:
         if tried.total() % len(self._pool.addresses):

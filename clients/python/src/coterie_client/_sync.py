@@ -6,25 +6,34 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from . import _methods as methods
+from ._groups import GroupOperations
+from ._keys import KeyOperations
+from ._retry import R, Steps
 from ._sync_driver import Driver
 from ._sync_registers import Registers
-from ._types import Data, Delete, Duration, Entry, Merge, Options, Put, Record, Writes, Written
+from ._types import (
+    Data,
+    Delete,
+    Duration,
+    Entry,
+    Item,
+    Merge,
+    Options,
+    Page,
+    Put,
+    QueryOptions,
+    RangeOptions,
+    Record,
+    Writes,
+    Written,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
 
-class Client(Driver):
-    """A blocking client. Threads can share it.
-
-    Every call takes the keyword arguments `consistency`, `strict` and `timeout`. A call retries on
-    other addresses until its timeout, and then raises a CoterieError.
-    """
-
-    @property
-    def registers(self) -> Registers:
-        """A second key space, with compare-and-set, counters, locks and watches."""
-        return Registers(self)
+class Keys(KeyOperations):
+    """The calls that a client has for keys, and a group for items."""
 
     def get(self, key: Data, **options: Unpack[Options]) -> bytes | None:
         """Returns the key's latest value, or None if the key is absent."""
@@ -71,6 +80,7 @@ class Client(Driver):
         *,
         ttl: Duration | None = None,
         keep_ttl: bool = False,
+        allow_stale: bool = False,
         **options: Unpack[Options],
     ) -> bytes | None:
         """Replaces the key's values with `fn(values)`, and returns the new value.
@@ -81,8 +91,12 @@ class Client(Driver):
 
         The new value expires after `ttl`. With `keep_ttl`, it expires when the key's latest value
         would have, and `ttl` applies only if the key is absent.
+
+        With `allow_stale`, a read that lacks a quorum does not fail. `fn` gets the values of one
+        replica, or none if no replica answers. The other values stay as siblings of the new one.
         """
-        return self._run(self._update(key, fn, ttl, options, keep_ttl=keep_ttl))
+        steps = self._update(key, fn, ttl, options, keep_ttl=keep_ttl, allow_stale=allow_stale)
+        return self._run(steps)
 
     def get_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[bytes | None]:
         """Returns what `get` would for each key, in order. Raises BatchError if any key fails."""
@@ -99,6 +113,26 @@ class Client(Driver):
     def delete_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[Written]:
         """Deletes the keys. Raises BatchError if any key fails."""
         return self._run(self._delete_many(keys, options))
+
+    def _run(self, steps: Steps[R]) -> R:
+        raise NotImplementedError
+
+
+class Client(Driver, Keys):
+    """A blocking client. Threads can share it.
+
+    Every call takes the keyword arguments `consistency`, `strict` and `timeout`. A call retries on
+    other addresses until its timeout, and then raises a CoterieError.
+    """
+
+    @property
+    def registers(self) -> Registers:
+        """A second key space, with compare-and-set, counters, locks and watches."""
+        return Registers(self)
+
+    def group(self, name: Data) -> Group:
+        """The group of sorted items with this name. A group exists while it has items."""
+        return Group(self, name)
 
     def scan(self, prefix: Data = b"", **options: Unpack[Options]) -> Iterator[Entry]:
         """Yields the entries with this prefix, unsorted. `timeout` applies to each page."""
@@ -125,3 +159,42 @@ class Client(Driver):
                 stream, prefix, token, options, keys_only=keys_only
             )
         )
+
+
+class Group(GroupOperations, Keys):
+    """A group of items, which share a partition and are ordered by the bytes of their sort keys.
+
+    An item behaves like a key. In the calls that `Client` has too, `key` is the sort key.
+    """
+
+    _client: Driver
+
+    def query(self, *, limit: int | None = None, **options: Unpack[QueryOptions]) -> Iterator[Item]:
+        """Yields at most `limit` items in order. It reads a page only when the loop needs it.
+
+        An item must meet each of `prefix`, `gte`, `gt`, `lte` and `lt`, in either direction.
+        `reverse` starts at the greatest sort key. `keys_only` leaves the values empty, and
+        `records` adds each item's siblings and context. `page_token` continues after a `page`.
+        """
+        cursor = self._query(limit, options)
+        return self._client._pages(lambda *_: cursor.advance())
+
+    def page(self, *, limit: int, **options: Unpack[QueryOptions]) -> Page:
+        """Returns the first `limit` items of `query`, and a token for the next page.
+
+        Only the last page has fewer items. The token works on any client, for the same group, range
+        and direction.
+        """
+        return self._run(self._page(limit, options))
+
+    def delete_range(self, **options: Unpack[RangeOptions]) -> int:
+        """Deletes the items in a range, or the whole group, and returns their number.
+
+        It is not atomic, and concurrent writes survive. If it fails after it may have deleted an
+        item, it raises OutcomeUnknownError: call it again. The count omits what a failed attempt
+        deleted.
+        """
+        return self._run(self._delete_range(options))
+
+    def _run(self, steps: Steps[R]) -> R:
+        return self._client._run(steps)

@@ -36,7 +36,10 @@ class _Marker(enum.Enum):
 DELETE: Final = _Marker.DELETE
 """Return this from an update function to delete the values that it was given."""
 
-Merge: TypeAlias = Callable[[list[bytes]], Data | _Marker]
+Merged: TypeAlias = Data | _Marker
+"""What an update function returns: a value or DELETE."""
+
+Merge: TypeAlias = Callable[[list[bytes]], Merged]
 
 
 @dataclass(frozen=True)
@@ -119,6 +122,52 @@ class Entry:
     conflicted: bool
     """The key has other concurrent values, which `read` returns."""
     expires_at: datetime | None
+
+
+class RangeOptions(Options, total=False):
+    """The sort keys to delete. None is refused, so that a missing bound cannot widen the range."""
+
+    prefix: Data
+    gte: Data
+    gt: Data
+    lte: Data
+    lt: Data
+
+
+class QueryOptions(Options, total=False):
+    """Keyword arguments of a query. See `Group.query`."""
+
+    prefix: Data | None
+    gte: Data | None
+    gt: Data | None
+    lte: Data | None
+    lt: Data | None
+    reverse: bool
+    keys_only: bool
+    records: bool
+    page_token: bytes | None
+
+
+@dataclass(frozen=True)
+class Item:
+    """An item that a query found, with its latest value."""
+
+    sort: bytes
+    value: bytes
+    conflicted: bool
+    """The item has other concurrent values."""
+    expires_at: datetime | None
+    record: Record | None = None
+    """All its values and their context, if the query had `records=True`."""
+
+
+@dataclass(frozen=True)
+class Page:
+    """Some items of a query."""
+
+    items: list[Item]
+    page_token: bytes | None
+    """Continues after these items. It is None only if no item follows."""
 
 
 class _Keep(enum.Enum):

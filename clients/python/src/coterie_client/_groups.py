@@ -1,0 +1,118 @@
+"""Queries and range deletes, shared by Group and AsyncGroup."""
+
+from typing import Any, cast
+
+from . import _arguments as arguments
+from . import _methods as methods
+from . import _proto as proto
+from ._errors import CoterieError, OutcomeUnknownError
+from ._keys import KeyOperations
+from ._operations import Operations
+from ._retry import Call, Steps
+from ._types import Data, Item, Options, Page, QueryOptions, RangeOptions
+
+BOUNDS = ("prefix", "gte", "gt", "lte", "lt")
+# The limit in a request has 32 bits.
+REQUEST_LIMIT_MAX = 2**32 - 1
+
+
+class GroupOperations(KeyOperations):
+    _group: bytes
+
+    def __init__(self, client: Operations[Any, Any], name: Data) -> None:
+        self._client, self._group = client, arguments.group_name(name)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._group!r})"
+
+    @property
+    def name(self) -> bytes:
+        """The group's name."""
+        return self._group
+
+    def _begin(self, options: Options) -> tuple[arguments.Settings, Call]:
+        return self._client._begin(options)
+
+    def _query(self, limit: int | None, options: QueryOptions) -> "Cursor":
+        given: dict[str, Any] = dict(options)
+        bounds = {name: it for name in BOUNDS if (it := given.pop(name, None)) is not None}
+        token, records = given.pop("page_token", None), bool(given.pop("records", False))
+        if not isinstance(token, bytes | None):
+            raise TypeError(f"page_token must be bytes, not {type(token).__name__}")
+        reverse, keys_only = bool(given.pop("reverse", False)), bool(given.pop("keys_only", False))
+        if records and keys_only:
+            # The context would replace values that the caller has not seen.
+            raise ValueError("a query cannot have both records and keys_only")
+        rest = cast(Options, given)
+        request = proto.QueryRequest(
+            **self._selection(bounds, rest),
+            reverse=reverse,
+            page_token=token,
+            all_siblings=records,
+            contexts=records,
+            keys_only=keys_only,
+        )
+        return Cursor(
+            self, request, None if limit is None else arguments.count("limit", limit), rest
+        )
+
+    def _page(self, limit: int, options: QueryOptions) -> Steps[Page]:
+        cursor = self._query(arguments.count("limit", limit), options)
+        items: list[Item] = []
+        while True:
+            found, more = yield from cursor.advance()
+            items += found
+            if not more:
+                return Page(items, cursor.request.page_token or None)
+
+    def _delete_range(self, options: RangeOptions) -> Steps[int]:
+        given: dict[str, Any] = dict(options)
+        bounds = {name: given.pop(name) for name in BOUNDS if name in given}
+        rest = cast(Options, given)
+        request = proto.DeleteRangeRequest(**self._selection(bounds, rest))
+        _, call = self._begin(rest)
+        deleted, has_written = 0, False
+        while True:
+            try:
+                response = yield from call.one(methods.DELETE_RANGE, request)
+            except CoterieError as error:
+                if not has_written:
+                    raise
+                # The other errors promise that nothing was written.
+                partial = OutcomeUnknownError(f"stopped after deleting {deleted} items; {error}")
+                vars(partial).update(vars(error))
+                raise partial from error
+            deleted += response.deleted
+            has_written |= deleted > 0 or call.doubt is not None
+            if not response.page_token:
+                return deleted
+            request.page_token = response.page_token
+
+    def _selection(self, bounds: dict[str, Any], options: Options) -> dict[str, Any]:
+        """The fields that the requests of a query and a range delete share."""
+        if options.get("strict"):
+            raise ValueError("a query or a range delete cannot be strict")
+        settings, _ = self._begin(options)
+        encoded = {name: arguments.data(name, it) for name, it in bounds.items()}
+        return {"group": self._group, "range": encoded, "consistency": settings.consistency}
+
+
+class Cursor:
+    """The position of a query, and how many items it may still return."""
+
+    def __init__(
+        self, group: KeyOperations, request: proto.QueryRequest, limit: int | None, options: Options
+    ) -> None:
+        self.request = request
+        self._group, self._left, self._options = group, limit, options
+
+    def advance(self) -> Steps[methods.Page[Item]]:
+        """Reads one response, which may have no items. The token is empty at the limit, too."""
+        _, call = self._group._begin(self._options)
+        self.request.limit = min(self._left or 0, REQUEST_LIMIT_MAX)
+        response = yield from call.one(methods.QUERY, self.request)
+        self.request.page_token = response.page_token
+        if self._left is not None:
+            self._left -= len(response.items)
+        items = [methods.item(it) for it in response.items]
+        return items, b"" if self._left == 0 else response.page_token

@@ -1,0 +1,91 @@
+"""Updates with `allow_stale`, while a majority of the replicas is out of reach."""
+
+import json
+import subprocess
+import time
+
+import pytest
+from cluster import PATIENCE, Cluster, eventually
+from fakes import fail
+from grpc import StatusCode
+
+from coterie_client import UnavailableError
+from coterie_client import _proto as proto
+
+ONE, QUORUM = 1, 2
+NO_QUORUM = fail(StatusCode.UNAVAILABLE, "QUORUM_NOT_REACHED")
+FOUND = proto.GetResponse(found=True, all=[{"value": b"old"}], context=b"seen")
+
+
+@pytest.fixture(scope="module")
+def five(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("five"), nodes=5) as cluster:
+        yield cluster
+
+
+def replicas(cluster, key):
+    command = [cluster.binary, "locate", key, "--addr", cluster.addresses[0], "-o", "json"]
+    homes = json.loads(subprocess.check_output(command))["homes"]
+    return [cluster.addresses.index(it["client_address"]) for it in homes]
+
+
+def words(values):
+    return sorted({word for value in values for word in value.split()})
+
+
+def add(word):
+    return lambda values: b" ".join(words([*values, word]))
+
+
+@pytest.mark.parametrize(("dead", "merged"), [(2, b"a b"), (3, b"b")])
+def test_no_update_is_lost_while_replicas_are_dead(connect, five, key, dead, merged):
+    client = connect(five.addresses)
+    # A group has the replicas of the key with the same name.
+    targets = [client, client.group(key)]
+    for target in targets:
+        target.set(key, "a", consistency="all")
+    with five.killed(*replicas(five, key)[:dead]):
+        for target in targets:
+            with pytest.raises(UnavailableError, match="QUORUM_NOT_REACHED"):
+                target.update(key, add(b"never"), timeout=1)
+            started = time.monotonic()
+            assert target.update(key, add(b"b"), allow_stale=True) == merged
+            assert time.monotonic() - started < PATIENCE / 2
+            target.update(key, add(b"c"), allow_stale=True)
+    for target in targets:
+        eventually(lambda it=target: words(it.read(key, strict=True).values) == [b"a", b"b", b"c"])
+        assert target.update(key, add(b"d"), consistency="all") == b"a b c d"
+        assert target.read(key).values == [b"a b c d"]
+
+
+def test_the_read_settles_for_one_replica_and_then_for_none(connect, fake):
+    for script, value, context in [
+        ([FOUND], b"new old", b"seen"),
+        ([NO_QUORUM, FOUND], b"new old", b"seen"),
+        ([NO_QUORUM, NO_QUORUM], b"new", b"\0"),
+    ]:
+        node = fake(*script, proto.SetResponse())
+        assert connect(node.address).update("k", add(b"new"), allow_stale=True) == value
+        *reads, write = node.requests
+        levels = [it.consistency for it in reads]
+        assert levels == [QUORUM, ONE][: len(script)]
+        assert (write.value, write.context, write.consistency) == (value, context, QUORUM)
+
+
+def test_a_node_that_has_a_quorum_is_preferred_to_a_stale_read(connect, fake):
+    def serve(request, context):
+        return FOUND if isinstance(request, proto.GetRequest) else proto.SetResponse()
+
+    minority, majority = fake(NO_QUORUM), fake(serve)
+    client = connect([minority.address, majority.address])
+    for _ in range(2):
+        assert client.update("k", add(b"new"), allow_stale=True) == b"new old"
+    assert any(isinstance(it, proto.GetRequest) for it in minority.requests)
+    assert {it.consistency for it in minority.requests + majority.requests} == {QUORUM}
+
+
+def test_other_failures_of_the_read_are_raised(connect, fake):
+    node = fake(fail(StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED"))
+    with pytest.raises(UnavailableError, match="OVERLOADED"):
+        connect(node.address, timeout=1).update("k", add(b"new"), allow_stale=True)
+    assert {(type(it), it.consistency) for it in node.requests} == {(proto.GetRequest, QUORUM)}
