@@ -1,0 +1,76 @@
+// Uses Coterie from Node.js with only its proto files and stock gRPC.
+// Usage: node example.js [HOST:PORT]. The default is 127.0.0.1:7400.
+
+import assert from "node:assert/strict";
+import { randomBytes, randomUUID } from "node:crypto";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+
+import grpc from "@grpc/grpc-js";
+import protoLoader from "@grpc/proto-loader";
+
+const definition = protoLoader.loadSync(["coterie/v1/kv.proto", "coterie/v1/groups.proto"], {
+  includeDirs: [fileURLToPath(new URL("../../proto", import.meta.url))],
+  defaults: true,
+});
+const { Kv, Groups } = grpc.loadPackageDefinition(definition).coterie.v1;
+const address = process.argv[2] ?? "127.0.0.1:7400";
+const kv = new Kv(address, grpc.credentials.createInsecure());
+const groups = new Groups(address, grpc.credentials.createInsecure());
+
+/**
+ * Always put a Buffer in a `bytes` field. A string there is decoded as base64, without an error:
+ * "cart/10" and "cart/11" become the same key, and one cart overwrites the other.
+ * @param {string} text
+ * @returns {Buffer}
+ */
+const bytes = (text) => Buffer.from(text, "utf8");
+
+/**
+ * @param {grpc.Client} client
+ * @param {string} method
+ * @param {object} request
+ * @returns {Promise<any>}
+ */
+function call(client, method, request) {
+  return promisify(client[method]).call(client, request, { deadline: Date.now() + 5000 });
+}
+
+/**
+ * Yields a group's items in order. A page can be short or empty, so only the token tells the end.
+ * @param {Buffer} group
+ * @param {number} pageSize
+ * @returns {AsyncGenerator<{sort: Buffer, value: Buffer}>}
+ */
+async function* items(group, pageSize) {
+  let pageToken = Buffer.alloc(0);
+  do {
+    const page = await call(groups, "Query", { group, limit: pageSize, pageToken });
+    yield* page.items;
+    pageToken = page.pageToken;
+  } while (pageToken.length > 0);
+}
+
+const carts = { "cart/10": "bread", "cart/11": "crème fraîche" };
+for (const [key, value] of Object.entries(carts)) {
+  await call(kv, "Set", { key: bytes(key), value: bytes(value), requestId: randomBytes(16) });
+}
+for (const [key, value] of Object.entries(carts)) {
+  const found = await call(kv, "Get", { key: bytes(key) });
+  assert.equal(found.value.toString(), value);
+  console.log(`${key}: ${found.value}`);
+}
+
+const group = bytes(`order/${randomUUID()}`);
+for (const name of ["tea", "apples", "milk", "eggs", "bread"]) {
+  await call(groups, "Set", { group, sort: bytes(name), value: bytes("1"), requestId: randomBytes(16) });
+}
+const lines = [];
+for await (const { sort, value } of items(group, 2)) {
+  lines.push(`${value} ${sort}`);
+}
+assert.deepEqual(lines, ["1 apples", "1 bread", "1 eggs", "1 milk", "1 tea"]);
+console.log(`read in pages of 2: ${lines.join(", ")}`);
+
+kv.close();
+groups.close();
