@@ -29,6 +29,10 @@ Only NDJSON keeps expiry and registers, which follow the ordinary keys. Every fo
 latest of a key's concurrent values. A warning counts what was left out. To keep everything, use
 `coterie backup`.
 
+An export includes the items of every group whose name starts with the prefix. Every format has an
+item's encoded key, which import reads back. NDJSON also has its `group` and `sort`, and so do CSV
+and TSV with --group-columns.
+
 Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
 failed.
 
@@ -37,6 +41,7 @@ Examples:
   coterie export --format tsv | LC_ALL=C sort > all.tsv
   coterie export users.tsv --prefix users/
   coterie export all.csv.gz
+  coterie export carts.csv --prefix cart/ --group-columns
   coterie export rescue.ndjson --allow-partial")]
 pub struct ExportArgs {
     /// Output file, or `-` for standard output
@@ -45,7 +50,10 @@ pub struct ExportArgs {
     /// File format; by default, TSV for *.tsv, CSV for *.csv, and NDJSON otherwise
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Export only keys with this prefix
+    /// In CSV and TSV, write the columns key, value, group and sort, under a header row
+    #[arg(long)]
+    group_columns: bool,
+    /// Export only keys and groups with this prefix
     #[arg(long, default_value = "")]
     prefix: String,
     /// Consistency level: how many replicas must respond
@@ -78,6 +86,7 @@ struct Document {
 /// If the cluster cannot be read, or the file cannot be written.
 pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     let format = Format::choose(args.format, &args.file);
+    let format = if args.group_columns { format.with_group_columns() } else { format };
     let started = Instant::now();
     let options = Options { timeout: args.timeout, attempts: 10, ..Options::default() };
     let client = args.target.client(options)?.throttled(args.timeout);
@@ -122,6 +131,12 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         term::span(started.elapsed()),
         including(summary.registers),
     ));
+    if summary.items > 0 && matches!(format, Format::Csv | Format::Tsv) {
+        term::note(format_args!(
+            "note: {} with an encoded key; --group-columns adds the group and the sort key",
+            term::count(summary.items, "item")
+        ));
+    }
     for warning in summary.warnings() {
         term::note(format_args!("warning: {warning}"));
     }

@@ -1,4 +1,4 @@
-//! `get`, `set` and `delete`: one key.
+//! `get`, `set` and `delete`: one key, or one item of a group.
 
 use std::ffi::OsString;
 use std::io::Read as _;
@@ -10,14 +10,16 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
-use super::exit::{Coded, Exit};
+use super::exit::Exit;
 use super::failure::Tried;
-use crate::client::{Client, Options, ReadOptions, Reading, WriteOptions, WriteReply, Written};
-use crate::proto::Sibling;
+use super::name::{Name, NameArgs};
+use crate::client::{
+    Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, WriteReply, Written,
+};
+use crate::proto::{EMPTY_CONTEXT, Sibling};
 use crate::term::{self, Output};
 use crate::transfer::syntax::ndjson::text_or_base64;
 use crate::transfer::syntax::tsv;
-use crate::types::KEY_BYTES_MAX;
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
     did not confirm it, so an earlier value may reappear. Write the key again when `coterie status` \
@@ -52,7 +54,7 @@ struct Common {
     timeout: Duration,
 }
 
-/// Read a key
+/// Read a key or an item
 #[derive(Args, Debug)]
 #[command(after_help = "\
 If the key has concurrent values (siblings), the one with the latest timestamp is printed.
@@ -62,11 +64,12 @@ Exit codes: 0 found, 3 key not found, 4 too few replicas responded.
 
 Examples:
   coterie get greeting
+  coterie get cart/7 --sort milk                   an item of the group cart/7
   coterie get greeting -o json | jq -r .context    the context for `coterie set --causal-context`
   coterie get cart --all-siblings -o json          all concurrent values")]
 pub struct GetArgs {
-    /// The key, 1 to 4096 bytes
-    key: OsString,
+    #[command(flatten)]
+    name: NameArgs,
     /// Print all concurrent values (siblings), not only the latest
     ///
     /// Each value is printed on its own line. Tab, newline, carriage return and backslash are
@@ -80,7 +83,7 @@ pub struct GetArgs {
     common: Common,
 }
 
-/// Write a key
+/// Write a key or an item
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Without a context, a write at quorum or all replaces every earlier write that a majority of the
@@ -97,12 +100,13 @@ unknown. If it is unknown, retry with the same --request-id.
 
 Examples:
   coterie set greeting hello
+  coterie set cart/7 --sort milk 2
   coterie set session/7 - --ttl 30m < session.bin
   context=$(coterie get cart --all-siblings -o json | jq -r .context)
   coterie set cart \"$MERGED\" --causal-context \"$context\"")]
 pub struct SetArgs {
-    /// The key, 1 to 4096 bytes
-    key: OsString,
+    #[command(flatten)]
+    name: NameArgs,
     /// The value, or `-` to read it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
@@ -113,7 +117,7 @@ pub struct SetArgs {
     write: Write,
 }
 
-/// Delete a key
+/// Delete a key or an item
 #[derive(Args, Debug)]
 #[command(after_help = "\
 A delete writes a tombstone, and follows the same rules as `coterie set`. Deleting a key that does
@@ -123,10 +127,11 @@ Exit codes: the same as for `coterie set`.
 
 Examples:
   coterie delete greeting
+  coterie delete cart/7 --sort milk         one item; for several, use `coterie delete-range`
   coterie delete cart --context-from-get    keep a value that is written concurrently")]
 pub struct DeleteArgs {
-    /// The key, 1 to 4096 bytes
-    key: OsString,
+    #[command(flatten)]
+    name: NameArgs,
     #[command(flatten)]
     write: Write,
 }
@@ -145,6 +150,11 @@ struct Write {
     /// Read the key first, and use the context of that read
     #[arg(long)]
     context_from_get: bool,
+    /// If the read of --context-from-get lacks a quorum, use one replica's context, or an empty one
+    ///
+    /// Values that the read did not see are kept as siblings, also by a delete.
+    #[arg(long, requires = "context_from_get", conflicts_with = "causal_context")]
+    allow_stale: bool,
     /// Request ID, as 32 hexadecimal digits; reuse it to retry a write whose outcome is unknown
     #[arg(long, value_name = "HEX", value_parser = request_id)]
     request_id: Option<u128>,
@@ -171,7 +181,7 @@ struct GetDocument {
 }
 
 #[derive(Serialize)]
-struct SiblingDocument {
+pub(super) struct SiblingDocument {
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -197,18 +207,22 @@ struct WrittenDocument {
 /// # Errors
 /// If the key is no key, or the read fails, or standard output is closed.
 pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
-    let key = key_of(&args.key)?;
+    let Name { key, sort, label, .. } = args.name.parse()?;
     let client = args.common.client()?;
     let options = ReadOptions { all_siblings: args.all_siblings, ..ReadOptions::default() };
-    let read = client.get_with(key, &options).await;
-    let reading = read.with_context(|| format!("cannot read {}", shown(&args.key)))?;
+    let kind = if sort.is_some() { "" } else { "key " };
+    let read = match sort {
+        Some(sort) => client.group(key).get_with(sort, &options).await,
+        None => client.get_with(key, &options).await,
+    };
+    let reading = read.with_context(|| format!("cannot read {label}"))?;
     match args.output {
         ValueOutput::Json => term::json(&GetDocument::new(&reading))?,
         ValueOutput::Raw => print_values(&reading, args.all_siblings)?,
     }
     if reading.value.is_none() {
         if args.output == ValueOutput::Raw {
-            term::note(format_args!("key {} not found", shown(&args.key)));
+            term::note(format_args!("{kind}{label} not found"));
         }
         return Ok(Exit::NotFound);
     }
@@ -225,13 +239,16 @@ pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
 /// # Errors
 /// If the key is no key, or the value cannot be read, or the write fails.
 pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
-    let key = key_of(&args.key)?;
+    let name = args.name.parse()?;
     let value = value_of(args.value)?;
     let client = args.write.common.client()?;
-    let (mut options, id) = args.write.options(&client, &key).await?;
+    let (mut options, id) = args.write.options(&client, &name).await?;
     options.ttl = args.ttl;
-    let written = client.set_with_reply(key, value, &options).await;
-    args.write.report(written, &format!("cannot write {}", shown(&args.key)), id)
+    let written = match name.sort {
+        Some(sort) => client.group(name.key).set_with(sort, value, &options).await,
+        None => client.set_with_reply(name.key, value, &options).await,
+    };
+    args.write.report(written, &format!("cannot write {}", name.label), id)
 }
 
 /// Runs `delete`.
@@ -239,11 +256,14 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
 /// # Errors
 /// If the key is no key, or the write fails.
 pub async fn delete(args: DeleteArgs) -> anyhow::Result<Exit> {
-    let key = key_of(&args.key)?;
+    let name = args.name.parse()?;
     let client = args.write.common.client()?;
-    let (options, id) = args.write.options(&client, &key).await?;
-    let written = client.delete_with_reply(key, &options).await;
-    args.write.report(written, &format!("cannot delete {}", shown(&args.key)), id)
+    let (options, id) = args.write.options(&client, &name).await?;
+    let written = match name.sort {
+        Some(sort) => client.group(name.key).delete_with(sort, &options).await,
+        None => client.delete_with_reply(name.key, &options).await,
+    };
+    args.write.report(written, &format!("cannot delete {}", name.label), id)
 }
 
 impl Common {
@@ -259,13 +279,19 @@ impl Common {
 }
 
 impl Write {
-    async fn options(&self, client: &Client, key: &Bytes) -> anyhow::Result<(WriteOptions, u128)> {
+    async fn options(&self, client: &Client, name: &Name) -> anyhow::Result<(WriteOptions, u128)> {
         let context = match &self.causal_context {
             Some(context) => context.clone(),
             None if self.context_from_get => {
-                let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
-                let read = client.get_with(key.clone(), &all).await;
-                read.context("cannot read the key's context")?.context
+                let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
+                let read = client.context_for_update(name.key.clone(), name.sort.clone(), &options);
+                let context = read.await.context("cannot read the key's context")?;
+                if context == EMPTY_CONTEXT {
+                    term::note(
+                        "warning: no replica answered the read, so every earlier value is kept",
+                    );
+                }
+                context
             }
             None => Bytes::new(),
         };
@@ -318,11 +344,6 @@ impl Write {
 impl GetDocument {
     fn new(reading: &Reading) -> Self {
         let (value, value_b64) = reading.value.as_deref().map_or((None, None), text_or_base64);
-        let all = reading.all.iter().map(|sibling| {
-            let (value, value_b64) = text_or_base64(&sibling.value);
-            let expires_ms = (sibling.expires_ms != 0).then_some(sibling.expires_ms);
-            SiblingDocument { value, value_b64, written_ms: sibling.written_ms, expires_ms }
-        });
         Self {
             found: reading.value.is_some(),
             value,
@@ -330,8 +351,16 @@ impl GetDocument {
             expires_ms: reading.expires_ms,
             context: args::to_base64(&reading.context),
             siblings: reading.siblings,
-            all: all.collect(),
+            all: reading.all.iter().map(SiblingDocument::new).collect(),
         }
+    }
+}
+
+impl SiblingDocument {
+    pub(super) fn new(sibling: &Sibling) -> Self {
+        let (value, value_b64) = text_or_base64(&sibling.value);
+        let expires_ms = (sibling.expires_ms != 0).then_some(sibling.expires_ms);
+        Self { value, value_b64, written_ms: sibling.written_ms, expires_ms }
     }
 }
 
@@ -368,21 +397,6 @@ fn lines(siblings: &[Sibling]) -> Vec<u8> {
     out
 }
 
-/// The key that was typed.
-///
-/// # Errors
-/// If it is empty or too long.
-pub fn key_of(text: &OsString) -> anyhow::Result<Bytes> {
-    let bytes = Bytes::copy_from_slice(text.as_encoded_bytes());
-    if bytes.is_empty() || bytes.len() > KEY_BYTES_MAX {
-        let length = bytes.len();
-        let sentence =
-            format!("a key must be 1 to {KEY_BYTES_MAX} bytes long, but this one is {length}");
-        return Err(Coded::error(Exit::Usage, sentence));
-    }
-    Ok(bytes)
-}
-
 /// The value that was typed, or standard input for `-`.
 pub(super) fn value_of(text: OsString) -> anyhow::Result<Vec<u8>> {
     if text != "-" {
@@ -392,14 +406,6 @@ pub(super) fn value_of(text: OsString) -> anyhow::Result<Vec<u8>> {
     let read = std::io::stdin().lock().read_to_end(&mut value);
     read.context("cannot read the value from standard input")?;
     Ok(value)
-}
-
-pub(super) fn shown(key: &OsString) -> String {
-    let text = term::shown(key.as_encoded_bytes());
-    match text.char_indices().nth(60) {
-        Some((end, _)) => format!("`{}…`", &text[..end]),
-        None => format!("`{text}`"),
-    }
 }
 
 fn request_id(text: &str) -> Result<u128, String> {
@@ -412,24 +418,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_that_are_none_are_wrong_usage() {
-        let error = key_of(&OsString::new()).unwrap_err();
-        assert_eq!(super::super::exit::of_error(&error), Exit::Usage);
-        assert!(key_of(&"k".repeat(KEY_BYTES_MAX).into()).is_ok());
-        assert!(key_of(&"k".repeat(KEY_BYTES_MAX + 1).into()).is_err());
-    }
-
-    #[test]
     fn siblings_are_lines_that_keep_every_byte() {
         let sibling = |value: &'static [u8]| Sibling { value: value.into(), ..Sibling::default() };
         let siblings = [sibling(b"\xff\0\n"), sibling(b""), sibling("ä b".as_bytes())];
         assert_eq!(lines(&siblings), b"\xff\0\\n\n\n\xc3\xa4 b\n");
-    }
-
-    #[test]
-    fn long_keys_are_shown_short() {
-        assert_eq!(shown(&"k".into()), "`k`");
-        assert_eq!(shown(&"ä".repeat(70).into()), format!("`{}…`", "ä".repeat(60)));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //!   serve                     a node in this process; config: what it would run with
 //!   local · demo · bench      nodes as child processes: harness
 //!   get · set · delete · scan · register · import · export       client
+//!   query · delete-range                                         client, one group
 //!   status · members · ring · locate · explain · hints · repair  every node, each for itself: nodes
 //!   plan · can-restart                                           what a change would come to
 //!   apply · decommission · remove                                an order, to one node: orders
@@ -35,10 +36,12 @@ mod import;
 mod kv;
 mod local;
 mod local_path;
+mod name;
 mod nodes;
 mod orders;
 mod plan;
 mod probe;
+mod query;
 mod register;
 mod repair;
 mod restore;
@@ -107,6 +110,8 @@ enum Command {
     Set(kv::SetArgs),
     #[command(visible_alias = "del")]
     Delete(kv::DeleteArgs),
+    Query(query::QueryArgs),
+    DeleteRange(query::DeleteRangeArgs),
     Scan(scan::ScanArgs),
     Register(register::RegisterArgs),
     Import(import::ImportArgs),
@@ -201,6 +206,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Get(args) => on_one_thread(kv::get(args)),
         Command::Set(args) => on_one_thread(kv::set(args)),
         Command::Delete(args) => on_one_thread(kv::delete(args)),
+        Command::Query(args) => on_one_thread(query::query(args)),
+        Command::DeleteRange(args) => on_one_thread(query::delete_range(args)),
         Command::Scan(args) => on_one_thread(scan::scan(args)),
         // It has exit codes that `Exit` lacks.
         Command::Register(args) => return on_one_thread(register::register(args)),

@@ -13,9 +13,10 @@ use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::{cluster_view, nodes};
 use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
+use crate::health::explain::item_label::item_label;
 use crate::proto::{CollectRequest, Counters, NodeView};
 use crate::term::{self, Output, Progress};
-use crate::transfer::syntax::ndjson::text_or_base64;
+use crate::transfer::syntax::ndjson::Line;
 
 /// Of the keys that could not be checked, so many are named.
 const NAMED_MAX: usize = 10;
@@ -80,10 +81,8 @@ struct Summary {
 /// A key that could not be checked.
 #[derive(Debug, Serialize)]
 struct Example {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_b64: Option<String>,
+    #[serde(flatten)]
+    key: Line,
     because: String,
     /// For people: a key may hold anything, and nothing of it is to steer a terminal.
     #[serde(skip)]
@@ -206,9 +205,11 @@ impl Summary {
             Some(Ok(Some((key, why)))) => {
                 self.not_checked += 1;
                 if self.examples.len() < NAMED_MAX {
-                    let shown = String::from_utf8_lossy(&key).escape_debug().to_string();
-                    let (key, key_b64) = text_or_base64(&key);
-                    self.examples.push(Example { key, key_b64, because: why, shown });
+                    let shown = item_label(&key).unwrap_or_else(|| {
+                        String::from_utf8_lossy(&key).escape_debug().to_string()
+                    });
+                    let key = Line::of_key_or_item(&key, None);
+                    self.examples.push(Example { key, because: why, shown });
                 }
             }
             Some(Err(_)) => self.not_checked += 1,

@@ -1,19 +1,18 @@
 //! `ring` and `locate`: who owns what, as one node knows it.
 
-use std::ffi::OsString;
-
 use bytes::Bytes;
 use clap::Args;
 use serde::Serialize;
 
 use super::args::Show;
 use super::exit::Exit;
-use super::kv::key_of;
+use super::name::{Name, NameArgs};
 use super::nodes::{ask_any, client};
 use crate::client::Client;
 use crate::proto::{LocateResponse, Place, RingMember, RingResponse};
 use crate::term::{self, Output};
 use crate::term::{table, yes_no};
+use crate::transfer::syntax::ndjson::Line;
 
 /// Show how partitions are distributed across the nodes
 #[derive(Args, Debug)]
@@ -39,14 +38,15 @@ pub struct RingArgs {
 #[command(after_help = "\
 The replicas store the key. While a replica is unavailable, the first reachable fallback stores
 hints for it. REACHABLE is the current view of the node that responded. To see what each replica
-stores, use `coterie explain KEY`.
+stores, use `coterie explain KEY`. All items of a group have the same partition.
 
 Examples:
   coterie locate greeting
+  coterie locate cart/7 --sort milk
   coterie locate greeting -o json | jq -r '.homes[].client_address'")]
 pub struct LocateArgs {
-    /// The key, 1 to 4096 bytes
-    key: OsString,
+    #[command(flatten)]
+    name: NameArgs,
     #[command(flatten)]
     show: Show,
 }
@@ -67,6 +67,8 @@ struct RingDocument<'a> {
 
 #[derive(Serialize)]
 struct LocateDocument<'a> {
+    #[serde(flatten)]
+    item: Option<Line>,
     told_by: &'a str,
     partition: u32,
     placement_number: u32,
@@ -94,12 +96,13 @@ pub async fn ring(args: RingArgs) -> anyhow::Result<Exit> {
 /// # Errors
 /// If the key is none, no node answers, or standard output is closed.
 pub async fn locate(args: LocateArgs) -> anyhow::Result<Exit> {
-    let key = key_of(&args.key)?;
+    let name = args.name.parse()?;
     let client = client(&args.show.target)?;
-    let located = locate_by(&client, &key).await?;
+    let located = locate_by(&client, &name.stored).await?;
+    let item = name.sort.is_some().then_some(&name);
     match args.show.output {
-        Output::Json => term::json(&LocateDocument::new(&located))?,
-        Output::Text => print_located(&located)?,
+        Output::Json => term::json(&LocateDocument::new(item, &located))?,
+        Output::Text => print_located(item, &located)?,
     }
     Ok(Exit::Ok)
 }
@@ -149,9 +152,10 @@ fn print_ring(ring: &RingResponse, partitions: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print_located(located: &LocateResponse) -> anyhow::Result<()> {
+fn print_located(item: Option<&Name>, located: &LocateResponse) -> anyhow::Result<()> {
+    let item = item.map(|it| format!("{}: ", it.label)).unwrap_or_default();
     term::line(format_args!(
-        "partition {}, placement {}, reported by {}",
+        "{item}partition {}, placement {}, reported by {}",
         located.partition, located.placement_number, located.name
     ))?;
     let mut rows = table(&["ROLE", "NODE", "CLIENT ADDRESS", "REACHABLE"]);
@@ -204,8 +208,9 @@ impl<'a> RingDocument<'a> {
 }
 
 impl<'a> LocateDocument<'a> {
-    fn new(located: &'a LocateResponse) -> Self {
+    fn new(item: Option<&Name>, located: &'a LocateResponse) -> Self {
         Self {
+            item: item.map(|it| Line::of_key_or_item(&it.stored, None)),
             told_by: &located.name,
             partition: located.partition,
             placement_number: located.placement_number,

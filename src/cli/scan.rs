@@ -11,7 +11,9 @@ use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
+use super::kv::SiblingDocument;
 use crate::client::{Entry, Options, Scan, ScanOptions};
+use crate::health::explain::item_label::item_of;
 use crate::term::{self, Progress};
 use crate::transfer::syntax::ndjson::Line;
 use crate::transfer::syntax::tsv;
@@ -32,6 +34,10 @@ pub(super) enum ScanOutput {
 Keys are ordered by partition, and bytewise within each partition. Each key is read with the same
 consistency as a get; the scan is not a snapshot. To write the records to a file, use `coterie
 export`. Registers are not listed: see `coterie register scan`.
+
+A scan also lists the items of every group whose name starts with the prefix, so give groups a
+prefix of their own. An item's line has its group, a tab and its sort key in place of the key. To
+list one group, use `coterie query`.
 
 Exit codes: 0 found, 3 no keys match, 4 too few replicas responded.
 
@@ -80,7 +86,7 @@ struct Shown {
 }
 
 #[derive(Serialize)]
-struct EntryDocument {
+pub(super) struct EntryDocument {
     #[serde(flatten)]
     record: Line,
     siblings: u32,
@@ -88,6 +94,8 @@ struct EntryDocument {
     expires_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    all: Vec<SiblingDocument>,
 }
 
 /// Runs the command.
@@ -167,25 +175,32 @@ impl Printer {
     fn print(self, entry: &Entry, out: &mut Vec<u8>) -> anyhow::Result<()> {
         match self.output {
             ScanOutput::Tsv => {
-                tsv::escape(&entry.key, out);
-                if !self.keys {
-                    out.push(b'\t');
-                    tsv::escape(&entry.value, out);
-                }
+                let item = item_of(&entry.key);
+                let mut fields: Vec<&[u8]> = match &item {
+                    Some(item) => vec![&item.group, &item.sort],
+                    None => vec![&entry.key],
+                };
+                fields.extend((!self.keys).then_some(&entry.value[..]));
+                tsv::row(&fields, out);
             }
-            ScanOutput::Json => serde_json::to_writer(&mut *out, &self.document(entry))?,
+            ScanOutput::Json => {
+                serde_json::to_writer(&mut *out, &EntryDocument::new(entry, self.keys))?;
+                out.push(b'\n');
+            }
         }
-        out.push(b'\n');
         Ok(())
     }
+}
 
-    fn document(self, entry: &Entry) -> EntryDocument {
-        let value = (!self.keys).then_some(&entry.value[..]);
-        EntryDocument {
-            record: Line::of(&entry.key, value),
+impl EntryDocument {
+    pub(super) fn new(entry: &Entry, keys_only: bool) -> Self {
+        let value = (!keys_only).then_some(&entry.value[..]);
+        Self {
+            record: Line::of_key_or_item(&entry.key, value),
             siblings: entry.siblings,
             expires_ms: (entry.expires_ms != 0).then_some(entry.expires_ms),
             context: (!entry.context.is_empty()).then(|| args::to_base64(&entry.context)),
+            all: entry.all.iter().map(SiblingDocument::new).collect(),
         }
     }
 }

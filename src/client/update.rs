@@ -64,6 +64,21 @@ impl Client {
     ) -> Result<Option<Bytes>, Error> {
         Target::Key(key.into()).update(self, options, merge).await
     }
+
+    /// The context that an update would write with. With `sort`, `key` is a group.
+    #[cfg(feature = "server")]
+    pub(crate) async fn context_for_update(
+        &self,
+        key: Bytes,
+        sort: Option<Bytes>,
+        options: &UpdateOptions,
+    ) -> Result<Bytes, Error> {
+        let target = match sort {
+            Some(sort) => Target::Item(key, sort),
+            None => Target::Key(key),
+        };
+        Ok(target.read(self, options).await?.1)
+    }
 }
 
 impl Group {

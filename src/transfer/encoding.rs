@@ -12,7 +12,7 @@ use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 
 use super::input::{Input, Sample};
-use super::syntax::tsv::could_be_export;
+use super::syntax::tsv::{GROUPED_HEADER, could_be_export};
 use super::warnings::Warnings;
 
 pub const BOM: &[u8] = b"\xef\xbb\xbf";
@@ -72,7 +72,10 @@ pub fn decode(
             input = Input::new(Gunzip(MultiGzDecoder::new(input)));
         }
     }
-    if asked == Some(Encoding::Bytes) {
+    // The values below this header can be anything, also UTF-16.
+    let is_export =
+        asked.is_none() && input.head().bytes.starts_with(GROUPED_HEADER.trim_ascii_end());
+    if asked == Some(Encoding::Bytes) || is_export {
         return Ok(input);
     }
     if let Some((_, what)) = UNSUPPORTED.iter().find(|(magic, _)| has_magic(&mut input, magic)) {

@@ -8,6 +8,7 @@ use super::record::Record;
 use super::syntax::csv;
 use super::syntax::ndjson;
 use super::syntax::tsv;
+use crate::health::explain::item_label::item_of;
 
 /// How records are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -18,6 +19,12 @@ pub enum Format {
     Tsv,
     /// Comma-separated, with a header row. No cell runs as a formula in a spreadsheet.
     Csv,
+    /// TSV with a header row, and with the group and the sort key of each item.
+    #[value(skip)]
+    GroupedTsv,
+    /// CSV with the group and the sort key of each item.
+    #[value(skip)]
+    GroupedCsv,
 }
 
 impl Format {
@@ -39,12 +46,29 @@ impl Format {
         }
     }
 
+    /// The same format with a group and a sort column. NDJSON always has these fields.
+    #[must_use]
+    pub fn with_group_columns(self) -> Self {
+        match self {
+            Self::Ndjson => self,
+            Self::Tsv | Self::GroupedTsv => Self::GroupedTsv,
+            Self::Csv | Self::GroupedCsv => Self::GroupedCsv,
+        }
+    }
+
     /// Appends the record's line, line feed included.
     pub fn encode(self, record: &Record, out: &mut Vec<u8>) {
         match self {
             Self::Ndjson => ndjson::encode(record, out),
             Self::Tsv => tsv::encode(record, out),
-            Self::Csv => csv::encode(record, out),
+            Self::Csv => csv::row(&[&record.key, &record.value], out),
+            Self::GroupedTsv | Self::GroupedCsv => {
+                // The key stays, so that a release without groups imports the file too.
+                let item = item_of(&record.key);
+                let (group, sort) = item.map(|it| (it.group, it.sort)).unwrap_or_default();
+                let row = if self == Self::GroupedTsv { tsv::row } else { csv::row };
+                row(&[&record.key, &record.value, &group, &sort], out);
+            }
         }
     }
 }

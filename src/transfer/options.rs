@@ -54,6 +54,12 @@ pub struct InputOptions {
     /// Take keys from the column or JSON field with this name, instead of `key`
     #[arg(long, value_name = "NAME")]
     pub key_column: Option<String>,
+    /// Import items: take groups from the column or JSON field with this name, instead of `group`
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key_column", "no_header"])]
+    pub group_column: Option<String>,
+    /// Import items: take sort keys from the column or JSON field with this name, instead of `sort`
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key_column", "no_header"])]
+    pub sort_column: Option<String>,
     /// Take values from the column or JSON field with this name, instead of `value`
     #[arg(long, value_name = "NAME")]
     pub value_column: Option<String>,
@@ -68,7 +74,18 @@ pub struct InputOptions {
 impl InputOptions {
     /// Whether the user named a column.
     pub fn names_columns(&self) -> bool {
-        self.key_column.is_some() || self.value_column.is_some()
+        self.key_column.is_some() || self.value_column.is_some() || self.names_items()
+    }
+
+    /// Whether the user named the group column or the sort column.
+    pub fn names_items(&self) -> bool {
+        self.group_column.is_some() || self.sort_column.is_some()
+    }
+
+    /// The headers of the group column and the sort column.
+    pub fn item_column_names(&self) -> [&str; 2] {
+        let (group, sort) = (self.group_column.as_deref(), self.sort_column.as_deref());
+        [group.unwrap_or("group"), sort.unwrap_or("sort")]
     }
 
     /// Whether the user said that there is a header row.

@@ -4,6 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::health::explain::item_label::{item_label, item_of};
+use crate::item;
 use crate::protocol::register::{Kind, Score, encode_elements};
 
 /// Characters of the input that a message quotes.
@@ -115,6 +117,35 @@ pub fn stored_collection(kind: Kind, mut elements: Vec<Bytes>) -> Result<Bytes, 
         Err(_) if kind == Kind::SortedSet => Err(LineError::new("the zset has a member twice")),
         Err(_) => Err(LineError::new("the hash has a field twice")),
     }
+}
+
+/// The stored key of an item.
+///
+/// # Errors
+/// If the group is empty, or the name is too long.
+pub fn item_key(group: &[u8], sort: &[u8]) -> Result<Vec<u8>, LineError> {
+    let key = item::encode(group, sort).map_err(|error| LineError(error.to_string()))?;
+    Ok(key.bytes().to_vec())
+}
+
+/// Checks the group and the sort key that a record gives beside the key of an item.
+///
+/// # Errors
+/// If one differs from the key's, as after an edit. Either name could be the wrong one.
+pub fn check_item(key: &[u8], given: &[Option<Vec<u8>>; 2]) -> Result<(), LineError> {
+    let Some(item) = item_of(key) else { return Ok(()) };
+    for ((column, stored), given) in [("group", item.group), ("sort", item.sort)].iter().zip(given)
+    {
+        if let Some(given) = given.as_ref().filter(|given| stored != *given) {
+            return Err(LineError(format!(
+                "`{column}` is {}, but the key names {}; to go by `group` and `sort`, use \
+                 --group-column group",
+                excerpt(given),
+                item_label(key).unwrap_or_default()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Names a key in a message.

@@ -7,8 +7,9 @@ use serde::Serialize;
 use super::encoding;
 use super::format::Format;
 use super::record::{Record, Register, key_label};
-use super::syntax::csv;
+use super::syntax::{csv, tsv};
 use crate::client::Entry;
+use crate::health::explain::item_label::item_of;
 use crate::proto::RegisterEntry;
 use crate::protocol::register::Kind;
 use crate::term;
@@ -24,6 +25,9 @@ pub struct Summary {
     pub with_siblings: u64,
     /// Records that were written without their expiry.
     pub expiry_dropped: u64,
+    /// Items of groups written.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub items: u64,
     /// Registers written.
     #[serde(skip_serializing_if = "is_zero")]
     pub registers: u64,
@@ -85,6 +89,7 @@ impl<W: Write> Sink<W> {
     /// If writing fails.
     pub fn push(&mut self, entry: Entry) -> io::Result<()> {
         self.summary.with_siblings += u64::from(entry.siblings > 0);
+        self.summary.items += u64::from(item_of(&entry.key).is_some());
         self.write(Record::new(entry.key, entry.value), entry.expires_ms)
     }
 
@@ -141,6 +146,8 @@ impl<W: Write> Sink<W> {
     fn start(&mut self) -> io::Result<()> {
         let start: &[u8] = match self.format {
             Format::Csv => csv::HEADER,
+            Format::GroupedCsv => csv::GROUPED_HEADER,
+            Format::GroupedTsv => tsv::GROUPED_HEADER,
             // Import skips a blank line, and then does not take the key for a byte order mark.
             Format::Tsv if encoding::would_be_decoded(&self.line) => b"\n",
             Format::Tsv | Format::Ndjson => b"",

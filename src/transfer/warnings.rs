@@ -20,6 +20,8 @@ pub enum Doubt {
     OtherFields,
     NoKeyColumn,
     NoValueColumn,
+    NoGroup,
+    KeyAndGroup,
 }
 
 impl Doubt {
@@ -38,6 +40,11 @@ impl Doubt {
             Self::OtherFields => ("with other fields", "ignored"),
             Self::NoKeyColumn => ("without the field that --key-column names", "used `key`"),
             Self::NoValueColumn => ("without the field that --value-column names", "used `value`"),
+            Self::NoGroup => ("without a group", "used `key`"),
+            Self::KeyAndGroup => (
+                "with both an ordinary key and a group or sort key",
+                "used `key`; to import items, use --group-column group",
+            ),
             Self::Escapes => (
                 "with backslash escapes",
                 "\\t, \\n, \\r and \\\\ were decoded; use --literal to keep backslashes",
@@ -78,6 +85,10 @@ pub struct Warnings {
     records: BTreeMap<Doubt, (Place, u64)>,
     /// The first few names, and one more if there are others.
     ignored_fields: Vec<String>,
+    /// The headers of a table's other columns, and whether each is the group or the sort column.
+    other_columns: Vec<(Vec<u8>, bool)>,
+    /// Whether a row had the key of an item. If not, columns named `group` and `sort` mean something else.
+    has_items: bool,
 }
 
 impl Warnings {
@@ -87,6 +98,14 @@ impl Warnings {
 
     pub fn count(&mut self, doubt: Doubt, place: Place) {
         self.records.entry(doubt).or_insert((place, 0)).1 += 1;
+    }
+
+    pub fn add_other_column(&mut self, header: &[u8], names_items: bool) {
+        self.other_columns.push((header.to_vec(), names_items));
+    }
+
+    pub fn note_item(&mut self) {
+        self.has_items = true;
     }
 
     /// Counts a JSON record, if it has fields that were not imported.
@@ -106,7 +125,17 @@ impl Warnings {
         }
     }
 
-    pub fn into_sentences(self) -> Vec<String> {
+    pub fn into_sentences(mut self) -> Vec<String> {
+        if self.has_items {
+            self.other_columns.retain(|(_, names_items)| !names_items);
+        } else {
+            self.records.remove(&Doubt::KeyAndGroup);
+        }
+        if !self.other_columns.is_empty() {
+            let count = term::count(self.other_columns.len() as u64, "other column");
+            let headers = list(self.other_columns.iter().map(|(header, _)| &header[..]));
+            self.add(format!("ignored {count}: {headers}"));
+        }
         let fields = list(self.ignored_fields.iter().map(String::as_bytes));
         let counted = self.records.into_iter().map(|(doubt, (place, count))| {
             let ((what, done), records) = (doubt.words(), term::count(count, "record"));

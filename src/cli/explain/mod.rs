@@ -9,14 +9,12 @@
 mod register;
 mod show;
 
-use std::ffi::OsString;
-
 use clap::Args;
 
 use super::args::Show;
 use super::cluster_view;
 use super::exit::Exit;
-use super::kv::key_of;
+use super::name::NameArgs;
 use super::nodes::client;
 use super::ring::locate_by;
 use crate::health::explain::findings;
@@ -41,17 +39,19 @@ is stale, corrupt, being rebuilt or unknown.
 
 Examples:
   coterie explain greeting
+  coterie explain cart/7 --sort milk
   coterie explain --register locks/nightly
   coterie explain cart/7 -o json | jq '.homes[] | select(.state != \"current\")'
   coterie get greeting --consistency all       read all replicas, which repairs stale ones")]
 pub struct ExplainArgs {
-    /// The key, 1 to 4096 bytes, or up to 4095 for a register
-    key: OsString,
-    /// Explain the register with this key, instead of the ordinary key
-    #[arg(long)]
+    #[command(flatten)]
+    name: NameArgs,
+    /// Explain the register with this key, of up to 4095 bytes, instead of the ordinary key
+    #[arg(long, conflicts_with = "sort")]
     register: bool,
     /// The register's Redis database, 0 to 15
     #[arg(long, value_name = "N", default_value_t = 0, requires = "register")]
+    #[arg(conflicts_with = "sort")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(RegisterKey::DATABASES)))]
     database: u8,
     #[command(flatten)]
@@ -64,17 +64,18 @@ pub struct ExplainArgs {
 /// If the key is none, no node answers, or standard output is closed.
 pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
     if args.register {
-        return register::explain(args.database, &args.key, &args.show).await;
+        return register::explain(args.database, &args.name.key, &args.show).await;
     }
-    let key = key_of(&args.key)?;
+    let key = args.name.parse()?.stored;
     let client = client(&args.show.target)?;
     let located = locate_by(&client, &key).await?;
-    let view = cluster_view::collect(&client, CollectRequest { key, ..Default::default() }).await?;
+    let request = CollectRequest { key: key.clone(), ..Default::default() };
+    let view = cluster_view::collect(&client, request).await?;
     let findings = findings(&located, &view);
     let verdict = judge(&findings);
     match args.show.output {
-        Output::Json => show::json(&args.key, &located, &findings, &verdict)?,
-        Output::Text => show::text(&args.key, &located, &findings, &verdict)?,
+        Output::Json => show::json(&key, &located, &findings, &verdict)?,
+        Output::Text => show::text(&key, &located, &findings, &verdict)?,
     }
     Ok(match (verdict.agree, verdict.nobody) {
         (_, true) => Exit::NotFound,

@@ -12,6 +12,7 @@ use crate::client::Client;
 use crate::health::explain::register::{Explanation, Replica, State};
 use crate::protocol::register::RegisterKey;
 use crate::term::{self, Output};
+use crate::transfer::syntax::ndjson::Line;
 
 pub(super) async fn explain(database: u8, key: &OsString, show: &Show) -> anyhow::Result<Exit> {
     let name = Bytes::copy_from_slice(key.as_encoded_bytes());
@@ -27,7 +28,7 @@ pub(super) async fn explain(database: u8, key: &OsString, show: &Show) -> anyhow
     };
     let found = Explanation::of(&ask_any(&client(&show.target)?, ask).await?);
     match show.output {
-        Output::Json => show::keyed_json(key, &found)?,
+        Output::Json => show::keyed_json(Line::of(&name, None), &found)?,
         Output::Text => print(key, &found)?,
     }
     Ok(match (found.is_absent(), found.agree) {

@@ -1,47 +1,43 @@
 //! What was found, for people and for programs.
 
-use std::ffi::OsString;
-
 use comfy_table::Table;
 use serde::Serialize;
 
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Described, Held};
+use crate::health::explain::item_label::item_label;
 use crate::health::explain::judge::{Findings, State, Verdict};
 use crate::proto::LocateResponse;
 use crate::term;
 use crate::term::{coarse, now_ms, table};
-use crate::transfer::syntax::ndjson::text_or_base64;
+use crate::transfer::syntax::ndjson::Line;
 
 #[derive(Serialize)]
 struct Keyed<T> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_b64: Option<String>,
+    #[serde(flatten)]
+    key: Line,
     #[serde(flatten)]
     found: T,
 }
 
 /// Prints one document.
 pub(super) fn json(
-    key: &OsString,
+    key: &[u8],
     located: &LocateResponse,
     findings: &Findings,
     verdict: &Verdict,
 ) -> anyhow::Result<()> {
-    keyed_json(key, Document::new(located, findings, verdict))
+    keyed_json(Line::of_key_or_item(key, None), Document::new(located, findings, verdict))
 }
 
 /// Prints the key, and the fields of `found`.
-pub(super) fn keyed_json(key: &OsString, found: impl Serialize) -> anyhow::Result<()> {
-    let (key, key_b64) = text_or_base64(key.as_encoded_bytes());
-    term::json(&Keyed { key, key_b64, found })
+pub(super) fn keyed_json(key: Line, found: impl Serialize) -> anyhow::Result<()> {
+    term::json(&Keyed { key, found })
 }
 
 /// Prints the verdict, then a row for each write in each place.
 pub(super) fn text(
-    key: &OsString,
+    key: &[u8],
     located: &LocateResponse,
     findings: &Findings,
     verdict: &Verdict,
@@ -49,7 +45,7 @@ pub(super) fn text(
     term::line(&verdict.sentence)?;
     term::line(format_args!(
         "\n{}  partition {}  placement {}  reported by {}",
-        key.to_string_lossy().escape_debug(),
+        item_label(key).unwrap_or_else(|| String::from_utf8_lossy(key).escape_debug().to_string()),
         located.partition,
         located.placement_number,
         located.name

@@ -33,6 +33,10 @@ The format is detected, as are gzip, UTF-16, a byte order mark and the line endi
   TSV      key, tab, value; escape tab, newline, carriage return and backslash as \\t \\n \\r \\\\
   CSV      the columns named key and value, or two columns without a header
 
+A file with the fields or columns group and sort in place of key sets items of groups. If a record
+has a key as well, the key is used, unless you pass --group-column or --sort-column. An exported
+item fails if its group or sort no longer matches its key.
+
 Records that have already expired are skipped.
 If a key appears more than once, its last line wins. It is safe to import a file again.
 
@@ -46,6 +50,7 @@ Examples:
   coterie import records.tsv --addr 127.0.0.1:7400,127.0.0.1:7410
   coterie import dump.ndjson.gz
   coterie import users.csv --key-column id --value-column email
+  coterie import orders.csv --group-column customer --sort-column date --value-column total
   coterie scan users/ -o json --context old | coterie import - --context new
   coterie import --from-redis redis://cache.example.com:6379")]
 pub struct ImportArgs {

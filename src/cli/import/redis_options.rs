@@ -15,7 +15,7 @@ use crate::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
 const HEADING: &str = "Redis";
 
 /// Registers have no consistency level, and the rest describe a file.
-const ONLY_FOR_FILES: [&str; 11] = [
+const ONLY_FOR_FILES: [&str; 13] = [
     "file",
     "consistency",
     "format",
@@ -24,6 +24,8 @@ const ONLY_FOR_FILES: [&str; 11] = [
     "header",
     "no_header",
     "key_column",
+    "group_column",
+    "sort_column",
     "value_column",
     "delimiter",
     "trim",

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 
 use crate::cli::args::{self, Target};
 use crate::cli::exit::{Coded, Exit};
-use crate::cli::kv;
+use crate::cli::name;
 use crate::cli::scan::ScanOutput;
 use crate::client::Options;
 use crate::client::registers::{Condition, Registers};
@@ -306,7 +306,7 @@ impl Subject {
 
     /// The key, for a message.
     pub(super) fn name(&self) -> String {
-        kv::shown(&self.key)
+        name::shown(&self.key)
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::LockArgs;
 use super::output::{CONDITION_FAILED, LOCK_LOST, cannot};
-use crate::cli::kv::shown;
+use crate::cli::name::shown;
 use crate::client::registers::Lock;
 use crate::term;
 

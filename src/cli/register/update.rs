@@ -9,7 +9,7 @@ use tokio::process::Command;
 use super::args::UpdateArgs;
 use super::output::{Document, print_written, version_of, write_failed};
 use crate::cli::exit::Exit;
-use crate::cli::kv::shown;
+use crate::cli::name::shown;
 use crate::client::ANSWER_BYTES_MAX;
 use crate::client::registers::{Change, Register};
 use crate::term::{self, Output};

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Held, HeldRecord, Writes};
+use crate::health::explain::item_label::item_label;
 use crate::health::explain::judge::Findings;
 use crate::types::Dot;
 
@@ -11,6 +12,8 @@ use crate::types::Dot;
 pub(crate) struct KeyDocument<'a> {
     #[serde(flatten)]
     explanation: Document<'a>,
+    /// The group and the sort key, if the key names an item.
+    item: Option<String>,
     /// `None` if no copy that a read would use is known.
     read: Option<Read>,
 }
@@ -25,8 +28,12 @@ pub(super) struct Read {
 }
 
 impl<'a> KeyDocument<'a> {
-    pub(crate) fn new(explanation: Document<'a>, findings: &Findings) -> Self {
-        Self { explanation: explanation.redacted(), read: Read::of(findings) }
+    pub(crate) fn new(key: &[u8], explanation: Document<'a>, findings: &Findings) -> Self {
+        Self {
+            explanation: explanation.redacted(),
+            item: item_label(key),
+            read: Read::of(findings),
+        }
     }
 }
 

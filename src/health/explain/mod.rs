@@ -2,6 +2,7 @@
 
 pub(crate) mod document;
 pub(crate) mod held;
+pub(crate) mod item_label;
 pub(crate) mod judge;
 pub(crate) mod register;
 

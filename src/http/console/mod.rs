@@ -25,6 +25,7 @@ use crate::api::operator::register_admin;
 use crate::health::explain::document::Document;
 use crate::health::explain::register::Explanation;
 use crate::health::{console, explain};
+use crate::item;
 use crate::metrics::LATENCIES;
 use crate::proto::CollectRequest;
 use crate::protocol::control::Difference;
@@ -81,6 +82,8 @@ const HEADERS: [(HeaderName, &str); 4] = [
 #[derive(serde::Deserialize)]
 struct KeyQuery {
     key_b64: String,
+    /// With a sort key, the key is a group.
+    sort_b64: Option<String>,
     /// Whether the key names a register.
     #[serde(default)]
     register: bool,
@@ -150,10 +153,18 @@ async fn key<B: NodeApi>(
     query: Result<Query<KeyQuery>, QueryRejection>,
 ) -> Response {
     let decode = |Query(query): Query<KeyQuery>| {
-        Some((STANDARD.decode(&query.key_b64).ok()?, query.register))
+        let sort = query.sort_b64.map(|it| STANDARD.decode(it)).transpose().ok()?;
+        Some((STANDARD.decode(&query.key_b64).ok()?, sort, query.register))
     };
-    let Some((bytes, is_register)) = query.ok().and_then(decode) else {
+    let Some((bytes, sort, is_register)) = query.ok().and_then(decode) else {
         return (StatusCode::BAD_REQUEST, "the key is not valid base64\n").into_response();
+    };
+    let bytes = match sort.map(|sort| item::encode(&bytes, &sort)) {
+        None => Bytes::from(bytes),
+        Some(Ok(key)) => key.bytes().clone(),
+        Some(Err(invalid)) => {
+            return (StatusCode::BAD_REQUEST, format!("{invalid}\n")).into_response();
+        }
     };
     if let Some(Err(denial)) = grant.map(|grant| grant.read(&bytes)) {
         return denial.into_response();
@@ -161,7 +172,6 @@ async fn key<B: NodeApi>(
     if is_register {
         return register(&backend, &bytes).await;
     }
-    let bytes = Bytes::from(bytes);
     let key = match Key::new(bytes.clone()) {
         Ok(key) => key,
         Err(invalid) => return (StatusCode::BAD_REQUEST, format!("{invalid}\n")).into_response(),
@@ -174,8 +184,8 @@ async fn key<B: NodeApi>(
     };
     let findings = explain::findings(&located, &view);
     let verdict = explain::judge::judge(&findings);
-    Json(console::KeyDocument::new(Document::new(&located, &findings, &verdict), &findings))
-        .into_response()
+    let explanation = Document::new(&located, &findings, &verdict);
+    Json(console::KeyDocument::new(key.bytes(), explanation, &findings)).into_response()
 }
 
 async fn register(backend: &impl NodeApi, name: &[u8]) -> Response {

@@ -27,15 +27,26 @@ const USUAL_NAMES: [&[&str]; 2] = [
 pub struct Layout {
     /// Rows that start on or before this line are not records.
     pub header_line: u64,
-    /// The key's column and the value's column.
+    /// The key's or the group's column, and the value's column.
     pub columns: [usize; 2],
+    pub naming: Naming,
     /// Cells beyond this many must be empty.
     pub width: usize,
 }
 
+/// What names the record of a row.
+#[derive(Clone, Copy, Debug)]
+pub enum Naming {
+    /// A key. If it is an item's, the group and the sort column must agree with it.
+    Key { item: [Option<usize>; 2] },
+    /// A group and a sort key, or the key if a row has neither.
+    Item { sort: usize, key: Option<usize> },
+}
+
 impl Layout {
     /// Key and value, without a header.
-    pub const PAIRS: Self = Self { header_line: 0, columns: [0, 1], width: 2 };
+    pub const PAIRS: Self =
+        Self { header_line: 0, columns: [0, 1], naming: Naming::Key { item: [None; 2] }, width: 2 };
 
     /// The layout of the table that starts with `rows`, which are those of `sample`.
     ///
@@ -95,7 +106,13 @@ impl Layout {
             None => bail!(missing_columns(&rows[first], options)),
         };
         let header = &rows[index];
-        for column in columns {
+        let naming = columns_of(header, options).map_or(Self::PAIRS.naming, |(_, naming)| naming);
+        let (mut used, mut beside) = (columns.to_vec(), [None; 2]);
+        match naming {
+            Naming::Key { item } => beside = item,
+            Naming::Item { sort, .. } => used.push(sort),
+        }
+        for &column in &used {
             let name = header.cell(column).trim_ascii();
             if header.cells().filter(|cell| is_named(cell, name)).count() > 1 {
                 bail!("line {}: several columns are named {}", header.line, excerpt(name));
@@ -114,13 +131,12 @@ impl Layout {
                 list(header.cells())
             ));
         }
-        let others = (0..header.used_width()).filter(|column| !columns.contains(column));
-        let others: Vec<_> = others.map(|column| header.cell(column)).collect();
-        if !others.is_empty() && !options.names_columns() {
-            let count = term::count(others.len() as u64, "other column");
-            warnings.add(format!("ignored {count}: {}", list(others.into_iter())));
+        if !options.names_columns() {
+            for column in (0..header.used_width()).filter(|column| !used.contains(column)) {
+                warnings.add_other_column(header.cell(column), beside.contains(&Some(column)));
+            }
         }
-        Ok(Self { header_line: header.line, columns, width: header.used_width().max(2) })
+        Ok(Self { header_line: header.line, columns, naming, width: header.used_width().max(2) })
     }
 }
 
@@ -276,11 +292,22 @@ fn headerless(
 
 /// The index of the row that names both columns, and those columns.
 fn find_header(rows: &[Row], options: &InputOptions) -> Option<(usize, [usize; 2])> {
+    rows.iter().enumerate().find_map(|(index, row)| Some((index, columns_of(row, options)?.0)))
+}
+
+/// The columns that a row names, if it is a header row. A key column comes before a group column unless the
+/// user says otherwise, because other programs' tables can have columns named `group` and `sort` too.
+pub fn columns_of(row: &Row, options: &InputOptions) -> Option<([usize; 2], Naming)> {
+    let column = |name: &str| row.cells().position(|cell| is_named(cell, name.as_bytes()));
     let [key, value] = options.column_names();
-    rows.iter().enumerate().find_map(|(index, row)| {
-        let column = |name: &str| row.cells().position(|cell| is_named(cell, name.as_bytes()));
-        Some((index, [column(key)?, column(value)?]))
-    })
+    let value = column(value)?;
+    match (column(key), options.item_column_names().map(column)) {
+        (Some(key), item) if !options.names_items() => Some(([key, value], Naming::Key { item })),
+        (key, [Some(group), Some(sort)]) if options.key_column.is_none() => {
+            Some(([group, value], Naming::Item { sort, key }))
+        }
+        _ => None,
+    }
 }
 
 fn is_named(cell: &[u8], name: &[u8]) -> bool {
@@ -289,7 +316,15 @@ fn is_named(cell: &[u8], name: &[u8]) -> bool {
 }
 
 fn missing_columns(row: &Row, options: &InputOptions) -> String {
-    let [key, value] = options.column_names();
+    let ([key, value], [group, sort]) = (options.column_names(), options.item_column_names());
+    if options.names_items() {
+        return format!(
+            "found no header row with the columns `{group}`, `{sort}` and `{value}`; line {} has {}. \
+             Name three columns with --group-column, --sort-column and --value-column",
+            row.line,
+            list(row.cells())
+        );
+    }
     format!(
         "found no header row with the columns `{key}` and `{value}`; line {} has {}. Name two \
          columns with --key-column and --value-column",

@@ -509,6 +509,8 @@ proptest! {
             (Format::Tsv, "a.tsv"),
             (Format::Csv, "a.csv"),
             (Format::Csv, "-"),
+            (Format::GroupedTsv, "-"),
+            (Format::GroupedCsv, "-"),
         ] {
             let bytes = export(format, &records);
             for outcome in [read(name, &bytes), read(name, gzip(&bytes))] {

@@ -2,13 +2,14 @@
 
 use std::io;
 
-use super::layout::{self, Layout};
+use super::layout::{self, Layout, Naming};
 use super::lines;
 use super::rows::{Dialect, Fault, Row, Rows};
+use crate::health::explain::item_label::item_of;
 use crate::transfer::encoding::{BOM, Encoding};
 use crate::transfer::input::Input;
 use crate::transfer::options::{InputFormat, InputOptions};
-use crate::transfer::record::{LineError, Parsed, Place, Record};
+use crate::transfer::record::{LineError, Parsed, Place, Record, check_item, item_key};
 use crate::transfer::syntax::{csv, tsv};
 use crate::transfer::warnings::{Doubt, Warnings};
 
@@ -93,7 +94,12 @@ impl Table {
     }
 
     fn check(&self) -> Result<(), LineError> {
-        let (row, Layout { header_line, columns: [key, value], width }) = (&self.row, self.layout);
+        let (row, Layout { header_line, columns: [key, value], naming, width }) =
+            (&self.row, self.layout);
+        let last = match naming {
+            Naming::Key { .. } => key.max(value),
+            Naming::Item { sort, .. } => key.max(value).max(sort),
+        };
         let found = row.width();
         Err(LineError(match row.fault {
             Some(Fault::LineBreak) => {
@@ -103,7 +109,7 @@ impl Table {
             }
             Some(Fault::Quote | Fault::RunawayQuote) => BAD_QUOTE.to_owned(),
             Some(Fault::TooManyCells) => format!("the row has more than {found} fields"),
-            None if found > key.max(value) && row.used_width() <= width => return Ok(()),
+            None if found > last && row.used_width() <= width => return Ok(()),
             None if self.format != InputFormat::Tsv => format!(
                 "expected {width} fields, but found {found}; {}",
                 if found > width {
@@ -127,39 +133,79 @@ impl Table {
     }
 
     fn record(&self, warnings: &mut Warnings) -> Parsed {
-        let (row, options) = (&self.row, &self.options);
-        let cells @ [key, value] = self.layout.columns.map(|column| row.cell(column));
-        let decoded = [self.decode(key)?, self.decode(value)?];
-        let is_tsv = self.format == InputFormat::Tsv;
-        let detects = options.encoding != Some(Encoding::Bytes);
-        let is_padded = |&column: &usize| {
-            let cell = row.cell(column);
-            !row.is_quoted(column) && (cell.starts_with(b" ") || cell.ends_with(b" "))
+        let (row, [first, value]) = (&self.row, self.layout.columns);
+        let is_empty = |column| row.cell(column).is_empty();
+        let mut doubts = Vec::new();
+        let key = match self.layout.naming {
+            Naming::Key { item } => self.key(first, item, &mut doubts, warnings)?,
+            Naming::Item { sort, key: Some(key) } if is_empty(first) && is_empty(sort) => {
+                doubts.push(Doubt::NoGroup);
+                self.key(key, [None; 2], &mut doubts, warnings)?
+            }
+            Naming::Item { sort, .. } => {
+                doubts.extend(layout::columns_of(row, &self.options).map(|_| Doubt::Header));
+                item_key(&self.field(first, &mut doubts)?, &self.field(sort, &mut doubts)?)?
+            }
         };
-        let doubts = [
-            (
-                Doubt::Header,
-                !options.no_header && layout::looks_like_header(key, value, self.first),
-            ),
-            (
-                Doubt::SwappedHeader,
-                !options.no_header && layout::looks_swapped(key, value, self.first),
-            ),
-            (
-                if is_tsv { Doubt::Escapes } else { Doubt::Apostrophe },
-                decoded.iter().any(Option::is_some),
-            ),
-            (Doubt::Quotes, is_tsv && cells.iter().any(|cell| cell.starts_with(b"\""))),
-            (Doubt::Spaces, !is_tsv && self.layout.columns.iter().any(is_padded)),
-            (Doubt::NotUtf8, detects && cells.iter().any(|cell| str::from_utf8(cell).is_err())),
-            (Doubt::Bom, detects && key.starts_with(BOM)),
-        ];
-        for (doubt, _) in doubts.into_iter().filter(|(_, applies)| *applies) {
+        let record = Record::new(key, self.field(value, &mut doubts)?);
+        doubts.sort_unstable();
+        doubts.dedup();
+        for doubt in doubts {
             warnings.count(doubt, self.place());
         }
-        let [decoded_key, decoded_value] = decoded;
-        let key = decoded_key.unwrap_or_else(|| key.to_vec());
-        Ok(Record::new(key, decoded_value.unwrap_or_else(|| value.to_vec())))
+        Ok(record)
+    }
+
+    /// The key in `column`. `item` has the group column and the sort column beside it.
+    fn key(
+        &self,
+        column: usize,
+        item: [Option<usize>; 2],
+        doubts: &mut Vec<Doubt>,
+        warnings: &mut Warnings,
+    ) -> Result<Vec<u8>, LineError> {
+        let (row, options, doubts_before) = (&self.row, &self.options, doubts.len());
+        let key = self.field(column, doubts)?;
+        let has_name = item.iter().flatten().any(|&column| !row.cell(column).is_empty());
+        if item_of(&key).is_some() {
+            // A misread key would not decode.
+            doubts.truncate(doubts_before);
+            warnings.note_item();
+            if has_name {
+                let [group, sort] = item.map(|it| it.map(|column| self.field(column, &mut vec![])));
+                check_item(&key, &[group.transpose()?, sort.transpose()?])?;
+            }
+            return Ok(key);
+        }
+        if key.is_empty() && has_name && !item.contains(&None) {
+            return Err(LineError::new(
+                "the key is empty; to go by `group` and `sort`, use --group-column group",
+            ));
+        }
+        let (cell, value) = (row.cell(column), row.cell(self.layout.columns[1]));
+        let suspects = !options.no_header;
+        doubts.extend(applying([
+            (Doubt::Header, suspects && layout::looks_like_header(cell, value, self.first)),
+            (Doubt::SwappedHeader, suspects && layout::looks_swapped(cell, value, self.first)),
+            (Doubt::Bom, options.encoding != Some(Encoding::Bytes) && cell.starts_with(BOM)),
+            (Doubt::KeyAndGroup, has_name),
+        ]));
+        Ok(key)
+    }
+
+    /// The bytes in a column.
+    fn field(&self, column: usize, doubts: &mut Vec<Doubt>) -> Result<Vec<u8>, LineError> {
+        let (cell, is_tsv) = (self.row.cell(column), self.format == InputFormat::Tsv);
+        let decoded = self.decode(cell)?;
+        let detects = self.options.encoding != Some(Encoding::Bytes);
+        let is_padded = cell.starts_with(b" ") || cell.ends_with(b" ");
+        doubts.extend(applying([
+            (if is_tsv { Doubt::Escapes } else { Doubt::Apostrophe }, decoded.is_some()),
+            (Doubt::Quotes, is_tsv && cell.starts_with(b"\"")),
+            (Doubt::Spaces, !is_tsv && is_padded && !self.row.is_quoted(column)),
+            (Doubt::NotUtf8, detects && str::from_utf8(cell).is_err()),
+        ]));
+        Ok(decoded.unwrap_or_else(|| cell.to_vec()))
     }
 
     /// The bytes that a cell stands for, if they differ from it.
@@ -171,6 +217,10 @@ impl Table {
             InputFormat::Tsv | InputFormat::TsvQuoted | InputFormat::Ndjson => Ok(None),
         }
     }
+}
+
+fn applying(doubts: [(Doubt, bool); 4]) -> impl Iterator<Item = Doubt> {
+    doubts.into_iter().filter_map(|(doubt, applies)| applies.then_some(doubt))
 }
 
 /// The delimiter that a first line such as `sep=;` announces to Excel.

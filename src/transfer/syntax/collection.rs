@@ -16,7 +16,7 @@ use crate::protocol::register::{Kind, RegisterKey, Score};
 use crate::transfer::record::{LineError, Register, stored_collection};
 
 /// What a line has as its value.
-#[derive(Serialize)]
+#[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum Json {
     Text(String),

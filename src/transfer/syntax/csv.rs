@@ -14,9 +14,8 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::transfer::record::Record;
-
 pub const HEADER: &[u8] = b"key,value\n";
+pub const GROUPED_HEADER: &[u8] = b"key,value,group,sort\n";
 
 const BASE64: &str = "'base64:";
 /// Where a spreadsheet that expects another delimiter starts a new cell, regardless of our quotes.
@@ -24,11 +23,12 @@ const BREAKS: [char; 4] = [';', '\t', '\r', '\n'];
 /// The second four are the full-width forms, which East Asian locales accept.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
-/// Appends the record's row, line feed included.
-pub fn encode(record: &Record, out: &mut Vec<u8>) {
-    quote(&protect(&record.key), out);
-    out.push(b',');
-    quote(&protect(&record.value), out);
+/// Appends a row, line feed included.
+pub fn row(fields: &[&[u8]], out: &mut Vec<u8>) {
+    for (at, field) in fields.iter().enumerate() {
+        out.extend((at > 0).then_some(b','));
+        quote(&protect(field), out);
+    }
     out.push(b'\n');
 }
 

@@ -4,6 +4,9 @@
 //! names are read whatever the bytes are, so that a producer may use base64 throughout. A value
 //! with a TTL has `expires_ms`, in Unix milliseconds.
 //!
+//! An item has `group` and `sort` beside its encoded key, which releases without groups go by. On
+//! import, the two can also stand in place of the key.
+//!
 //! A register has `register` or `register_b64` in place of the key. Older releases therefore refuse
 //! its line, and do not import it as an ordinary key. It may have a `database` and a `type`.
 
@@ -15,9 +18,10 @@ use serde::Serialize;
 
 use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
+use crate::health::explain::item_label::item_of;
 use crate::protocol::register::Kind;
 use crate::transfer::options::InputOptions;
-use crate::transfer::record::{LineError, Record, excerpt, list};
+use crate::transfer::record::{LineError, Record, check_item, excerpt, item_key, list};
 use crate::transfer::warnings::Doubt;
 
 /// The field with the key of a register.
@@ -34,6 +38,9 @@ const OWN_FIELDS: [&str; 9] = [
     "siblings",
     "context",
 ];
+/// The fields that they add for an item.
+const ITEM_FIELDS: [&str; 4] = ["group", "group_b64", "sort", "sort_b64"];
+const ITEM_FLAGS: &str = "--group-column and --sort-column";
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;
 /// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
@@ -43,12 +50,20 @@ const RESHAPE: &str = "to import a map of keys to values, pipe it through `jq to
                        use `to_json(orient=\"records\")`";
 
 /// A record as a line has it: at most one of the two names of each field is there.
-#[derive(Default, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_b64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group_b64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     register: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,13 +98,25 @@ impl Line {
         let (value, value_b64) = (value.map(Json::Text), value_b64.map(Json::Text));
         Self { key, key_b64, value, value_b64, ..Self::default() }
     }
+
+    /// The same, with the group and the sort key if the key names an item.
+    #[must_use]
+    pub fn of_key_or_item(key: &[u8], value: Option<&[u8]>) -> Self {
+        let mut line = Self::of(key, value);
+        if let Some(item) = item_of(key) {
+            (line.group, line.group_b64) = text_or_base64(&item.group);
+            (line.sort, line.sort_b64) = text_or_base64(&item.sort);
+        }
+        line
+    }
 }
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
     let kind = record.register.map(|it| it.kind).filter(|kind| *kind != Kind::String);
     let text = kind.is_none().then_some(&record.value[..]);
-    let mut line = Line { expires_ms: record.expires_ms, ..Line::of(&record.key, text) };
+    let line_of = if record.register.is_some() { Line::of } else { Line::of_key_or_item };
+    let mut line = Line { expires_ms: record.expires_ms, ..line_of(&record.key, text) };
     if let Some(register) = record.register {
         (line.register, line.register_b64) = (line.key.take(), line.key_b64.take());
         line.database = (register.database != 0).then_some(register.database);
@@ -120,10 +147,30 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
     })?;
     let mut fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
     let mut doubts = Vec::new();
-    let is_register = is_register(&fields, options);
+    let is_item = is_item(&fields, options);
+    let is_register = !is_item && is_register(&fields, options);
     let register = is_register.then(|| collection::take_register(&mut fields)).transpose()?;
-    let [key, value] = field_names(&fields, options, is_register, &mut doubts)?;
-    let key = take_bytes(&mut fields, key, true)?;
+    let [group, sort] = options.item_column_names();
+    let [mut key, value] = options.column_names();
+    if is_item {
+        key = group;
+    } else if is_register {
+        key = REGISTER;
+    } else if options.names_items() {
+        if !has(&fields, "key") || !fields.names().all(is_own) {
+            return Err(no_field(&fields, group, ITEM_FLAGS));
+        }
+        doubts.push(Doubt::NoGroup);
+    }
+    let [key, value] = field_names(&fields, [key, value], &mut doubts)?;
+    if is_item && !has(&fields, sort) {
+        return Err(no_field(&fields, sort, ITEM_FLAGS));
+    }
+    let sort = is_item.then(|| take_bytes(&mut fields, sort, true)).transpose()?;
+    let mut key = take_bytes(&mut fields, key, true)?;
+    if let Some(sort) = sort {
+        key = item_key(&key, &sort)?;
+    }
     let value = match register.filter(|it| it.kind != Kind::String) {
         Some(register) => {
             let (json, is_base64) = take_json(&mut fields, value)?;
@@ -131,6 +178,10 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         }
         None => take_bytes(&mut fields, value, false)?,
     };
+    if !is_item && !is_register && item_of(&key).is_some() {
+        let mut take = |name| has(&fields, name).then(|| take_bytes(&mut fields, name, true));
+        check_item(&key, &[take("group").transpose()?, take("sort").transpose()?])?;
+    }
     let record = Record { key, value, expires_ms: take_expiry(&mut fields)?, register };
     // A context is only valid in the cluster that issued it.
     let is_from_scan = fields.names().all(|name| ["siblings", "context"].contains(&name));
@@ -149,6 +200,13 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
     }
     let ignored = fields.into_names().filter(|name| !options.names_columns() || is_expiry(name));
     Ok(Decoded { record, doubts, ignored: ignored.collect() })
+}
+
+/// Whether the group and the sort key name the record. Unless the user says so, they do only if it has no
+/// key, because other programs' records can have such fields too.
+fn is_item(fields: &Fields, options: &InputOptions) -> bool {
+    let has_key = || options.key_column.is_some() || has(fields, "key") || has(fields, REGISTER);
+    has(fields, options.item_column_names()[0]) && (options.names_items() || !has_key())
 }
 
 /// Whether the object names a register, and has nothing else that could be its key.
@@ -171,26 +229,21 @@ fn is_own(name: &str) -> bool {
 /// The names of the fields that hold the key and the value.
 fn field_names<'n>(
     fields: &Fields,
-    options: &'n InputOptions,
-    is_register: bool,
+    mut names: [&'n str; 2],
     doubts: &mut Vec<Doubt>,
 ) -> Result<[&'n str; 2], LineError> {
-    let mut names = options.column_names();
-    if is_register {
-        names[0] = REGISTER;
-    }
+    // An exported item has more fields than a key.
+    let is_item = has(fields, "key_b64") && has(fields, "group") && has(fields, "sort");
+    let is_exported = |name: &str| is_own(name) || (is_item && ITEM_FIELDS.contains(&name));
     let defaults = [("key", Doubt::NoKeyColumn), ("value", Doubt::NoValueColumn)];
     for (name, (default, doubt)) in names.iter_mut().zip(defaults) {
         if has(fields, name) {
             continue;
         }
         // A script can pass the same column flags for CSV files and for exports.
-        if !has(fields, default) || !fields.names().all(is_own) {
-            let found = list(fields.names().map(str::as_bytes));
-            return Err(LineError(format!(
-                "the object has no field `{name}` (found: {found}); choose fields with \
-                 --key-column and --value-column; {RESHAPE}"
-            )));
+        if !has(fields, default) || !fields.names().all(is_exported) {
+            let advice = format!("--key-column and --value-column; {RESHAPE}");
+            return Err(no_field(fields, name, &advice));
         }
         *name = default;
         doubts.push(doubt);
@@ -198,10 +251,19 @@ fn field_names<'n>(
     Ok(names)
 }
 
+fn no_field(fields: &Fields, name: &str, flags: &str) -> LineError {
+    let found = list(fields.names().map(str::as_bytes));
+    LineError(format!(
+        "the object has no field `{name}` (found: {found}); choose fields with {flags}"
+    ))
+}
+
 /// The field that export writes in place of `name` for bytes that are not UTF-8.
 fn base64_name(name: &str) -> Option<&'static str> {
     match name {
         "key" => Some("key_b64"),
+        "group" => Some("group_b64"),
+        "sort" => Some("sort_b64"),
         REGISTER => Some("register_b64"),
         "value" => Some("value_b64"),
         _ => None,

@@ -12,6 +12,8 @@ use crate::transfer::input::Sample;
 use crate::transfer::record::{LineError, Record};
 use crate::types::Key;
 
+pub const GROUPED_HEADER: &[u8] = b"key\tvalue\tgroup\tsort\n";
+
 /// The largest `replication.partitions`.
 const PARTITIONS_MAX: u16 = 16_384;
 /// This many keys often fit the order of some small ring by chance.
@@ -23,9 +25,15 @@ const ORDERED_KEYS_MAX: usize = 50;
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
-    escape(&record.key, out);
-    out.push(b'\t');
-    escape(&record.value, out);
+    row(&[&record.key, &record.value], out);
+}
+
+/// Appends a line with these fields, line feed included.
+pub fn row(fields: &[&[u8]], out: &mut Vec<u8>) {
+    for (at, field) in fields.iter().enumerate() {
+        out.extend((at > 0).then_some(b'\t'));
+        escape(field, out);
+    }
     out.push(b'\n');
 }
 

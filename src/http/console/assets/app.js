@@ -135,13 +135,23 @@ keyForm.addEventListener("submit", async (event) => {
   const lookup = ++own.lookups;
   own.explanation = h("p", { class: "muted" }, "Asking the nodes…");
   render();
-  const result = await explain(keyText.value, byId("key-encoding", HTMLSelectElement).value === "base64", keySpace.value === "registers");
+  const sort = keySpace.value === "groups" ? byId("sort-text", HTMLInputElement).value : null;
+  const result = await explain(keyText.value, sort, byId("key-encoding", HTMLSelectElement).value === "base64", keySpace.value === "registers");
   if (lookup === own.lookups) own.explanation = h("div", {}, result);
   render();
 });
 
-// Only a register can have an empty key.
-keySpace.addEventListener("change", () => (keyText.required = keySpace.value !== "registers"));
+/** @returns {void} */
+function showKeyFields() {
+  // Only a register can have an empty key.
+  keyText.required = keySpace.value !== "registers";
+  show(byId("key-label", HTMLElement), keySpace.value === "groups" ? "Group" : "Key");
+  byId("sort-field", HTMLElement).hidden = keySpace.value !== "groups";
+}
+
+keySpace.addEventListener("change", showKeyFields);
+// A browser may restore the choice after a reload.
+window.addEventListener("pageshow", showKeyFields);
 
 account.addEventListener("click", () => {
   if (hasToken()) return startSession(null);

@@ -9,6 +9,7 @@ import { registerCard } from "./register.js";
 /** @import { Content, Explanation, Read, RegisterExplanation, Replica, Sibling, Tone } from "./types" */
 
 const KEY_BYTES_MAX = 4096;
+const ITEM_NAME_BYTES_MAX = 219;
 
 /** @type {Record<Replica["state"], [Tone, string]>} */
 const STATES = {
@@ -23,15 +24,18 @@ const STATES = {
 /**
  * Looks a key up.
  * @param {string} typed
+ * @param {string | null} sort With a sort key, `typed` is a group.
  * @param {boolean} isBase64
  * @param {boolean} isRegister
  * @returns {Promise<Content>}
  */
-export async function explain(typed, isBase64, isRegister) {
-  const raw = new TextEncoder().encode(typed);
-  if (raw.length > (isBase64 ? 2 : 1) * KEY_BYTES_MAX) return failure(`A key has at most ${KEY_BYTES_MAX} bytes.`);
-  const encoded = isBase64 ? typed.trim() : btoa(String.fromCharCode(...raw));
-  const reply = await fetchJson(`key?key_b64=${encodeURIComponent(encoded)}&register=${isRegister}`);
+export async function explain(typed, sort, isBase64, isRegister) {
+  const raw = (/** @type {string} */ text) => new TextEncoder().encode(text);
+  const [most, limited] = sort === null ? [KEY_BYTES_MAX, "A key has"] : [ITEM_NAME_BYTES_MAX, "A group and a sort key together have"];
+  if (raw(typed + (sort ?? "")).length > (isBase64 ? 2 : 1) * most) return failure(`${limited} at most ${most} bytes.`);
+  const encoded = (/** @type {string} */ text) => encodeURIComponent(isBase64 ? text.trim() : btoa(String.fromCharCode(...raw(text))));
+  const item = sort === null ? "" : `&sort_b64=${encoded(sort)}`;
+  const reply = await fetchJson(`key?key_b64=${encoded(typed)}${item}&register=${isRegister}`);
   if (!reply.ok) return failure(`The lookup failed: ${reply.message}.`);
   if (isRegister) {
     const register = /** @type {RegisterExplanation} */ (reply.body);
@@ -48,7 +52,7 @@ export async function explain(typed, isBase64, isRegister) {
   ];
   return card(
     "Replicas",
-    summary(typed, found),
+    summary(found.item ?? typed, found),
     h("p", { id: "get" }, getResult(found)),
     table("Replicas", headings, rows),
     muted(`Partition ${found.partition}, as of ${time(Date.now())}. A write in flight can make a replica look stale, so check again to be sure.`),

@@ -73,6 +73,7 @@ export interface Owner {
 }
 
 export interface Explanation {
+  item: string | null;
   verdict: string;
   agree: boolean;
   partition: number;

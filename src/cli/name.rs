@@ -1,0 +1,95 @@
+//! The arguments that name a key, or an item of a group.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use clap::Args;
+
+use super::exit::{Coded, Exit};
+use crate::health::explain::item_label::item_label;
+use crate::types::KEY_BYTES_MAX;
+use crate::{item, term};
+
+/// A key or an item, as it was typed.
+#[derive(Args, Debug)]
+pub(super) struct NameArgs {
+    /// The key, 1 to 4096 bytes; with --sort, the group
+    pub(super) key: OsString,
+    /// The sort key of an item in the group KEY; the two can have 219 bytes together
+    #[arg(long, allow_hyphen_values = true)]
+    sort: Option<OsString>,
+}
+
+/// A valid name.
+pub(super) struct Name {
+    /// The key, or the group of an item.
+    pub(super) key: Bytes,
+    pub(super) sort: Option<Bytes>,
+    /// The key under which replicas store it.
+    pub(super) stored: Bytes,
+    /// For messages.
+    pub(super) label: String,
+}
+
+impl NameArgs {
+    /// # Errors
+    /// If the key or the group is empty, or the name is too long.
+    pub(super) fn parse(&self) -> anyhow::Result<Name> {
+        let (key, sort) = (bytes_of(&self.key), self.sort.as_ref().map(bytes_of));
+        let stored = match &sort {
+            Some(sort) => item_key(&key, sort)?,
+            None => key_of(&self.key)?,
+        };
+        let label = item_label(&stored).unwrap_or_else(|| shown(&self.key));
+        Ok(Name { key, sort, stored, label })
+    }
+}
+
+pub(super) fn bytes_of(text: &OsString) -> Bytes {
+    Bytes::copy_from_slice(text.as_encoded_bytes())
+}
+
+/// The stored key of an item. An invalid name is a usage error.
+pub(super) fn item_key(group: &[u8], sort: &[u8]) -> anyhow::Result<Bytes> {
+    let key = item::encode(group, sort).map_err(|it| Coded::error(Exit::Usage, it.to_string()))?;
+    Ok(key.bytes().clone())
+}
+
+/// The key that was typed. An empty or overlong one is a usage error.
+fn key_of(text: &OsString) -> anyhow::Result<Bytes> {
+    let bytes = bytes_of(text);
+    if bytes.is_empty() || bytes.len() > KEY_BYTES_MAX {
+        let length = bytes.len();
+        let sentence =
+            format!("a key must be 1 to {KEY_BYTES_MAX} bytes long, but this one is {length}");
+        return Err(Coded::error(Exit::Usage, sentence));
+    }
+    Ok(bytes)
+}
+
+pub(super) fn shown(key: &OsString) -> String {
+    let text = term::shown(key.as_encoded_bytes());
+    match text.char_indices().nth(60) {
+        Some((end, _)) => format!("`{}…`", &text[..end]),
+        None => format!("`{text}`"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_that_are_none_are_wrong_usage() {
+        let error = key_of(&OsString::new()).unwrap_err();
+        assert_eq!(crate::cli::exit::of_error(&error), Exit::Usage);
+        assert!(key_of(&"k".repeat(KEY_BYTES_MAX).into()).is_ok());
+        assert!(key_of(&"k".repeat(KEY_BYTES_MAX + 1).into()).is_err());
+    }
+
+    #[test]
+    fn long_keys_are_shown_short() {
+        assert_eq!(shown(&"k".into()), "`k`");
+        assert_eq!(shown(&"ä".repeat(70).into()), format!("`{}…`", "ä".repeat(60)));
+    }
+}

@@ -1,0 +1,251 @@
+//! `query` and `delete-range`: the items of one group.
+
+use std::ffi::OsString;
+use std::io::{self, BufWriter, Write as _};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use clap::Args;
+use serde_json::json;
+
+use super::args::{self, Consistency, Target};
+use super::exit::{Coded, Exit};
+use super::name::{bytes_of, item_key, shown};
+use super::scan::{EntryDocument, ScanOutput};
+use crate::client::{Entry, Group, Item, Options, Query};
+use crate::term::{self, Output};
+use crate::transfer::syntax::tsv;
+
+/// List the items of a group, in the order of their sort keys
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Each line has an item's sort key, a tab and its value. Sort keys are compared byte by byte, so `10`
+comes before `9`. An item must meet every condition, in either direction. A query reads only the
+group's replicas, and is not a snapshot.
+
+If --limit leaves items out, standard error has a token for --page-token. With -o json, that line
+is {\"page_token\":\"…\"}.
+
+Exit codes: 0 found, 3 no items match, 4 too few replicas responded.
+
+Examples:
+  coterie query cart/7
+  coterie query inbox/7 --reverse --limit 20          the 20 greatest sort keys
+  coterie query inbox/7 --gte 2026-03 --lt 2026-06
+  coterie query cart/7 --all-siblings -o json")]
+pub struct QueryArgs {
+    #[command(flatten)]
+    range: SortRange,
+    /// Start at the greatest sort key
+    #[arg(long)]
+    reverse: bool,
+    /// Stop after this many items
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Continue a query that --limit ended; the group, range and direction must be the same
+    #[arg(long, value_name = "TOKEN", value_parser = args::base64)]
+    page_token: Option<Bytes>,
+    /// Print only the sort keys
+    #[arg(long, alias = "keys")]
+    keys_only: bool,
+    /// Print all concurrent values (siblings), each on its own line, not only the latest
+    #[arg(long, conflicts_with = "keys_only")]
+    all_siblings: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: ScanOutput,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Delete a range of a group's items, or all of them
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The delete is not atomic. It reads the range page by page, and deletes the values that it read, so
+concurrent writes survive. To see what it would delete, run `coterie query` with the same range.
+
+Exit codes: 0 the range was deleted, or was empty. After a failure, some items may already be
+deleted, and you can run the command again.
+
+Examples:
+  coterie delete-range inbox/7 --lt 2026-01
+  coterie delete-range cart/7 --all")]
+pub struct DeleteRangeArgs {
+    #[command(flatten)]
+    range: SortRange,
+    /// Delete every item of the group
+    #[arg(long, conflicts_with_all = ["prefix", "gte", "gt", "lte", "lt"])]
+    all: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Which items.
+#[derive(Args, Debug)]
+struct SortRange {
+    /// The group's name, 1 to 219 bytes
+    group: OsString,
+    /// Only sort keys that start with this
+    #[arg(long, allow_hyphen_values = true)]
+    prefix: Option<OsString>,
+    /// Only sort keys that are greater than or equal to this
+    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    gte: Option<OsString>,
+    /// Only sort keys that are greater than this
+    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    gt: Option<OsString>,
+    /// Only sort keys that are less than or equal to this
+    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    lte: Option<OsString>,
+    /// Only sort keys that are less than this
+    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    lt: Option<OsString>,
+}
+
+/// How both commands reach the cluster.
+#[derive(Args, Debug)]
+struct Common {
+    /// Consistency level: how many replicas must respond
+    #[arg(long, value_enum, default_value = "quorum")]
+    consistency: Consistency,
+    /// Timeout for each page
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs `query`.
+///
+/// # Errors
+/// If the group's name is invalid, the query fails, or standard output is closed.
+pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
+    let group = args.common.group(&args.range.group)?;
+    let mut items = group.query(args.query());
+    let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
+    let failed = || format!("cannot query group {}", shown(&args.range.group));
+    let (mut is_empty, mut with_siblings) = (true, 0);
+    while let Some(item) = items.next().await.with_context(failed)? {
+        is_empty = false;
+        with_siblings += u64::from(item.siblings > 0);
+        out.write_all(&args.lines(group.name(), item)?)?;
+    }
+    out.flush()?;
+    if is_empty {
+        return Err(Coded::error(Exit::NotFound, "no items found"));
+    }
+    let is_text = args.output == ScanOutput::Tsv;
+    if with_siblings > 0 && is_text && !args.keys_only && !args.all_siblings {
+        term::note(format_args!(
+            "note: {} with concurrent values; only the latest value is shown (see all with \
+             --all-siblings)",
+            term::count(with_siblings, "item")
+        ));
+    }
+    match items.page_token().map(|token| args::to_base64(&token)) {
+        Some(token) if is_text => {
+            term::note(format_args!(
+                "note: more items may follow; continue with --page-token {token}"
+            ));
+        }
+        Some(token) => term::note(json!({ "page_token": token })),
+        None => {}
+    }
+    Ok(Exit::Ok)
+}
+
+/// Runs `delete-range`.
+///
+/// # Errors
+/// If the group's name is invalid, no range is given, or a delete fails.
+pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
+    // An unset shell variable must not delete the whole group.
+    if !args.all && args.range.conditions().all(|(sort, _)| sort.is_empty()) {
+        return Err(Coded::error(
+            Exit::Usage,
+            "give a non-empty --prefix, --gte, --gt, --lte or --lt, or --all to delete the whole group",
+        ));
+    }
+    let group = args.common.group(&args.range.group)?;
+    let deleted = group.delete_range(args.range.query()).await.with_context(|| {
+        let group = shown(&args.range.group);
+        format!(
+            "cannot delete the range of group {group}; some of its items may already be deleted"
+        )
+    })?;
+    match args.output {
+        Output::Json => term::json(&json!({ "deleted": deleted }))?,
+        Output::Text => term::line(format_args!("deleted {}", term::count(deleted, "item")))?,
+    }
+    Ok(Exit::Ok)
+}
+
+impl QueryArgs {
+    fn query(&self) -> Query {
+        let mut query = self.range.query().page_token(self.page_token.clone().unwrap_or_default());
+        if let Some(limit) = self.limit {
+            query = query.limit(limit);
+        }
+        if self.reverse {
+            query = query.reverse();
+        }
+        if self.keys_only {
+            query = query.keys_only();
+        }
+        if self.all_siblings { query.all_siblings() } else { query }
+    }
+
+    fn lines(&self, group: &[u8], item: Item) -> anyhow::Result<Vec<u8>> {
+        let Item { sort, value, siblings, context, expires_ms, all } = item;
+        let mut out = Vec::new();
+        match self.output {
+            ScanOutput::Json => {
+                let key = item_key(group, &sort)?;
+                let entry = Entry { key, value, siblings, context, expires_ms, all };
+                serde_json::to_writer(&mut out, &EntryDocument::new(&entry, self.keys_only))?;
+                out.push(b'\n');
+            }
+            ScanOutput::Tsv if self.keys_only => tsv::row(&[&sort], &mut out),
+            ScanOutput::Tsv if self.all_siblings => {
+                for sibling in all {
+                    tsv::row(&[&sort, &sibling.value], &mut out);
+                }
+            }
+            ScanOutput::Tsv => tsv::row(&[&sort, &value], &mut out),
+        }
+        Ok(out)
+    }
+}
+
+/// Adds a condition to a query.
+type Restrict = fn(Query, Bytes) -> Query;
+
+impl SortRange {
+    fn conditions(&self) -> impl Iterator<Item = (Bytes, Restrict)> {
+        let flags: [(_, Restrict); 5] = [
+            (&self.prefix, Query::prefix),
+            (&self.gte, Query::gte),
+            (&self.gt, Query::gt),
+            (&self.lte, Query::lte),
+            (&self.lt, Query::lt),
+        ];
+        flags.into_iter().filter_map(|(sort, restrict)| Some((bytes_of(sort.as_ref()?), restrict)))
+    }
+
+    fn query(&self) -> Query {
+        self.conditions().fold(Query::all(), |query, (sort, restrict)| restrict(query, sort))
+    }
+}
+
+impl Common {
+    fn group(&self, name: &OsString) -> anyhow::Result<Group> {
+        let (name, consistency) = (bytes_of(name), self.consistency.into());
+        item_key(&name, b"")?;
+        let options = Options { timeout: self.timeout, consistency, ..Options::default() };
+        Ok(self.target.client(options)?.group(name))
+    }
+}
