@@ -42,10 +42,11 @@ export async function openPage(t, options = {}) {
     sees,
     go,
     screenshot,
-    async explain(key, encoding = "text", space = "ordinary") {
+    async explain(key, encoding = "text", space = "ordinary", sort = "") {
       await go("Key");
       await page.selectOption("#key-space", space);
       await page.selectOption("#key-encoding", encoding);
+      if (space === "groups") await page.fill("#sort-text", sort);
       await page.fill("#key-text", key);
       await page.keyboard.press("Enter");
       await sees("#view :is(.verdict, .failure)", /./);

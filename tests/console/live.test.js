@@ -150,6 +150,31 @@ test("register writes count in the rates, and the Key view looks a register up",
   finish();
 });
 
+test("the Key view finds an item by its group and sort key, and shows both as text", async (t) => {
+  const { page, explain, screenshot, finish } = await openPage(t);
+  const cluster = await startCluster(t, { nodes: 1 });
+  await page.goto(cluster.url);
+  const sort = `${MARKUP}\0\u001b\u202e`;
+  await cluster.run(["import", "-"], JSON.stringify({ group: "cart/7", sort, value: "v" }));
+  const { key_b64 } = JSON.parse(await cluster.run(["query", "cart/7", "-o", "json"]));
+  const base64 = (text) => Buffer.from(text).toString("base64");
+  for (const lookup of [[key_b64, "base64"], [base64("cart/7"), "base64", "groups", base64(sort)]]) {
+    assert.match(await explain(...lookup), /the only replica agrees/);
+    assert.equal(await page.textContent("#explained"), `item \`${MARKUP}\\0\\u{1b}\\u{202e}\` of group \`cart/7\``);
+    assert.equal(await page.locator("main :is(img, script)").count(), 0);
+  }
+  await cluster.run(["set", "cart/7", "--sort", "", "v"]);
+  assert.match(await explain("cart/7", "text", "groups", ""), /the only replica agrees/);
+  assert.match(await explain("cart/7", "text", "groups", "milk"), /item `milk` of group `cart\/7`[^]*no record of the key/);
+  assert.equal(await page.getByLabel("Group", { exact: true }).inputValue(), "cart/7");
+  await screenshot("item");
+  assert.match(await explain("cart/7", "text", "groups", "s".repeat(214)), /at most 219 bytes/);
+  assert.match(await explain(base64("g"), "base64", "groups", base64("\0".repeat(110))), /limited to 219 bytes together, but these have 221/);
+  assert.match(await explain("cart/7"), /no record of the key/);
+  assert.ok(await page.isHidden("#sort-text"));
+  finish();
+});
+
 test("keys stay text, and the keyboard reaches everything", async (t) => {
   const { page, sees, explain, finish } = await openPage(t);
   const cluster = await startCluster(t, { nodes: 1 });

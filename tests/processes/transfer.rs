@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::time::Duration;
 
+use coterie::client::{Client, Options, Query};
+
 use crate::cluster::Cluster;
 use crate::common::wait_until;
 use crate::process::{PROGRAM, coterie};
@@ -85,6 +87,53 @@ async fn bulk_commands_slow_down_for_nodes_that_take_few_requests() {
     assert_equal(&run(&["export", "--format", "tsv"]).await.out, &text);
     let brief = ["--keys", "500", "--clients", "1", "--duration", "100ms", "--warm-up", "1ms"];
     run(&[&["bench", "--workload", "get", "--verify"], &brief[..]].concat()).await;
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn items_survive_an_export_and_an_import_in_every_format() {
+    let mut cluster = Cluster::start(1).await;
+    let address = cluster.address(0);
+    let client = Client::connect([address.clone()], Options::default()).unwrap();
+    let groups = [&b"cart/7"[..], b"#\0\xff,\t"].map(|name| client.group(name));
+    let sorts: [&[u8]; 8] =
+        [b"", b"\0", b" a\0\x01b ", b"\"<b>\",;", b"=1+1", b"\\N\t\r\n", b"\xff", &[b's'; 213]];
+    // A value in UTF-16 must not make the whole file look like UTF-16.
+    let value: Vec<u8> = "a,b;".repeat(400).encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for group in &groups {
+        for sort in sorts {
+            group.set(sort, [sort, &value].concat()).await.unwrap();
+        }
+    }
+    client.set("cart/7", "ordinary").await.unwrap();
+    let items = async || {
+        let all = async |at: usize| groups[at].query(Query::all()).collect().await.unwrap();
+        [all(0).await, all(1).await].concat()
+    };
+    let written = items().await;
+    assert_eq!(written.len(), 2 * sorts.len());
+
+    let run =
+        async |words: &[&str]| coterie(&[words, &["--addr", &address]].concat()).await.exits(0);
+    let ways: [(&[&str], &[&str]); 3] = [
+        (&[], &[]),
+        (&["--group-columns"], &[]),
+        (&["--group-columns"], &["--group-column", "group"]),
+    ];
+    for name in ["items.ndjson", "items.csv", "items.tsv"] {
+        let path = cluster.dir().join(name).to_str().unwrap().to_owned();
+        for (export, import) in ways {
+            run(&[&["export", &path], export].concat()).await;
+            for group in &groups {
+                assert_eq!(group.delete_range(Query::all()).await.unwrap(), sorts.len() as u64);
+            }
+            client.delete("cart/7").await.unwrap();
+            let said = run(&[&["import", &path], import].concat()).await;
+            assert!(said.out.starts_with("imported 17 records"), "{said:?}");
+            assert_eq!(items().await, written, "{name} {export:?} {import:?}");
+            assert_eq!(run(&["get", "cart/7"]).await.out, "ordinary");
+        }
+    }
     cluster.assert_running();
 }
 

@@ -25,6 +25,7 @@ mod common;
 mod coverage;
 mod credentials;
 mod first_steps;
+mod groups;
 mod help;
 mod keys;
 mod nodes;
