@@ -5,6 +5,7 @@
 //!                      ├─▶ nemesis     faults, each of which must be seen to take effect
 //!                      ├─▶ workload    clients, by way of the store's own API
 //!                      ├─▶ registers   clients of the `Registers` service, or of the Redis port
+//!                      ├─▶ carts       clients of sorted groups
 //!                      ├─▶ compare     the same register clients and faults, on Valkey
 //!                      ├─▶ settle      heal, wait, read every key back and look at every copy
 //!                      ├─▶ restore     after a backup: destroy the cluster, restore, read again
@@ -25,6 +26,7 @@
 mod bulk;
 mod bulk_value;
 mod caller;
+mod carts;
 mod checkers;
 mod cli;
 #[cfg(test)]

@@ -11,9 +11,11 @@ use anyhow::{Context as _, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::caller::Nodes;
+use crate::carts::Shop;
 use crate::compare;
 use crate::credentials::Credentials;
 use crate::fault::Fault;
+use crate::history::carts::Carts;
 use crate::history::comparison::{ValkeyRun, ValkeySettings};
 use crate::history::registers::Protocol;
 use crate::history::{Event, Header, History, Recorder, say};
@@ -215,6 +217,9 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
             .push(registers::Load::start(it, caller.clone(), &header.run, job.seed).await);
     }
     let registers: Vec<_> = groups.into_iter().map(|(_, caller)| caller).collect();
+    let shop = Shop { nodes: nodes.clone(), recorder: recorder.clone(), run: header.run.clone() };
+    let shop = (header.carts != Carts::Off).then_some(shop);
+    let cart_load = shop.as_ref().map(|shop| shop.start(scenario.rate, job.seed));
     let mix = Mix {
         run: header.run,
         clients: scenario.clients,
@@ -235,6 +240,9 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     )
     .await;
     load.stop().await?;
+    if let Some(load) = cart_load {
+        load.stop().await?;
+    }
     for load in register_loads {
         load.stop().await?;
     }
@@ -252,7 +260,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     }
     let replicas = scenario.replicas();
     let settle = Settle { nodes, watch, recorder, registers, replicas, compares_every };
-    verify(job, target, &settle, crashes).await
+    verify(job, target, &settle, shop, crashes).await
 }
 
 /// Clients must keep writing to a zone that is cut off, so they then know only their own zone.
@@ -268,12 +276,16 @@ async fn verify(
     job: &Job,
     target: &mut impl Target,
     settle: &Settle,
+    shop: Option<Shop>,
     crashes: Vec<String>,
 ) -> anyhow::Result<()> {
     let recorder = &settle.recorder;
     recorder.finish()?;
     let history = History::read(&job.history)?;
     let mut settled = settle.run(&history).await;
+    if let Some(shop) = shop {
+        shop.read_back().await;
+    }
     if let Err(error) = target.look_for_ends().await {
         settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
     }
@@ -346,6 +358,7 @@ fn header(
         groups: groups.iter().skip(1).map(|(it, caller)| (caller.group, it.setup())).collect(),
         lacks_redis_port: scenario.registers.as_ref().is_some_and(|it| it.redis_keys)
             && target.redis_addresses().is_empty(),
+        carts: scenario.carts(),
     }
 }
 

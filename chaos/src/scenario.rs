@@ -11,6 +11,7 @@ use clap::ValueEnum;
 use serde::Deserialize;
 
 use crate::fault::Fault;
+use crate::history::carts::Carts;
 use crate::history::comparison::ValkeySettings;
 use crate::history::registers::Protocol;
 use crate::partition::Shape;
@@ -72,6 +73,10 @@ pub struct Scenario {
     /// Which workloads, and how often each relative to the others.
     #[serde(default = "default_workloads", deserialize_with = "weights")]
     pub workloads: BTreeMap<WorkloadKind, u32>,
+    /// Clients of sorted groups, which run beside the others: `on`, `off` or `split`. They are on by
+    /// default if the workloads are the default ones.
+    #[serde(default, deserialize_with = "some_keyword")]
+    carts: Option<Carts>,
     /// Clients of registers, which run beside the others.
     #[serde(default)]
     pub registers: Option<registers::Settings>,
@@ -256,6 +261,9 @@ impl Scenario {
         if self.has(Fault::FillVolumes) && (self.nemesis.len() > 1 || all > REPLICAS) {
             bail!("fill-volumes must be the only fault, with at most {REPLICAS} nodes");
         }
+        if self.carts() == Carts::Split && !self.has(Fault::Partition) {
+            bail!("carts = \"split\" requires a partition fault");
+        }
         self.check_security()?;
         self.check_redis()?;
         self.check_zones()?;
@@ -309,6 +317,12 @@ impl Scenario {
             );
         }
         Ok(())
+    }
+
+    /// Whether the run has cart clients.
+    pub fn carts(&self) -> Carts {
+        let is_default = self.workloads == default_workloads();
+        self.carts.unwrap_or(if is_default { Carts::On } else { Carts::Off })
     }
 
     /// How the register clients reach the store.
@@ -520,6 +534,9 @@ mod tests {
         let scenario: Scenario = SHORT.parse().unwrap();
         assert_eq!((scenario.clients, scenario.order), (50, Order::Given));
         assert_eq!(scenario.workloads.len(), WorkloadKind::ALL.len());
+        let carts = |more: &str| format!("{SHORT}{more}").parse::<Scenario>().unwrap().carts();
+        let given = ["", "carts = 'off'", "workloads = { set = 1 }"];
+        assert_eq!(given.map(carts), [Carts::On, Carts::Off, Carts::Off]);
     }
 
     #[test]
@@ -527,6 +544,7 @@ mod tests {
         for (more, why) in [
             ("color = 'red'", "color"),
             ("clients = 0", "clients"),
+            ("carts = 'split'", "requires a partition"),
             ("zones = 0", "zones must be"),
             (
                 "zones = 3\n[[nemesis]]\nfault = 'network'\nnetwork = { delay = '1ms' }",

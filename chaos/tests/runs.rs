@@ -155,6 +155,9 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
         "was killed with SIGKILL",
         "did not respond for",
         "C9  held",
+        "G1  held",
+        "G2  held",
+        "G3  held",
         "VERDICT: PASS",
         "lost          0 keys",
     ] {

@@ -8,6 +8,7 @@
 
 mod availability;
 mod backup;
+mod carts;
 mod causal;
 mod convergence;
 mod deletes;
@@ -23,6 +24,7 @@ mod set;
 mod winner;
 
 pub use self::availability::{Availability, availability};
+pub use self::carts::lacks_groups;
 pub use self::full::writes_to_resume;
 pub use self::judgement::{Judgement, Violation};
 pub use self::registers::tally;
@@ -53,6 +55,7 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     if history.header.nemeses.contains("fill-volumes") {
         judgements.push(full::judge(history));
     }
+    judgements.extend(carts::judge(history));
     judgements.extend(registers::judge(history));
     judgements
 }

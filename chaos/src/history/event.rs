@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::carts::Carts;
 use super::comparison::ValkeyRun;
 use super::registers;
 use crate::scenario::WorkloadKind;
@@ -92,6 +93,9 @@ pub struct Header {
     /// Whether the scenario has Redis clients, but the nodes have no Redis port.
     #[serde(default)]
     pub lacks_redis_port: bool,
+    /// Whether cart clients ran.
+    #[serde(default)]
+    pub carts: Carts,
 }
 
 /// What an operation does.
@@ -220,7 +224,7 @@ pub struct FaultEvent {
     /// Why it must be taken for not having taken effect, or not having been healed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
-    /// In the `held` phase of a kill or a pause: when its nodes were seen to be down.
+    /// In the `held` phase of a kill, a pause or a partition: when its nodes were seen to be down or cut off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub down_since_us: Option<u64>,
 }

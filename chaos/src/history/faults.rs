@@ -24,7 +24,7 @@ impl Fault<'_> {
         from_us < self.end_us() && to_us > self.begin.t_us
     }
 
-    /// When the nodes of a kill or a pause were certainly down.
+    /// When the nodes of a kill or a pause were certainly down, or those of a partition cut off.
     pub fn down(&self) -> Option<Range<u64>> {
         self.held.and_then(|held| Some(held.down_since_us?..held.t_us))
     }

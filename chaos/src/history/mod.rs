@@ -8,6 +8,7 @@
 //!   valkey                    in a comparison: how Valkey fared
 //!   invoke ─▶ ok | fail | unknown     of one operation, joined by `op`; one without an end is unknown
 //!   register_call ─▶ register_reply   one attempt at a register, joined by `op`
+//!   cart_edit · cart_listing          one operation on a sorted group, once it has ended
 //!   fault                     began, held, ended: with what was seen of its effect
 //!   stage                     while volumes are filled: what the cluster must do from now on
 //!   final · copies · node     after all faults: what each key reads as, what each disk holds
@@ -15,6 +16,7 @@
 //!   settled                   whether the cluster came to rest
 //! ```
 
+pub mod carts;
 pub mod comparison;
 mod event;
 mod faults;
@@ -28,6 +30,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
+use self::carts::CartEvent;
 pub use self::event::{
     Action, Answer, Copies, Copy, DAMAGED, Event, Failure, FaultEvent, Final, Header, Invoke,
     NodeState, Phase, Settled, Stage, StageEvent,
@@ -69,6 +72,10 @@ pub struct History {
     pub ops: Vec<Op>,
     /// The calls to registers, in the order of their beginnings.
     pub registers: Vec<registers::Op>,
+    /// The adds and removes of cart lines, in the order of their ends.
+    pub edits: Vec<carts::Edit>,
+    /// The listings of carts, in the order of their ends.
+    pub listings: Vec<carts::Listing>,
     /// In order of time.
     pub faults: Vec<FaultEvent>,
     /// In order of time.
@@ -153,18 +160,22 @@ impl History {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let bytes = std::fs::read(path);
         let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
-        let mut events = Vec::new();
+        let (mut events, mut edits, mut listings) = (Vec::new(), Vec::new(), Vec::new());
         for (number, line) in (1..).zip(bytes.split_inclusive(|byte| *byte == b'\n')) {
             match serde_json::from_slice(line) {
                 Ok(event) => events.push(event),
-                Err(_) if !line.ends_with(b"\n") => {}
-                Err(error) => {
-                    return Err(error)
-                        .with_context(|| format!("{}, line {number}", path.display()));
-                }
+                Err(error) => match serde_json::from_slice(line) {
+                    Ok(CartEvent::CartEdit(edit)) => edits.push(edit),
+                    Ok(CartEvent::CartListing(listing)) => listings.push(listing),
+                    Err(_) if !line.ends_with(b"\n") => {}
+                    Err(_) => {
+                        return Err(error)
+                            .with_context(|| format!("{}, line {number}", path.display()));
+                    }
+                },
             }
         }
-        Ok(Self::from_events(events))
+        Ok(Self { edits, listings, ..Self::from_events(events) })
     }
 
     /// Puts the parts of operations together.

@@ -9,8 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::Context as _;
-
-use super::event::Event;
+use serde::Serialize;
 
 /// Takes events from many tasks and writes each as one line.
 #[derive(Debug)]
@@ -50,7 +49,7 @@ impl Recorder {
 
     /// Writes an event, and hands it to the kernel: what was told is there when the harness is killed.
     /// A failure is told by [`Recorder::finish`].
-    pub fn record(&self, event: &Event) {
+    pub fn record(&self, event: &impl Serialize) {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let line = serde_json::to_string(event).map_err(std::io::Error::from);
         let written = line.and_then(|line| file.to.write_all(format!("{line}\n").as_bytes()));

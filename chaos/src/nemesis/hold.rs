@@ -72,6 +72,7 @@ impl<T: Target> Director<'_, T> {
 
     async fn hold_partition(&mut self, wires: &[Wire], until: Instant) -> anyhow::Result<String> {
         self.target.cut(wires).await?;
+        self.down_since_us = Some(self.recorder.now_us());
         sleep_until(until).await;
         let counts = self.target.dropped(wires).await?;
         if let Some(at) = counts.iter().position(|count| *count == 0) {

@@ -97,7 +97,7 @@ pub struct Director<'a, T> {
     has_registers: bool,
     /// The Redis clients, if there are any. Faults aim at their master.
     pub redis: Option<Arc<Redis>>,
-    /// When the nodes of the current kill or pause were seen to be down.
+    /// When the nodes of the current kill, pause or partition were seen to be down or cut off.
     down_since_us: Option<u64>,
     /// The network that the nodes have when nothing is wrong with it.
     network: Option<Network>,

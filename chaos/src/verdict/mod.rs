@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use self::comparison::Comparison;
-use crate::checkers::{Availability, Judgement, availability, judge};
+use crate::checkers::{Availability, Judgement, availability, judge, lacks_groups};
+use crate::history::carts::Outcome;
 use crate::history::{History, Phase};
 
 /// Why nothing can be told.
@@ -163,6 +164,9 @@ fn warnings(history: &History, never_struck: &[String]) -> Vec<String> {
     if history.header.lacks_redis_port {
         warnings.push("Redis keys were not checked: the nodes have no Redis port".to_owned());
     }
+    if lacks_groups(history) {
+        warnings.push("sorted groups were not checked: the nodes run an older build".to_owned());
+    }
     warnings
 }
 
@@ -206,6 +210,13 @@ fn writes(history: &History, judgements: &[Judgement]) -> Writes {
         writes.acknowledged += usize::from(op.has_changed());
         writes.unknown += usize::from(op.is_unknown());
         writes.failed += usize::from(op.answer().is_none() && !op.is_unknown());
+    }
+    for edit in &history.edits {
+        match edit.call.outcome {
+            Outcome::Ok => writes.acknowledged += 1,
+            Outcome::Unknown => writes.unknown += 1,
+            Outcome::Failed | Outcome::Unsupported => writes.failed += 1,
+        }
     }
     writes
 }
