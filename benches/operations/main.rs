@@ -1,7 +1,7 @@
 //! What repairs and changes of the ring cost, on real processes: the figures of `docs/performance.md`.
 //!
 //! ```text
-//!   cargo bench --bench operations                   all but nodes, sets and soak
+//!   cargo bench --bench operations                   all but groups, nodes, sets and soak
 //!   cargo bench --bench operations -- ring --rate 2000
 //! ```
 //!
@@ -24,8 +24,10 @@ mod turn;
 
 mod background;
 mod backup;
+mod etcd;
 mod failover;
 mod goals;
+mod groups;
 mod load;
 mod nodes;
 mod overload;
@@ -45,7 +47,7 @@ use clap::{Parser, ValueEnum};
 use crate::goals::Goals;
 use crate::records::Records;
 
-/// `nodes` needs 8 GiB of memory, `sets` needs a baseline, and `soak` takes over half an hour.
+/// `groups` needs etcd, `nodes` needs 8 GiB of memory, `sets` needs a baseline, and `soak` takes over half an hour.
 const DEFAULT_PARTS: [Part; 7] = [
     Part::Rebuild,
     Part::Hints,
@@ -67,6 +69,9 @@ struct Args {
     /// Number of records loaded before the ring changes
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     records: u32,
+    /// Number of items that groups loads into each cluster
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
+    items: u32,
     /// Value size in bytes
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
@@ -76,7 +81,7 @@ struct Args {
     /// Another build of coterie to compare the pipelines and the sets with
     #[arg(long, value_name = "BINARY", required_if_eq("parts", "sets"))]
     baseline: Option<PathBuf>,
-    /// The build that background, nodes, sets and soak measure
+    /// The build that background, groups, nodes, sets and soak measure
     #[arg(long, value_name = "BINARY", default_value = process::PROGRAM)]
     program: PathBuf,
     #[command(flatten)]
@@ -102,6 +107,8 @@ enum Part {
     Pipelines,
     /// Count the bytes that restarts, catch-up and GC read at two data sizes, and time a throttled rebuild
     Background,
+    /// Compare queries of sorted groups with Gets and with etcd, and by group and cluster size
+    Groups,
     /// Measure what each node costs, and how soon the cluster is healthy, by the number of nodes
     Nodes,
     /// Compare the rate of Sets, with and without a TTL, with that of the baseline
@@ -125,6 +132,10 @@ async fn main() -> ExitCode {
             Part::Backup => backup::backup_and_restore(args.value_bytes, &mut goals).await,
             Part::Pipelines => pipelines::compare(args.baseline.as_deref(), &mut goals).await,
             Part::Background => background::measure(&program, &mut goals).await,
+            Part::Groups => {
+                let items = Records { count: args.items, value_bytes: args.value_bytes };
+                groups::measure(&program, items, &mut goals).await;
+            }
             Part::Nodes => nodes::measure(&program, &args.nodes, args.rate, &mut goals).await,
             Part::Sets => {
                 let baseline = baseline.as_deref().expect("sets needs --baseline");

@@ -218,7 +218,7 @@ fn down_reports(cluster: &Cluster) -> usize {
 }
 
 /// The CPU time in milliseconds and the resident bytes of all nodes. Reading them costs the nodes nothing.
-fn usage(cluster: &Cluster) -> (f64, f64) {
+pub fn usage(cluster: &Cluster) -> (f64, f64) {
     let tick_ms = 1e3 / rustix::param::clock_ticks_per_second() as f64;
     cluster.places().fold((0.0, 0.0), |(cpu_ms, rss), (_, id)| {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", id.unwrap())).unwrap();
