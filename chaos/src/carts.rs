@@ -15,8 +15,10 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::caller::Nodes;
-use crate::history::Recorder;
-use crate::history::carts::{Call, CartEvent, Edit, Line, Listing, ListingKind, Outcome, value_of};
+use crate::history::carts::{
+    Call, CartEvent, Carts, Edit, Line, Listing, ListingKind, Outcome, value_of,
+};
+use crate::history::{Header, Recorder};
 
 /// Few enough that clients meet, and enough to cover every preference list of a small cluster.
 const CARTS: u32 = 36;
@@ -38,10 +40,10 @@ const FINAL_PAUSE: Duration = Duration::from_millis(500);
 /// What all cart clients share.
 #[derive(Clone)]
 pub struct Shop {
-    pub nodes: Arc<Nodes>,
-    pub recorder: Arc<Recorder>,
+    nodes: Arc<Nodes>,
+    recorder: Arc<Recorder>,
     /// Part of each cart's name, so that runs can share a cluster.
-    pub run: String,
+    run: String,
 }
 
 /// The running clients.
@@ -67,6 +69,12 @@ struct Seen {
 }
 
 impl Shop {
+    /// `None` if the run has no cart clients.
+    pub fn of(header: &Header, nodes: &Arc<Nodes>, recorder: &Arc<Recorder>) -> Option<Self> {
+        let (nodes, recorder, run) = (nodes.clone(), recorder.clone(), header.run.clone());
+        (header.carts != Carts::Off).then_some(Self { nodes, recorder, run })
+    }
+
     /// Starts the clients beside a load of `rate` operations a second.
     pub fn start(&self, rate: u32, seed: u64) -> Load {
         let pace = Duration::from_secs(CLIENTS.into()) / (rate / RATE_DIVISOR).max(RATE_MIN);

@@ -15,7 +15,6 @@ use crate::carts::Shop;
 use crate::compare;
 use crate::credentials::Credentials;
 use crate::fault::Fault;
-use crate::history::carts::Carts;
 use crate::history::comparison::{ValkeyRun, ValkeySettings};
 use crate::history::registers::Protocol;
 use crate::history::{Event, Header, History, Recorder, say};
@@ -217,8 +216,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
             .push(registers::Load::start(it, caller.clone(), &header.run, job.seed).await);
     }
     let registers: Vec<_> = groups.into_iter().map(|(_, caller)| caller).collect();
-    let shop = Shop { nodes: nodes.clone(), recorder: recorder.clone(), run: header.run.clone() };
-    let shop = (header.carts != Carts::Off).then_some(shop);
+    let shop = Shop::of(&header, &nodes, &recorder);
     let cart_load = shop.as_ref().map(|shop| shop.start(scenario.rate, job.seed));
     let mix = Mix {
         run: header.run,
@@ -230,8 +228,8 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let load = Load::start(&mix, &client_groups(scenario, &nodes)?, &recorder);
     let until = tokio::time::Instant::now() + Duration::from_secs(u64::from(scenario.seconds));
     tokio::time::sleep(CALM).await;
-    let choices = (scenario.replicas(), job.seed);
-    let mut director = Director::new(target, &nodes, &watch, &recorder, choices);
+    let replicas = scenario.replicas();
+    let mut director = Director::new(target, &nodes, &watch, &recorder, (replicas, job.seed));
     director.redis = registers.first().and_then(|main| main.redis.clone());
     director.run(scenario, until - CALM).await;
     let crashes = std::mem::take(&mut director.crashes);
@@ -258,7 +256,6 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
         say(recorder.now_us(), &seen);
         target.shape(None).await?;
     }
-    let replicas = scenario.replicas();
     let settle = Settle { nodes, watch, recorder, registers, replicas, compares_every };
     verify(job, target, &settle, shop, crashes).await
 }

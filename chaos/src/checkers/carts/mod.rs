@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::judgement::Judgement;
-use crate::history::carts::{Carts, Edit, Line, Listing, ListingKind, Outcome, value_of};
+use crate::history::carts::{Call, Carts, Edit, Line, Listing, ListingKind, Outcome, value_of};
 use crate::history::{Fault, History, faults};
 
 /// The edits of one line that may have had an effect.
@@ -71,8 +71,7 @@ pub fn judge(history: &History) -> Vec<Judgement> {
 pub fn lacks_groups(history: &History) -> bool {
     let listings = history.listings.iter().map(|listing| &listing.call);
     let mut calls = listings.chain(history.edits.iter().map(|edit| &edit.call));
-    calls.clone().any(|call| call.outcome == Outcome::Unsupported)
-        && !calls.any(|call| call.is_ok())
+    calls.clone().any(|call| call.outcome == Outcome::Unsupported) && !calls.any(Call::is_ok)
 }
 
 fn carts(history: &History) -> BTreeMap<&str, Cart<'_>> {

@@ -1,7 +1,8 @@
 use super::*;
-use crate::history::carts::Call;
 use crate::history::testing::{fault, history, of_kind};
 use crate::verdict::Judged;
+
+type Change = fn(&mut History);
 
 fn call(began_us: u64) -> Call {
     let (cart, node) = ("cart".to_owned(), "n0".to_owned());
@@ -159,7 +160,7 @@ fn each_side_of_a_split_must_add_remove_and_list_while_it_lasts() {
     whole.faults = history([of_kind("partition", fault(&["n1"], 0, 300, Some("cut")))]).faults;
     (whole.faults[1].down_since_us, whole.faults[1].t_us) = (Some(50), 200);
     assert_eq!(judgement("G4", &whole).violations, []);
-    let changes: [(fn(&mut History), &str); 5] = [
+    let changes: [(Change, &str); 5] = [
         (|it| it.edits[0].call.began_us = 40, "no adds succeeded on the larger"),
         (|it| it.edits[2].call.ended_us = 210, "no adds succeeded on the smaller"),
         (|it| it.edits[3].call.outcome = Outcome::Unknown, "no removes succeeded on the smaller"),
