@@ -38,7 +38,7 @@ const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
 const STEERING_BYTES: usize = 16;
 /// In a shorter or longer key, the last word would be part of two products.
 const KEY_BYTES_MIN: usize = 40;
-const KEY_BYTES_MAX: usize = 239;
+pub(crate) const KEY_BYTES_MAX: usize = 239;
 /// XXH3 has one routine up to this length, and another above it.
 const SHORT_BYTES_MAX: usize = 128;
 /// The words of XXH3's default secret that the two routines combine with the last 16 bytes.

@@ -16,10 +16,11 @@ use super::quorum::Consistency;
 use super::record::Record;
 use super::scan::{Direction, RangeScan, ScanFilter, ScanQuery, just_before};
 use super::step::MergedPage;
+use crate::item;
 use crate::types::{Key, Partition};
 
-/// The records that one response covers. With all siblings, a response has each value at most twice,
-/// and must stay below the 4 MiB that gRPC clients accept by default.
+/// The records that one response covers, unless the first alone is larger. With all siblings, a response
+/// has each value at most twice, which is well below the 4 MiB that gRPC clients accept by default.
 const BYTES_MAX: usize = 1 << 20;
 /// The first page is small, because a large limit says little about the size of the range.
 const FIRST_PAGE_BYTES: u32 = 64 << 10;
@@ -38,7 +39,7 @@ pub(crate) struct Query {
     is_full: bool,
 }
 
-/// A request for one page of a range of a partition. Stale replicas among those that answer are repaired.
+/// A request for one page of a range of a partition. From feature level 5, it repairs stale replicas.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {
     pub(crate) partition: Partition,
@@ -53,7 +54,9 @@ impl RangeQuery {
     pub(crate) fn as_scan(&self) -> ScanQuery {
         let Self { partition, consistency, ref scan, .. } = *self;
         let filter = ScanFilter { prefix: scan.prefix(), omit_values_above: None };
-        let (after, bytes_max) = (just_before(&scan.keys.start), scan.bytes_max);
+        // Items before the range could otherwise fill every response.
+        let (after, bytes_max) =
+            (just_before(&scan.keys.start, item::KEY_BYTES_MAX), scan.bytes_max);
         ScanQuery { partition, after, bytes_max, consistency, partial: false, filter }
     }
 }
@@ -139,6 +142,16 @@ mod tests {
             pages += 1;
         }
         (found, pages)
+    }
+
+    #[test]
+    fn a_page_for_older_replicas_starts_after_every_item_before_the_range() {
+        let keys = item::keys_with_prefix(b"g", b"b");
+        let scan = Query::new(keys, Direction::Forward, 1).page;
+        let (partition, consistency) = (Partition(0), Consistency::One);
+        let query = RangeQuery { partition, scan, consistency, allowance: Allowance::UNLIMITED };
+        let last = item::encode(b"g", &[&b"a"[..], &[0xff; 217]].concat()).unwrap();
+        assert!((last.bytes()..&query.scan.keys.start).contains(&&query.as_scan().after));
     }
 
     #[test]

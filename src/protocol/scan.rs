@@ -147,12 +147,12 @@ impl RangeScan {
     }
 }
 
-/// A position before every key with `prefix`, and after nearly all smaller keys.
-pub(crate) fn just_before(prefix: &[u8]) -> Bytes {
+/// A position before every key with `prefix`, and after all smaller keys that are at most `margin` longer.
+pub(crate) fn just_before(prefix: &[u8], margin: usize) -> Bytes {
     let mut position = prefix.to_vec();
     if let Some(smaller) = position.pop().and_then(|last| last.checked_sub(1)) {
         position.push(smaller);
-        position.resize((position.len() + 8).min(KEY_BYTES_MAX), 0xff);
+        position.resize((position.len() + margin).min(KEY_BYTES_MAX), 0xff);
     }
     position.into()
 }

@@ -134,6 +134,8 @@ impl<B: DataPath> Pager<B> {
             Some(only) => Plan::only(only, position.partition.0..end.0),
             None => Plan::new(position.partition.0..end.0, !selection.prefix.is_empty()),
         };
+        let is_skipped = plan.position() > position.partition;
+        let position = if is_skipped { Position::start_of(plan.position()) } else { position };
         let (current, window, peak_bytes) = (Fetched::default(), Window::default(), PAGE_BYTES / 2);
         Self { backend, selection, plan, position, current, ahead, window, peak_bytes, end }
     }
@@ -258,7 +260,7 @@ impl<B: DataPath> Pager<B> {
         let query = ScanQuery {
             partition: self.stored(at.partition),
             // For replicas that do not apply the filter.
-            after: just_before(&prefix).max(at.after.clone()),
+            after: just_before(&prefix, 8).max(at.after.clone()),
             bytes_max: PAGE_BYTES,
             consistency,
             partial,

@@ -291,11 +291,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::IncompletePage(ticket, page) => {
                 self.reply_page(ticket, Ok((page, false)));
             }
-            WorkerEffect::Oversized(ticket, size) => match self.state.waiting.remove(&ticket) {
-                Some(Waiter::Op(answer)) => _ = answer.send(Err(size)),
-                Some(Waiter::Range(answer)) => _ = answer.send(Err(size)),
-                _ => {}
-            },
+            WorkerEffect::Oversized(ticket, size) => self.reply(ticket, Err(size)),
             WorkerEffect::Run(id, job) => self.wakeups.jobs.push((id, job)),
             WorkerEffect::Read { token, space, key } => self.read(token, space, key),
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
@@ -368,9 +364,11 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Attempt) {
-        if let Some(Waiter::Op(answer)) = self.state.waiting.remove(&ticket) {
-            // A client that has gone away is not told.
-            let _ = answer.send(reply);
+        // A client that has gone away is not told.
+        match (self.state.waiting.remove(&ticket), reply) {
+            (Some(Waiter::Op(answer)), reply) => _ = answer.send(reply),
+            (Some(Waiter::Range(answer)), Err(size)) => _ = answer.send(Err(size)),
+            _ => {}
         }
     }
 

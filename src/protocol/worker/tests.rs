@@ -280,15 +280,7 @@ impl Cluster {
                 return self.answer_scan(node, token, page);
             }
             WorkerEffect::ScanRange(token, scan) => {
-                let all = page(
-                    &self.nodes[node].disk,
-                    Space::Records,
-                    &scan.prefix(),
-                    Bytes::new(),
-                    usize::MAX,
-                );
-                let page =
-                    scan.page_of(all.entries.into_iter().filter(|it| scan.keys.contains(&it.0)));
+                let page = ranges::read(&self.nodes[node].disk, &scan);
                 return self.answer_scan(node, token, page);
             }
             WorkerEffect::Seek { token, mut prefixes } => {

@@ -80,16 +80,3 @@ impl World {
         Some(run)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::protocol::defect::SeededDefect;
-    use crate::sim::Preset;
-    use crate::sim::defects::assert_caught;
-
-    #[test]
-    fn a_short_read_is_caught_in_each_direction() {
-        assert_caught(0..400, Preset::Keys, SeededDefect::ShortReadForward, "in a Forward query");
-        assert_caught(0..400, Preset::Keys, SeededDefect::ShortReadBackward, "in a Backward query");
-    }
-}

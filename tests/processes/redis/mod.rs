@@ -199,6 +199,9 @@ async fn scans_and_flushes_keep_their_place_and_a_cursor_works_on_any_node() {
     let mut found = scan_all(&mut nodes, "MATCH k* COUNT 20").await;
     found.sort();
     assert!(found.iter().eq(&names), "{} of {} keys", found.len(), names.len());
+    assert_eq!(scan_all(&mut nodes, "MATCH k{tag}* COUNT 20").await.len(), 10_100);
+    // An older node, which reads every partition, can return a cursor beyond the tag's.
+    assert_eq!(nodes[0].call(&format!("SCAN {} MATCH k{{tag}}*", 4095_u64 << 32)).await, "[0 []]");
     nodes[1].call(&format!("HSET big f {}", "v".repeat(2000))).await;
     nodes[1]
         .play(

@@ -605,10 +605,10 @@ impl Coordinator {
             return;
         }
         match self.requests.remove(&op) {
-            Some(Request::Get(get)) => {
-                if !get.read().is_unanimous() && !self.putting.contains_key(get.read().key()) {
-                    self.read_repair.repair(get.read(), cx);
-                }
+            Some(Request::Get(get))
+                if !get.read().is_unanimous() && !self.putting.contains_key(get.read().key()) =>
+            {
+                self.read_repair.repair(get.read(), cx);
             }
             Some(Request::Put(mut put)) if status == Status::NeedsValues => {
                 let op = self.next_op();
@@ -627,7 +627,7 @@ impl Coordinator {
                 }
             }
             Some(Request::Scan(scan)) => self.repair_keys(scan.into_stale(), cx),
-            None => {}
+            Some(Request::Get(_)) | None => {}
         }
     }
 }

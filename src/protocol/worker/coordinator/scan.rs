@@ -1,7 +1,7 @@
 //! A scan request: one page of a partition from each of R replicas, merged by key.
 //!
 //! A replica with a corrupt copy does not count, and another is asked. The page of a query is a range,
-//! in either direction.
+//! in either direction, and is hedged like a Get.
 //!
 //! A *partial* scan asks only reachable replicas, and settles for fewer than R. Before it does, it adds
 //! what is readable of a local copy that could not count, because that may be the last one.
@@ -41,6 +41,8 @@ pub struct PageScan {
     stale: Vec<Key>,
     route: Arc<Route>,
     timer: RequestTimer,
+    /// When the local page is late.
+    local_due: Mono,
     needed: usize,
     /// The lowest GC round of any page.
     round: RoundNumber,
@@ -71,6 +73,9 @@ impl PageScan {
         if route.view.feature_level() < FeatureLevel::LARGE_DATA {
             query.filter = ScanFilter::default();
         }
+        if range.is_some() {
+            cx.rpc.peers.on_read();
+        }
         let peers = &cx.rpc.peers;
         let counts = route.own.is_some() && !cx.is_any_rebuilding(route.partition);
         let local = counts.then(|| (route.view.me, cx.store.is_stalled_for_scans(&cx.env)));
@@ -82,6 +87,7 @@ impl PageScan {
             op,
             ticket,
             timer: RequestTimer::start(op, u64::MAX, deadline, &mut cx.env),
+            local_due: deadline,
             needed: query.consistency.of(replicas),
             round: cx.gc.own_round(route.partition),
             query,
@@ -132,7 +138,25 @@ impl PageScan {
         if self.outstanding.is_empty() && self.late.is_empty() && !self.ask_last_resort(cx) {
             return self.give_up(cx);
         }
+        self.timer.reset(self.next_due(cx), &mut cx.env);
         Status::Running
+    }
+
+    fn can_hedge(&self) -> bool {
+        self.range.is_some() && !self.candidates.is_empty()
+    }
+
+    fn awaits_local_page(&self) -> bool {
+        self.outstanding.contains(&self.route.view.me)
+    }
+
+    fn next_due(&self, cx: &Context) -> Mono {
+        let due = if self.awaits_local_page() { self.local_due } else { self.deadline() };
+        if !self.can_hedge() {
+            return due;
+        }
+        let delay = cx.rpc.peers.hedge_delay(self.outstanding.iter().copied(), &cx.env);
+        due.min(cx.env.now.mono.after_micros(delay))
     }
 
     pub fn on_local_page(&mut self, result: Result<Page, ReadFailed>) {
@@ -197,14 +221,16 @@ impl PageScan {
         self.late.retain(|&other| other != node);
     }
 
-    /// The local page is late, as a peer's would be, or the deadline has passed.
+    /// It is time to hedge, the local page is late, or the deadline has passed.
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
         if self.timer.has_expired(&cx.env) {
             return self.give_up(cx);
         }
-        self.timer.reset(self.deadline(), &mut cx.env);
-        if self.outstanding.contains(&self.route.view.me) {
+        if self.awaits_local_page() && cx.env.now.mono >= self.local_due {
             self.on_late(self.route.view.me);
+        } else if self.can_hedge() && cx.rpc.peers.may_hedge() {
+            cx.env.stats.hedges += 1;
+            self.ask_next(cx);
         }
         self.advance(cx)
     }
@@ -297,8 +323,7 @@ impl PageScan {
         let (op, ScanQuery { partition, after, bytes_max, filter, .. }) =
             (self.op, self.query.clone());
         if node == self.route.view.me {
-            let due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
-            self.timer.reset(due, &mut cx.env);
+            self.local_due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
             let reading = Reading::LocalScan { op };
             if let Some(range) = &self.range {
                 return cx.store.scan_range(partition, &range.scan, reading, &mut cx.env);

@@ -63,8 +63,8 @@ struct Pass {
     view_epoch: u64,
     /// The recipients that were unreachable.
     away: BTreeSet<NodeId>,
-    /// Whether a read has failed, or a reachable recipient did not store a delivery.
-    has_failed: bool,
+    /// Failed reads, and deliveries that a reachable recipient did not store.
+    failures: u64,
     /// Whether a hint for the target has changed since the start.
     has_changed: bool,
 }
@@ -103,17 +103,17 @@ impl Replay {
     /// Whether another pass would only repeat the last one, which reached all but unreachable nodes.
     /// They can stay away for days. New hints for an unreachable target can wait for it.
     pub fn is_blocked(&self, cx: &Context) -> bool {
-        let Pass { away, has_failed, has_changed, started_during_commit, .. } = &self.pass;
+        let Pass { away, failures, has_changed, started_during_commit, .. } = &self.pass;
         let is_target_away = self.node.is_some_and(|node| away.contains(&node));
         !away.is_empty()
             && !away.iter().any(|node| cx.rpc.peers.should_ask(*node))
             && self.pass.view_epoch == cx.env.view_epoch()
-            && !has_failed
+            && *failures == 0
             && (is_target_away || !(*has_changed || *started_during_commit))
     }
 
     pub fn note_failure(&mut self) {
-        self.pass.has_failed = true;
+        self.pass.failures += 1;
     }
 
     pub fn note_change(&mut self) {

@@ -28,7 +28,7 @@ const CLOCK_READING_TTL: u64 = 60_000_000;
 /// The allowance for drift grows with the age of a reading. One that is older than this is used only if
 /// the allowance leaves a request half of its time.
 const FRESH_READING_TTL: u64 = 10_000_000;
-/// The time between two renewals with a peer, for each member. A worker then sends two a second.
+/// The time between two renewals with a peer, for each member. Up to the caps on it, a worker sends two a second.
 const RENEWAL_PER_MEMBER: u64 = 500_000;
 /// By default, the allowance for drift takes half of a register request's time to start after 18 s.
 const REGISTER_RENEWAL_MAX: u64 = 15_000_000;

@@ -5,28 +5,44 @@ use crate::item;
 use crate::protocol::query::RangeQuery;
 use crate::protocol::scan::{Direction, RangeScan};
 
+/// What a store would answer.
+pub(super) fn read(disk: &Disk, scan: &RangeScan) -> Page {
+    let all = super::page(disk, Space::Records, &scan.prefix(), Bytes::new(), usize::MAX);
+    scan.page_of(all.entries.into_iter().filter(|it| scan.keys.contains(&it.0)))
+}
+
 fn item_key(sort: &str) -> Key {
     item::encode(b"cart", sort.as_bytes()).unwrap()
 }
 
 fn with_items(sorts: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(3, 3);
+    cluster.level = FeatureLevel::SCALE;
+    (0..3).for_each(|node| cluster.show(node));
     sorts.iter().for_each(|sort| _ = cluster.set(0, &item_key(sort), "value"));
     cluster
 }
 
 /// The sort keys in a page that node 0 reads from all replicas. `None` if there is no page.
 fn page(cluster: &mut Cluster, direction: Direction, count_max: u32) -> Option<String> {
+    ask(cluster, Consistency::All, direction, count_max);
+    sorts(cluster)
+}
+
+fn ask(cluster: &mut Cluster, consistency: Consistency, direction: Direction, count_max: u32) {
     let keys = item::keys_with_prefix(b"cart", b"");
     let query = Box::new(RangeQuery {
         partition: item_key("").partition(64),
         scan: RangeScan { keys, direction, count_max, bytes_max: 1 << 20 },
-        consistency: Consistency::All,
+        consistency,
         allowance: cluster.allowance,
     });
     let deadline = cluster.now.mono.after_micros(SECOND);
     cluster.input(0, WorkerInput::RangePage { ticket: Ticket(0), query, deadline });
     cluster.deliver();
+}
+
+fn sorts(cluster: &mut Cluster) -> Option<String> {
     let entries = cluster.pages.pop()?.ok()?.entries;
     let sorts = entries.iter().flat_map(|it| item::decode(it.0.bytes()).unwrap().sort);
     Some(sorts.map(char::from).collect())
@@ -51,6 +67,17 @@ fn replicas_that_agree_cost_one_message_each_way() {
     assert_eq!(page(&mut cluster, Direction::Backward, 9).unwrap(), "ba");
     let is_heartbeat = |it: &PeerMessage| matches!(it, PeerMessage::Heartbeat(_));
     assert_eq!(cluster.sent.iter().filter(|it| !is_heartbeat(&it.2)).count(), 4);
+}
+
+#[test]
+fn a_silent_replica_delays_a_page_only_until_the_hedge() {
+    for silent in 1..3 {
+        let mut cluster = with_items(&["a", "b"]);
+        cluster.nodes[silent].down = true;
+        ask(&mut cluster, Consistency::Quorum, Direction::Forward, 9);
+        cluster.pass(SECOND / 50);
+        assert_eq!(sorts(&mut cluster).unwrap(), "ab");
+    }
 }
 
 #[test]
