@@ -22,7 +22,7 @@ use crate::protocol::query::{Query, intersection};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
 use crate::protocol::scan::Direction;
-use crate::types::{ClusterId, Key, Partition, RequestId, Wall};
+use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall};
 use crate::{item, proto};
 
 /// A bound may be longer than any sort key, as when a client appends to the last one.
@@ -86,7 +86,9 @@ pub(super) async fn delete<B: NodeApi>(
         }
         is_live
     };
-    let limit = u32::try_from(KEYS_MAX.min(service.settings.in_flight_max)).unwrap_or(u32::MAX);
+    // The deletes must leave room for other requests.
+    let limit = (service.settings.in_flight_max / 4).clamp(1, KEYS_MAX);
+    let limit = u32::try_from(limit).unwrap_or(u32::MAX);
     let page_token = selection.read(&service.backend, limit, call.timeout / 2, take).await?;
     drop(reading);
 
@@ -145,7 +147,9 @@ impl Selection {
             let token =
                 PageToken::decode(message.page_token.clone(), cluster, fingerprint, partitions);
             let token = token.map_err(refuse_token)?;
-            let position = Bytes::from([&prefix[..], &token.after].concat());
+            let mut position = Bytes::from([&prefix[..], &token.after].concat());
+            // Only an edited token goes beyond this, which replicas would not decode.
+            position.truncate(KEY_BYTES_MAX + 1);
             match direction {
                 Direction::Forward => keys.start = keys.start.max(position),
                 Direction::Backward => keys.end = keys.end.min(position),
