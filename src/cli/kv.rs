@@ -152,7 +152,7 @@ struct Write {
     context_from_get: bool,
     /// If the read of --context-from-get lacks a quorum, use one replica's context, or an empty one
     ///
-    /// Values that the read did not see are kept as siblings, also by a delete.
+    /// Values that the read did not see are kept as siblings. A delete fails if no replica answers.
     #[arg(long, requires = "context_from_get", conflicts_with = "causal_context")]
     allow_stale: bool,
     /// Request ID, as 32 hexadecimal digits; reuse it to retry a write whose outcome is unknown
@@ -242,7 +242,7 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let name = args.name.parse()?;
     let value = value_of(args.value)?;
     let client = args.write.common.client()?;
-    let (mut options, id) = args.write.options(&client, &name).await?;
+    let (mut options, id) = args.write.options(&client, &name, false).await?;
     options.ttl = args.ttl;
     let written = match name.sort {
         Some(sort) => client.group(name.key).set_with(sort, value, &options).await,
@@ -258,7 +258,7 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
 pub async fn delete(args: DeleteArgs) -> anyhow::Result<Exit> {
     let name = args.name.parse()?;
     let client = args.write.common.client()?;
-    let (options, id) = args.write.options(&client, &name).await?;
+    let (options, id) = args.write.options(&client, &name, true).await?;
     let written = match name.sort {
         Some(sort) => client.group(name.key).delete_with(sort, &options).await,
         None => client.delete_with_reply(name.key, &options).await,
@@ -279,19 +279,26 @@ impl Common {
 }
 
 impl Write {
-    async fn options(&self, client: &Client, name: &Name) -> anyhow::Result<(WriteOptions, u128)> {
+    async fn options(
+        &self,
+        client: &Client,
+        name: &Name,
+        is_delete: bool,
+    ) -> anyhow::Result<(WriteOptions, u128)> {
         let context = match &self.causal_context {
             Some(context) => context.clone(),
             None if self.context_from_get => {
                 let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
                 let read = client.context_for_update(name.key.clone(), name.sort.clone(), &options);
-                let context = read.await.context("cannot read the key's context")?;
-                if context == EMPTY_CONTEXT {
-                    term::note(
-                        "warning: no replica answered the read, so every earlier value is kept",
-                    );
+                match read.await {
+                    Err(error) if !is_delete && options.may_go_on(&error) => {
+                        term::note(
+                            "warning: no replica answered the read, so every earlier value is kept",
+                        );
+                        Bytes::from_static(EMPTY_CONTEXT)
+                    }
+                    read => read.context("cannot read the key's context")?,
                 }
-                context
             }
             None => Bytes::new(),
         };

@@ -16,7 +16,7 @@ pub(super) struct NameArgs {
     /// The key, 1 to 4096 bytes; with --sort, the group
     pub(super) key: OsString,
     /// The sort key of an item in the group KEY; the two can have 219 bytes together
-    #[arg(long, allow_hyphen_values = true)]
+    #[arg(long, allow_negative_numbers = true)]
     sort: Option<OsString>,
 }
 

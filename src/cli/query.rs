@@ -90,19 +90,19 @@ struct SortRange {
     /// The group's name, 1 to 219 bytes
     group: OsString,
     /// Only sort keys that start with this
-    #[arg(long, allow_hyphen_values = true)]
+    #[arg(long, allow_negative_numbers = true)]
     prefix: Option<OsString>,
     /// Only sort keys that are greater than or equal to this
-    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
     gte: Option<OsString>,
     /// Only sort keys that are greater than this
-    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
     gt: Option<OsString>,
     /// Only sort keys that are less than or equal to this
-    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
     lte: Option<OsString>,
     /// Only sort keys that are less than this
-    #[arg(long, value_name = "SORT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
     lt: Option<OsString>,
 }
 
@@ -163,11 +163,12 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
 /// # Errors
 /// If the group's name is invalid, no range is given, or a delete fails.
 pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
-    // An unset shell variable must not delete the whole group.
-    if !args.all && args.range.conditions().all(|(sort, _)| sort.is_empty()) {
+    // An unset shell variable must not widen the range.
+    let sorts: Vec<Bytes> = args.range.conditions().map(|(sort, _)| sort).collect();
+    if !args.all && (sorts.is_empty() || sorts.iter().any(Bytes::is_empty)) {
         return Err(Coded::error(
             Exit::Usage,
-            "give a non-empty --prefix, --gte, --gt, --lte or --lt, or --all to delete the whole group",
+            "give --prefix, --gte, --gt, --lte or --lt, none of them empty, or --all to delete the whole group",
         ));
     }
     let group = args.common.group(&args.range.group)?;

@@ -36,8 +36,8 @@ consistency as a get; the scan is not a snapshot. To write the records to a file
 export`. Registers are not listed: see `coterie register scan`.
 
 A scan also lists the items of every group whose name starts with the prefix, so give groups a
-prefix of their own. An item's line has its group, a tab and its sort key in place of the key. To
-list one group, use `coterie query`.
+prefix of their own. An item's line has its group, a tab and its sort key in place of the key, and
+ends with a tab and `(item)`. To list one group, use `coterie query`.
 
 Exit codes: 0 found, 3 no keys match, 4 too few replicas responded.
 
@@ -181,6 +181,8 @@ impl Printer {
                     None => vec![&entry.key],
                 };
                 fields.extend((!self.keys).then_some(&entry.value[..]));
+                // Otherwise `import` would take an item with an empty value for a key and its value.
+                fields.extend(item.as_ref().map(|_| &b"(item)"[..]));
                 tsv::row(&fields, out);
             }
             ScanOutput::Json => {

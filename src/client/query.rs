@@ -1,5 +1,6 @@
 //! Queries and range deletes of a [`Group`].
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +32,8 @@ pub struct Items {
     group: Group,
     /// What has not been requested yet. `None` after the last page.
     rest: Option<Query>,
-    page: std::vec::IntoIter<Item>,
+    /// The items that have been read, but not returned.
+    read: VecDeque<Item>,
 }
 
 impl Query {
@@ -124,7 +126,7 @@ impl Group {
     /// Reads items in order. It is no snapshot: each page shows the items as they are when it is read.
     #[must_use]
     pub fn query(&self, query: Query) -> Items {
-        Items { group: self.clone(), rest: Some(query), page: Vec::new().into_iter() }
+        Items { group: self.clone(), rest: Some(query), read: VecDeque::new() }
     }
 
     /// Deletes the items in the range of `query`, and returns how many there were.
@@ -166,44 +168,42 @@ impl Items {
     /// # Errors
     /// See [`Error`].
     pub async fn next(&mut self) -> Result<Option<Item>, Error> {
-        loop {
-            if let Some(item) = self.page.next() {
-                return Ok(Some(item));
-            }
-            let Some(query) = self.rest.as_mut().filter(|it| it.limit != Some(0)) else {
-                return Ok(None);
-            };
-            let message = proto::QueryRequest {
-                group: self.group.name.clone(),
-                limit: query.limit.map_or(0, |it| u32::try_from(it).unwrap_or(u32::MAX)),
-                consistency: self.group.client.consistency(query.consistency),
-                ..query.request.clone()
-            };
-            let send =
-                |mut stub: GroupsClient<_>, request| async move { stub.query(request).await };
-            let method = "coterie.v1.Groups/Query";
-            let page = self.group.call(method, message, Effect::Reads, query.timeout, send).await?;
-            query.limit = query.limit.map(|it| it.saturating_sub(page.items.len() as u64));
-            query.request.page_token = page.page_token;
-            self.rest.take_if(|it| it.request.page_token.is_empty());
-            self.page = page.items.into_iter();
-        }
+        while self.read.is_empty() && self.read_page().await? {}
+        Ok(self.read.pop_front())
     }
 
-    /// All remaining items.
+    /// Reads one more page, and returns whether there was one.
+    async fn read_page(&mut self) -> Result<bool, Error> {
+        let Some(query) = self.rest.as_mut().filter(|it| it.limit != Some(0)) else {
+            return Ok(false);
+        };
+        let message = proto::QueryRequest {
+            group: self.group.name.clone(),
+            limit: query.limit.map_or(0, |it| u32::try_from(it).unwrap_or(u32::MAX)),
+            consistency: self.group.client.consistency(query.consistency),
+            ..query.request.clone()
+        };
+        let send = |mut stub: GroupsClient<_>, request| async move { stub.query(request).await };
+        let method = "coterie.v1.Groups/Query";
+        let page = self.group.call(method, message, Effect::Reads, query.timeout, send).await?;
+        query.limit = query.limit.map(|it| it.saturating_sub(page.items.len() as u64));
+        query.request.page_token = page.page_token;
+        self.rest.take_if(|it| it.request.page_token.is_empty());
+        self.read.extend(page.items);
+        Ok(true)
+    }
+
+    /// All remaining items. After an error, it can be called again, and misses none.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn collect(&mut self) -> Result<Vec<Item>, Error> {
-        let mut items = Vec::new();
-        while let Some(item) = self.next().await? {
-            items.push(item);
-        }
-        Ok(items)
+        while self.read_page().await? {}
+        Ok(std::mem::take(&mut self.read).into())
     }
 
-    /// Once the limit has ended the items, the token that continues after them. `None` if the range has
-    /// no further item.
+    /// Once the limit has ended the items, the token that continues after them, although none may
+    /// follow. `None` if the whole range has been read.
     #[must_use]
     pub fn page_token(&self) -> Option<Bytes> {
         self.rest.as_ref().map(|query| query.request.page_token.clone())

@@ -30,6 +30,7 @@ pub struct UpdateOptions {
     pub timeout: Option<Duration>,
     /// If the read lacks a quorum, go on with what one replica has, or with nothing if none answers.
     /// Values that were not read stay as siblings of the new one, until a later update merges them.
+    /// A delete fails if no replica answered, because it would delete nothing.
     pub allow_stale: bool,
 }
 
@@ -44,6 +45,11 @@ impl UpdateOptions {
     #[must_use]
     pub fn allowing_stale() -> Self {
         Self { allow_stale: true, ..Self::default() }
+    }
+
+    /// Whether an update goes on after its read has failed like this.
+    pub(crate) fn may_go_on(&self, error: &Error) -> bool {
+        self.allow_stale && error.lacks_quorum()
     }
 }
 
@@ -65,7 +71,7 @@ impl Client {
         Target::Key(key.into()).update(self, options, merge).await
     }
 
-    /// The context that an update would write with. With `sort`, `key` is a group.
+    /// The context of an update's read. With `sort`, `key` is a group.
     #[cfg(feature = "server")]
     pub(crate) async fn context_for_update(
         &self,
@@ -106,8 +112,13 @@ impl Target {
         let UpdateOptions { consistency, ttl, timeout, .. } = *options;
         let mut patience = timeout.unwrap_or(client.shared.options.timeout);
         loop {
-            let (values, context) = self.read(client, options).await?;
-            let merged = merge(&values);
+            let (merged, context) = match self.read(client, options).await {
+                Ok((values, context)) => (merge(&values), context),
+                Err(error) if options.may_go_on(&error) => {
+                    (Some(merge(&[]).ok_or(error)?), Bytes::from_static(EMPTY_CONTEXT))
+                }
+                Err(error) => return Err(error),
+            };
             let write = WriteOptions { consistency, context, ttl, timeout, ..Default::default() };
             match self.write(client, merged.clone(), &write).await {
                 Err(error) if CONFLICTS.contains(&error.reason()) && error.outcome_is_known() => {
@@ -120,7 +131,7 @@ impl Target {
         }
     }
 
-    /// The siblings and their context.
+    /// The siblings and their context. If that is allowed, one replica stands in for a quorum.
     async fn read(
         &self,
         client: &Client,
@@ -128,18 +139,12 @@ impl Target {
     ) -> Result<(Vec<Bytes>, Bytes), Error> {
         let UpdateOptions { consistency, timeout, allow_stale, .. } = *options;
         let client = &Client { waits_for_quorum: !allow_stale, ..client.clone() };
-        let may_go_on = |read: &Result<Reading, Error>| {
-            allow_stale && read.as_ref().is_err_and(Error::lacks_quorum)
-        };
         let all = ReadOptions { consistency, all_siblings: true, timeout, strict: None };
         let mut read = self.get(client, &all).await;
-        if may_go_on(&read) {
+        if read.as_ref().is_err_and(|error| options.may_go_on(error)) {
             let one =
                 ReadOptions { consistency: Some(Consistency::One), strict: Some(false), ..all };
             read = self.get(client, &one).await;
-        }
-        if may_go_on(&read) {
-            return Ok((Vec::new(), Bytes::from_static(EMPTY_CONTEXT)));
         }
         read.map(|it| (it.all.into_iter().map(|sibling| sibling.value).collect(), it.context))
     }

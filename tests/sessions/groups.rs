@@ -44,6 +44,8 @@ async fn items_are_written_queried_and_deleted() {
         "coterie delete cart/7 --sort milk --context-from-get",
         "coterie delete-range cart/7",
         "coterie delete-range cart/7 --prefix '' -o json",
+        "coterie delete-range cart/7 --prefix '' --gte eggs",
+        "coterie delete-range cart/7 --gt --pinned 2>/dev/null",
         "coterie delete-range cart/7 --lt eggs",
         "coterie delete-range cart/7 --all -o json",
         "coterie scan cart/ | LC_ALL=C sort",

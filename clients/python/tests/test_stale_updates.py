@@ -9,7 +9,7 @@ from cluster import PATIENCE, Cluster, eventually
 from fakes import fail
 from grpc import StatusCode
 
-from coterie_client import UnavailableError
+from coterie_client import DELETE, UnavailableError
 from coterie_client import _proto as proto
 
 ONE, QUORUM = 1, 2
@@ -70,6 +70,13 @@ def test_the_read_settles_for_one_replica_and_then_for_none(connect, fake):
         levels = [it.consistency for it in reads]
         assert levels == [QUORUM, ONE][: len(script)]
         assert (write.value, write.context, write.consistency) == (value, context, QUORUM)
+
+
+def test_a_delete_fails_if_no_replica_was_read(connect, fake):
+    node = fake(NO_QUORUM)
+    with pytest.raises(UnavailableError, match="QUORUM_NOT_REACHED"):
+        connect(node.address).update("k", lambda _: DELETE, allow_stale=True)
+    assert {type(it) for it in node.requests} == {proto.GetRequest}
 
 
 def test_a_node_that_has_a_quorum_is_preferred_to_a_stale_read(connect, fake):

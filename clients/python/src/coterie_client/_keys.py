@@ -58,11 +58,13 @@ class KeyOperations:
         pauses = conflict_pauses(settings.timeout)
         while True:
             if allow_stale:
-                read = yield from self._get_available(key, options)
+                read, failure = yield from self._get_available(key, options)
             else:
-                read = yield from self._get(key, options, siblings=True)
+                read, failure = (yield from self._get(key, options, siblings=True)), None
             merged = fn([sibling.value for sibling in read.all])
             if merged is DELETE:
+                if failure is not None:
+                    raise failure  # With an empty context, it would delete nothing.
                 value, write = None, self._write(Delete(key, context=read.context), options)
             else:
                 value = arguments.data("the result of an update function", merged)
@@ -78,18 +80,25 @@ class KeyOperations:
             else:
                 return value
 
-    def _get_available(self, key: Data, options: Options) -> Steps[proto.GetResponse]:
-        """Reads all siblings. Without a quorum, it settles for one replica, and then for none."""
+    def _get_available(
+        self, key: Data, options: Options
+    ) -> Steps[tuple[proto.GetResponse, UnavailableError | None]]:
+        """Reads all siblings. Without a quorum, it settles for one replica, and then for none.
+
+        If no replica answered, it also returns the error.
+        """
+        failure = None
         weakest: Options = {**options, "consistency": "ONE", "strict": False}
         for level in (options, weakest):
             settings, call = self._begin(level)
             get = replace(methods.get(settings, self._group, siblings=True), waits_for_quorum=False)
             try:
-                return (yield from call.one(get, arguments.key(key, self._group)))
-            except UnavailableError:
+                return (yield from call.one(get, arguments.key(key, self._group))), None
+            except UnavailableError as error:
                 if not call.quorum_failures:
                     raise
-        return proto.GetResponse(context=EMPTY_CONTEXT)
+                failure = error
+        return proto.GetResponse(context=EMPTY_CONTEXT), failure
 
     def _get_many(
         self,
