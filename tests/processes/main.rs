@@ -31,6 +31,7 @@ mod exports;
 mod folders;
 mod foreign;
 mod garbage;
+mod groups;
 mod handoff;
 mod import_redis;
 mod impostors;
