@@ -75,14 +75,13 @@ async fn on_three_nodes(program: &Path, items: Items, goals: &mut Goals) {
 
     compare_with_etcd(store, items, goals).await;
 
-    // Both sides overwrite the same number of records.
-    let value = &items.0.value(0);
+    // Both sides write new records, so that neither finds more of its own in a cache.
+    let (value, any_new) = (&items.0.value(0), || rand::random_range(items.0.count..100_000_000));
     let set_item = async || {
-        let number = any_key();
-        let group = client.group(name(1 + number / SMALL));
-        group.set(sort(number % SMALL), value.clone()).await.unwrap();
+        let number = any_new();
+        client.group(name(number / SMALL)).set(sort(number % SMALL), value.clone()).await.unwrap();
     };
-    let set = async || drop(client.set(key(any_key()), value.clone()).await.unwrap());
+    let set = async || drop(client.set(key(any_new()), value.clone()).await.unwrap());
     let (ratio, figures) =
         pairs(async || rate(IN_FLIGHT, set_item).await, async || rate(IN_FLIGHT, set).await).await;
     goals.at_least(&format!("per second, setting an item ÷ a Set: {figures}"), ratio, 0.9);
