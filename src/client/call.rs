@@ -166,7 +166,7 @@ where
     node.expect(request.metadata_mut());
     let attempt = Attempt::begin(method, &node.address);
     attempt.tell(request.metadata_mut());
-    let answer = match timeout_at(end, send(S::of(node), request)).await {
+    let answer = match timeout_at(end, send(S::on(node.channel()), request)).await {
         Ok(Ok(answer)) => {
             node.answered();
             if answer.metadata().contains_key(UNCHECKED) {

@@ -20,7 +20,8 @@ use super::identity::ClusterIdentity;
 use super::lanes::Lanes;
 use super::link::Links;
 use super::options::Options;
-use super::transport::{ANSWER_BYTES_MAX, endpoint};
+use super::stub::Stub;
+use super::transport::endpoint;
 use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
 use crate::proto::kv_client::KvClient;
 
@@ -272,7 +273,7 @@ impl Node {
     }
 
     pub(super) fn kv(&self) -> KvClient<Connection> {
-        KvClient::new(self.channel()).max_decoding_message_size(ANSWER_BYTES_MAX)
+        Stub::on(self.channel())
     }
 
     /// Whether the node has failed since it said which cluster it is of.

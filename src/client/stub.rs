@@ -6,25 +6,24 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::connection::Connection;
-use super::nodes::Node;
 use super::transport::ANSWER_BYTES_MAX;
 use crate::proto::ERROR_DOMAIN;
 use crate::proto::groups_client::GroupsClient;
 use crate::proto::kv_client::KvClient;
 
 pub(super) trait Stub: Send {
-    fn of(node: &Node) -> Self;
+    fn on(connection: Connection) -> Self;
 }
 
 impl Stub for KvClient<Connection> {
-    fn of(node: &Node) -> Self {
-        node.kv()
+    fn on(connection: Connection) -> Self {
+        Self::new(connection).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 }
 
 impl Stub for GroupsClient<Connection> {
-    fn of(node: &Node) -> Self {
-        Self::new(node.channel()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    fn on(connection: Connection) -> Self {
+        Self::new(connection).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 }
 
