@@ -81,18 +81,21 @@ fn every_defect_is_hunted_or_has_a_schedule() {
 
 /// Where the search for a rare defect starts, to save time. It wraps around, so a stale seed cannot
 /// fail the test. Run the test with `--nocapture` to see the current ones.
-const KNOWN_SEEDS: [(SeededDefect, u64); 11] = [
-    (SeededDefect::IgnorePeerTime, 65),
-    (SeededDefect::MinorityConfirmsTime, 173),
-    (SeededDefect::BareTrackers, 29),
+const KNOWN_SEEDS: [(SeededDefect, u64); 14] = [
+    (SeededDefect::BareTrackers, 49),
+    (SeededDefect::ConfirmWithoutBarrier, 75),
+    (SeededDefect::CountHomeAndHint, 28),
     (SeededDefect::CountRebuilding, 213),
-    (SeededDefect::KeepActorAfterLoss, 36),
-    (SeededDefect::KeepActorAfterRefusal, 140),
+    (SeededDefect::IgnorePeerTime, 177),
+    (SeededDefect::KeepActorAfterLoss, 218),
+    (SeededDefect::KeepActorAfterRefusal, 170),
     (SeededDefect::KeepActorAfterRestart, 126),
     (SeededDefect::KeepLateRead, 451),
-    (SeededDefect::RunPassedTwice, 35),
-    (SeededDefect::ScanFirstHome, 55),
-    (SeededDefect::TakeUntold, 104),
+    (SeededDefect::MinorityConfirmsTime, 173),
+    (SeededDefect::RunPassedTwice, 82),
+    (SeededDefect::ScanFirstHome, 61),
+    (SeededDefect::ShortReadForward, 368),
+    (SeededDefect::TakeUntold, 233),
 ];
 
 /// Runs seeds until a checker that is meant for the mistake catches it: the seed, and every
