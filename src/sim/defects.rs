@@ -35,9 +35,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::RunPassedTwice => &[P],
         SeededDefect::ClockBelowLast => &[D3],
         SeededDefect::LoseContext => &[C3],
-        SeededDefect::ScanFirstHome
-        | SeededDefect::ShortReadForward
-        | SeededDefect::ShortReadBackward => &[S],
+        SeededDefect::ScanFirstHome | SeededDefect::ShortReadForward => &[S],
         SeededDefect::SkipLeaf => &[C6],
         SeededDefect::KeepLateRead
         | SeededDefect::TreeBeforeCommit
@@ -72,6 +70,7 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::CoveredOfferMatches,
         SeededDefect::OfferNotSuperseded,
         SeededDefect::ReplayAfterRefusal,
+        SeededDefect::ShortReadBackward,
     ];
     for defect in SeededDefect::ALL {
         let has_schedule = SCHEDULED.contains(defect) || scenarios.contains(defect);

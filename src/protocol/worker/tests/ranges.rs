@@ -16,7 +16,11 @@ fn item_key(sort: &str) -> Key {
 }
 
 fn with_items(sorts: &[&str]) -> Cluster {
-    let mut cluster = Cluster::new(3, 3);
+    with_items_and_defect(sorts, None)
+}
+
+fn with_items_and_defect(sorts: &[&str], defect: Option<SeededDefect>) -> Cluster {
+    let mut cluster = Cluster::of(3, Placement::found(members(0..3), 3, 64), defect);
     cluster.level = FeatureLevel::SCALE;
     (0..3).for_each(|node| cluster.show(node));
     sorts.iter().for_each(|sort| _ = cluster.set(0, &item_key(sort), "value"));
@@ -56,6 +60,20 @@ fn a_page_has_the_items_that_any_replica_has_and_repairs_the_others() {
             cluster.erase(stale, &item_key("b"));
             assert_eq!(page(&mut cluster, direction, 3).unwrap(), expected);
             assert!(cluster.stored(stale, &item_key("b")).is_some(), "{direction:?} {stale}");
+        }
+    }
+}
+
+#[test]
+fn a_page_ends_where_the_shortest_one_does() {
+    for (direction, missed, defect, right, wrong) in [
+        (Direction::Forward, "b", SeededDefect::ShortReadForward, "ab", "abc"),
+        (Direction::Backward, "c", SeededDefect::ShortReadBackward, "dc", "dcb"),
+    ] {
+        for (defect, expected) in [(None, right), (Some(defect), wrong)] {
+            let mut cluster = with_items_and_defect(&["a", "b", "c", "d"], defect);
+            cluster.erase(0, &item_key(missed));
+            assert_eq!(page(&mut cluster, direction, 2).unwrap(), expected);
         }
     }
 }
