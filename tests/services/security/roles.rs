@@ -42,18 +42,19 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Registers/Limits" => ANY_USER,
         "Kv/Get"
         | "Kv/Scan"
+        | "Groups/Get"
+        | "Groups/Query"
         | "Admin/Inspect"
         | "/ui/api/key"
         | "Registers/Get"
         | "Registers/Watch"
         | "Registers/Scan"
         | "RegisterAdmin/Inspect" => &["reader"],
-        "Kv/Set" | "Kv/Delete" | "Registers/Set" | "Registers/Delete" | "Registers/Load" => {
-            &["writer"]
-        }
+        "Kv/Set" | "Kv/Delete" | "Groups/Set" | "Groups/Delete" | "Registers/Set"
+        | "Registers/Delete" | "Registers/Load" => &["writer"],
         // The outsider's batch is answered, with an error for each key.
-        "Kv/BatchGet" | "Fencing/HighestBallot" => &["reader", "outsider"],
-        "Kv/BatchSet" => &["writer", "outsider"],
+        "Kv/BatchGet" | "Groups/BatchGet" | "Fencing/HighestBallot" => &["reader", "outsider"],
+        "Kv/BatchSet" | "Groups/BatchSet" => &["writer", "outsider"],
         "Admin/Locate" => &["reader", "writer", "monitor"],
         "Admin/Status"
         | "Admin/Members"
@@ -73,12 +74,13 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/ui/api/state" => &["monitor"],
         // The console's files. They need TLS, unlike the probes.
         file if file.starts_with("/ui") && !file.starts_with("/ui/api/") => return None,
-        // The last two reveal a register's state, so they need both the read and the write role.
+        // The last three reveal what is stored, so they need both the read and the write role.
         "Admin/Plan"
         | "Admin/Apply"
         | "Admin/Decommission"
         | "Admin/Remove"
         | "Fencing/RaiseBallots"
+        | "Groups/DeleteRange"
         | "Registers/Increment"
         | "Registers/Expire" => &[],
         _ => panic!("{route} has no rule: add one to the server and to this test"),
@@ -126,9 +128,12 @@ fn http_routes() -> Vec<String> {
 
 /// Calls a method for [`KEY`] if it takes a key, and otherwise with an empty request.
 async fn call(channel: &Channel, path: &str, user: Option<&str>) -> Code {
-    let bytes = if path.ends_with("/BatchSet") {
+    let bytes = if path.ends_with(".Kv/BatchSet") {
         BatchSetEntry { key: KEY.into(), ..BatchSetEntry::default() }.encode_to_vec()
-    } else if [".Kv/", ".Registers/", "/Locate", "/Inspect"].iter().any(|it| path.contains(it)) {
+    } else if [".Kv/", ".Groups/", ".Registers/", "/Locate", "/Inspect"]
+        .iter()
+        .any(|it| path.contains(it))
+    {
         KEY.into()
     } else {
         Vec::new()
