@@ -5,6 +5,7 @@
 //!   session      checks each command, and keeps the connection's state
 //!   plan         turns a command or a transaction into one task for each key
 //!   pipeline     groups the tasks into rounds of requests, and keeps the replies in order
+//!   round        runs one round
 //!   node         sends a request to the core
 //! ```
 
@@ -23,6 +24,7 @@ mod order;
 mod pipeline;
 mod plan;
 mod pubsub;
+mod round;
 mod scripts;
 mod sentinel;
 mod session;

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use smallvec::SmallVec;
 
 use super::exclusive::{Exclusive, check_flush_mode, several_keys};
 use super::hello::{self, Client};
 use super::login::Login;
 use super::node::Node;
-use super::pipeline::{Pipeline, Request, Returned};
+use super::pipeline::Pipeline;
 use super::plan::{Plan, Shape, array_header, names_several_keys};
 use super::pubsub::{self, Subscriptions};
+use super::round::{self, cluster_time};
 use super::transaction::{self, Transaction, Watch, aborted, not_atomic};
 use super::{cluster, info, sentinel};
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::register::{self, Answer, Operation, RegisterKey, Time};
+use crate::protocol::register::RegisterKey;
 use crate::redis::channels::is_sentinel_channel;
 use crate::redis::commands::{Entry, check_size};
 use crate::redis::reply::{Error, ErrorKind, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
@@ -174,9 +174,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             let results = Box::pin(pubsub::publish(self.node, messages)).await;
             self.pipeline.end_messages(results);
         } else if !self.pipeline.is_empty() {
-            let round = self.pipeline.next_round();
-            let returned = self.run(&round).await;
-            self.pipeline.end_round(round, returned);
+            round::run(self.node, &self.usage, &mut self.pipeline).await;
         } else if let Some(exclusive) = self.exclusive.take() {
             let mut plan = Plan::new(self.client.protocol);
             plan.counted = Some((exclusive.command, exclusive.began));
@@ -190,40 +188,6 @@ impl<'a, B: NodeApi> Session<'a, B> {
             };
             self.pipeline.push(plan);
         }
-    }
-
-    /// Hands the requests of a round to the node together. Scripts without a key run here.
-    async fn run(&self, round: &[Request]) -> Vec<Returned> {
-        let (mut requests, mut keyless) = (Vec::with_capacity(round.len()), None);
-        let mut readers = SmallVec::<[fn(Answer) -> Returned; 4]>::new();
-        for request @ Request { key, command, .. } in round {
-            let operation = self.pipeline.operation(request, self.node.limits);
-            match (key.clone(), operation) {
-                (None, Operation::Run(program)) => {
-                    let output =
-                        self.node.run_keyless(program, cluster_time(&self.node.backend)).await;
-                    keyless = Some(output.map_or_else(Returned::Failed, Returned::Output));
-                }
-                (None, _) => unreachable!("only a script has no key"),
-                (Some(key), operation) => {
-                    readers.push(match operation {
-                        Operation::Run(_) => |answer| Returned::Output(answer.value),
-                        Operation::Write(..) => |_| Returned::Stored,
-                        Operation::Get | Operation::Watch { .. } | Operation::Fence(_) => {
-                            |answer| Returned::Value((answer.version != 0).then_some(answer.value))
-                        }
-                    });
-                    requests.push((register::Request::new(key, operation), *command));
-                }
-            }
-        }
-        let results = self.node.run_all(requests, &self.usage).await.into_iter().zip(readers);
-        let mut returned: Vec<Returned> =
-            results.map(|(result, read)| result.map_or_else(Returned::Failed, read)).collect();
-        if let Some((at, keyless)) = round.iter().position(|it| it.key.is_none()).zip(keyless) {
-            returned.insert(at, keyless);
-        }
-        returned
     }
 
     /// Keeps a transaction from running without a command that was refused. Returns the error to send.
@@ -525,10 +489,4 @@ fn unsupported_name(plan: &Plan) -> Option<&str> {
     }
     let mut failures = plan.tasks.iter().filter_map(|task| task.result.as_ref()?.as_ref().err());
     failures.find_map(|failure| failure.error.unsupported())
-}
-
-/// The time for commands and scripts without a key.
-fn cluster_time(backend: &impl NodeApi) -> Time {
-    let now = backend.cluster_time();
-    Time { earliest: now, latest: now }
 }
