@@ -10,6 +10,7 @@ import base64
 import difflib
 import hashlib
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -36,7 +37,7 @@ PROD = (
     "resources.requests.cpu=2,resources.requests.memory=4Gi,resources.limits.memory=4Gi,"
     "config.memory.budget=2GiB,prometheus.enabled=true,security.existingSecrets=true"
 )
-ALL = f"{PROD},backup.enabled=true,redis.enabled=true,tracing.endpoint=http://otel-collector:4317"
+ALL = f"{PROD},backup.enabled=true,redis.enabled=true,redis.cluster=true,tracing.endpoint=http://otel-collector:4317"
 # The values that must give the same objects as each overlay.
 EQUIVALENTS = {
     "base": "zones.enabled=false",
@@ -133,7 +134,8 @@ def inline_settings(objects: Objects) -> None:
     *generated, node["envFrom"] = node["envFrom"]
     for source in generated:
         env |= objects.pop(f"ConfigMap/{source['configMapRef']['name']}")["data"]
-    node["env"] = env | {one["name"]: one.get("value", one) for one in node["env"]}
+    # A reference that only a restore fills must not hide the usual value.
+    node["env"] = env | {one["name"]: one.get("value", [one, env.get(one["name"])]) for one in node["env"]}
 
 
 def normalize(value: Any, field: str = "") -> Any:
@@ -199,6 +201,15 @@ def check_target_ports(helm: str) -> None:
         demand(ports == expected, f"the policies allow egress to {ports}, not {expected}")
 
 
+def check_redis_ports(helm: str) -> None:
+    """Each value opens only its own port."""
+    for values, expected in ("redis.enabled=true", {"6379"}), ("redis.cluster=true", {"6380"}), ("ipv6=true", set()):
+        objects = render(helm, values)
+        for key in NODES, "Service/coterie", "NetworkPolicy/coterie":
+            ports = set(re.findall(r"\b63(?:79|80)\b", json.dumps(objects[key])))
+            demand(ports == expected, f"with {values}, {key} has the Redis ports {ports}")
+
+
 def running(objects: Objects, unready: int | None = None) -> Objects:
     """Adds the pods and claims that the StatefulSet creates."""
     live, spec = dict(objects), objects[NODES]["spec"]
@@ -257,7 +268,7 @@ def check_secrets(helm: str) -> None:
 
 def main(rendered: str, *helms: str) -> None:
     with ThreadPoolExecutor(4) as pool:
-        checks = [pool.submit(check, helms[-1]) for check in (check_values, check_target_ports)]
+        checks = [pool.submit(check, helms[-1]) for check in (check_values, check_target_ports, check_redis_ports)]
         # With --dry-run=server, Helm 4 needs more of an API server than the mock offers.
         if subprocess.check_output([helms[0], "version", "--short"]).startswith(b"v3."):
             checks += [pool.submit(check, helms[0]) for check in (check_secrets, check_upgrades)]

@@ -70,7 +70,7 @@ def check_nodes(pod, secrets, mode):
         demand(files.get(path) == name, f"the nodes do not get {path}")
     check_client(pod, files, "kubectl", NODE_FILES)
     client = env["COTERIE__ADVERTISE__CLIENT"]
-    for address in (client, env.get("COTERIE__ADVERTISE__REDIS", client)):
+    for address in (client, *(env.get(f"COTERIE__ADVERTISE__{port}", client) for port in ("REDIS", "REDIS_CLUSTER"))):
         host = address.split(":")[0].replace("$(POD_NAME)", "*")
         host = host.replace("$(POD_NAMESPACE)", "coterie")
         demand(host in certificate_hosts(), f"the certificate is not valid for {host}")

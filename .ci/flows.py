@@ -65,7 +65,6 @@ ALWAYS = {
 # What comes on top with a workload, or an object of a kind.
 WITH_COLLECTOR = {("coterie", "otel-collector", "otlp"), ("otel-collector", "jaeger", "otlp")}
 WITH_PROMETHEUS = {("prometheus", "coterie", "admin")}
-WITH_REDIS = {("client", "coterie", "redis")}
 WITH_BACKUP = {
     ("coterie-backup", "coterie", "client"),
     ("coterie-backup", "names", "dns"),
@@ -224,8 +223,7 @@ def check_flows(documents, pods):
         expected |= WITH_COLLECTOR
     if "coterie-backup" in ours:
         expected |= WITH_BACKUP
-    if any("redis" in pod.ports for pod in pods):
-        expected |= WITH_REDIS
+    expected |= {("client", "coterie", port) for pod in pods for port in pod.ports if port.startswith("redis")}
     if any(document["kind"] == "ServiceMonitor" for document in documents):
         expected |= WITH_PROMETHEUS
     demand(open_flows >= expected, f"shut out: {sorted(expected - open_flows)}")

@@ -25,9 +25,9 @@ VERSIONS = ["1.32", "1.37"]
 DURATION = {"type": "string", "pattern": r"^([0-9]+(ms|s|m|h|d))+$"}
 TEXT = {"type": "string", "minLength": 1}
 TEXTS = {"type": "object", "additionalProperties": TEXT}
-# The rendered overlays that include the redis component.
-WITH_REDIS = {"all", "all-secure", "k3d"}
 REDIS_PORT = 6379
+# The port of each Redis component, and the rendered overlays that include it.
+WITH_REDIS = {"redis": (REDIS_PORT, {"all", "all-secure", "k3d"}), "redis-cluster": (6380, {"all", "all-secure"})}
 # How a dashboard query keeps to the selected cluster: by target labels, and then by node.
 TARGETS = 'job="$job",namespace="$namespace",cluster=~"$cluster|"'
 NODES = (
@@ -178,6 +178,10 @@ def check_node(stateful_set):
     fence = {"configMapRef": {"name": "coterie-restore", "optional": True}}
     fixed = {one["name"] for one in container["env"]} & {"COTERIE__LISTEN__CLIENT", "COTERIE__LISTEN__REDIS"}
     demand(container["envFrom"][-1] == fence and not fixed, "a restore could not lock out applications")
+    if any(port["name"] == "redis-cluster" for port in container["ports"]):
+        source = {"configMapKeyRef": fence["configMapRef"] | {"key": "LOCKED_REDIS_CLUSTER"}}
+        locks = {"name": "COTERIE__LISTEN__REDIS_CLUSTER", "valueFrom": source} in container["env"]
+        demand(locks, "a restore could not lock out Redis Cluster clients")
 
 
 def check_backup(cron_job, documents):
@@ -214,21 +218,25 @@ def check_backup(cron_job, documents):
     demand(writable, f"it cannot write to {directory}")
 
 
-def check_redis(overlay, documents):
+def check_redis(overlay, documents, name):
     """Only the component opens the port, and every object then agrees on its number."""
     named = {(d["kind"], d["metadata"]["name"]): d for d in documents}
     pod = flows.template_of(named["StatefulSet", "coterie"])["spec"]
-    env, service = credentials.variables(pod), named["Service", "coterie"]["spec"]
+    env = {key: value for key, value in credentials.variables(pod).items() if value}
+    service = named["Service", "coterie"]["spec"]
     for source in pod["containers"][0]["envFrom"][:-1]:
         env = named["ConfigMap", source["configMapRef"]["name"]]["data"] | env
-    addresses = (env.get(f"COTERIE__{section}__REDIS") for section in ("LISTEN", "ADVERTISE"))
+    setting = name.upper().replace("-", "_")
+    addresses = [env.get(f"COTERIE__{section}__{setting}") for section in ("LISTEN", "ADVERTISE")]
     ports = [
         *(int(address.rpartition(":")[2]) for address in addresses if address),
-        *(one["containerPort"] for one in pod["containers"][0]["ports"] if one["name"] == "redis"),
-        *(one["port"] for one in service["ports"] if one["targetPort"] == "redis"),
+        *(one["containerPort"] for one in pod["containers"][0]["ports"] if one["name"] == name),
+        *(one["port"] for one in service["ports"] if one["targetPort"] == name),
     ]
-    expected = [REDIS_PORT] * 4 if overlay in WITH_REDIS else []
-    demand(ports == expected, f"the Redis ports are {ports}, not {expected}")
+    port, overlays = WITH_REDIS[name]
+    expected = [port] * 4 if overlay in overlays else []
+    demand(ports == expected, f"the {name} ports are {ports}, not {expected}")
+    demand(not ports or addresses[1].startswith("$(POD_NAME)."), f"the pods advertise one {name} address")
 
 
 def check_rules(document, config_maps):
@@ -269,7 +277,8 @@ def check_rendered(path):
     try:
         flows.check(documents)
         credentials.check(path.stem, documents)
-        check_redis(path.stem, documents)
+        for name in WITH_REDIS:
+            check_redis(path.stem, documents, name)
     except KeyError as error:
         raise Wrong(f"{path.stem}: {error} is missing") from error
     except Wrong as wrong:

@@ -51,11 +51,13 @@ data_claims() {
 
 # Fails if the nodes would ignore the ConfigMap.
 check_nodes() {
-    local container='.spec.template.spec.containers[0]' found
-    found=$(field "statefulset/$name" "{$container.env[*].name} {$container.envFrom[*].configMapRef.name}")
+    local container='.spec.template.spec.containers[0]' names found
+    # The manifests take this one variable from the ConfigMap, so it counts only if it has a literal value.
+    names="{$container.env[?(@.name!='COTERIE__LISTEN__REDIS_CLUSTER')].name} {$container.env[?(@.value)].name}"
+    found=$(field "statefulset/$name" "$names {$container.envFrom[*].configMapRef.name}")
     [[ -z $found || ($found = *" $fence" && ! $found =~ COTERIE__LISTEN__(CLIENT|REDIS)) ]] ||
         fail "cannot lock out applications: apply the current manifests. statefulset/$name must have" \
-            "$fence last in envFrom, and neither COTERIE__LISTEN__CLIENT nor COTERIE__LISTEN__REDIS in env"
+            "$fence last in envFrom, and no value for COTERIE__LISTEN__CLIENT or COTERIE__LISTEN__REDIS* in env"
 }
 
 # Fails unless applications are locked out. Sets old, salvage and salvaged.
@@ -168,6 +170,7 @@ metadata:
 data:
   COTERIE__LISTEN__CLIENT: 0.0.0.0:$port
   COTERIE__LISTEN__REDIS: 127.0.0.1:$((port + 1))
+  LOCKED_REDIS_CLUSTER: 127.0.0.1:$((port + 2))
   COTERIE_ADDR: 127.0.0.1:$port
 EOF
     fi

@@ -48,6 +48,8 @@ security:
 redis:
   # Opens port 6379.
   enabled: false
+  # Opens port 6380, for clients in cluster mode. They must reach every pod by its DNS name.
+  cluster: false
 
 service:
   type: ClusterIP

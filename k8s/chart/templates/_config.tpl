@@ -22,6 +22,9 @@ listen:
   {{- if .Values.redis.enabled }}
   redis: "{{ $any }}:6379"
   {{- end }}
+  {{- if .Values.redis.cluster }}
+  redis_cluster: "{{ $any }}:6380"
+  {{- end }}
   insecure: {{ ne (include "coterie.securityMode" .) "enforced" }}
 bootstrap:
   expect: {{ get (include "coterie.bootstrap" . | fromYaml) "bootstrap.expect" }}

@@ -68,6 +68,11 @@ containers:
       {{- if .Values.redis.enabled }}
       - {name: COTERIE__ADVERTISE__REDIS, value: "{{ $host }}:6379"}
       {{- end }}
+      {{- if .Values.redis.cluster }}
+      - {name: COTERIE__ADVERTISE__REDIS_CLUSTER, value: "{{ $host }}:6380"}
+      - name: COTERIE__LISTEN__REDIS_CLUSTER
+        valueFrom: {configMapKeyRef: {name: {{ $name }}-restore, key: LOCKED_REDIS_CLUSTER, optional: true}}
+      {{- end }}
       {{- if .Values.zones.enabled }}
       - {name: COTERIE_ZONE_FILE, value: /data/zone}
       {{- end }}
@@ -87,6 +92,9 @@ containers:
       - {name: admin, containerPort: 7402, protocol: TCP}
       {{- if .Values.redis.enabled }}
       - {name: redis, containerPort: 6379, protocol: TCP}
+      {{- end }}
+      {{- if .Values.redis.cluster }}
+      - {name: redis-cluster, containerPort: 6380, protocol: TCP}
       {{- end }}
     startupProbe:
       httpGet: {path: /healthz, port: admin}

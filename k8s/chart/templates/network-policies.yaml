@@ -21,6 +21,9 @@ spec:
         {{- if .Values.redis.enabled }}
         - {port: 6379, protocol: TCP}
         {{- end }}
+        {{- if .Values.redis.cluster }}
+        - {port: 6380, protocol: TCP}
+        {{- end }}
     - from:
         - podSelector:
             matchLabels: {{- include "coterie.selector" . | nindent 14 }}

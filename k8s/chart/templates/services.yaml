@@ -29,3 +29,6 @@ spec:
     {{- if .Values.redis.enabled }}
     - {name: redis, port: 6379, targetPort: redis, protocol: TCP, appProtocol: tcp}
     {{- end }}
+    {{- if .Values.redis.cluster }}
+    - {name: redis-cluster, port: 6380, targetPort: redis-cluster, protocol: TCP, appProtocol: tcp}
+    {{- end }}
