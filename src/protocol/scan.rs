@@ -157,7 +157,7 @@ pub(crate) fn just_before(prefix: &[u8], margin: usize) -> Bytes {
     position.into()
 }
 
-fn just_after(key: &Key) -> Bytes {
+pub(crate) fn just_after(key: &Key) -> Bytes {
     [&key.bytes()[..], &[0]].concat().into()
 }
 

@@ -35,7 +35,9 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::RunPassedTwice => &[P],
         SeededDefect::ClockBelowLast => &[D3],
         SeededDefect::LoseContext => &[C3],
-        SeededDefect::ScanFirstHome | SeededDefect::ShortReadForward => &[S],
+        SeededDefect::ScanFirstHome
+        | SeededDefect::ShortReadForward
+        | SeededDefect::ShortReadBackward => &[S],
         SeededDefect::SkipLeaf => &[C6],
         SeededDefect::KeepLateRead
         | SeededDefect::TreeBeforeCommit
@@ -70,7 +72,6 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::CoveredOfferMatches,
         SeededDefect::OfferNotSuperseded,
         SeededDefect::ReplayAfterRefusal,
-        SeededDefect::ShortReadBackward,
     ];
     for defect in SeededDefect::ALL {
         let has_schedule = SCHEDULED.contains(defect) || scenarios.contains(defect);
@@ -80,7 +81,7 @@ fn every_defect_is_hunted_or_has_a_schedule() {
 
 /// Where the search for a rare defect starts, to save time. It wraps around, so a stale seed cannot
 /// fail the test. Run the test with `--nocapture` to see the current ones.
-const KNOWN_SEEDS: [(SeededDefect, u64); 14] = [
+const KNOWN_SEEDS: [(SeededDefect, u64); 13] = [
     (SeededDefect::BareTrackers, 49),
     (SeededDefect::ConfirmWithoutBarrier, 75),
     (SeededDefect::CountHomeAndHint, 28),
@@ -93,7 +94,6 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 14] = [
     (SeededDefect::MinorityConfirmsTime, 173),
     (SeededDefect::RunPassedTwice, 82),
     (SeededDefect::ScanFirstHome, 61),
-    (SeededDefect::ShortReadForward, 368),
     (SeededDefect::TakeUntold, 233),
 ];
 

@@ -345,6 +345,9 @@ impl Workload {
         if client >= self.clients {
             return;
         }
+        if self.has_groups() && !self.stopped && world.rng.random_ratio(1, 2) {
+            world.query_after_write(op, &self.keys);
+        }
         if let Some(intent) = self.after_read.remove(&op) {
             let record = &world.history.ops[op];
             if let Some(End::Read(read)) = &record.end {
@@ -428,9 +431,13 @@ impl Workload {
         self.key(format!("{}{number}", class.letter()))
     }
 
+    /// Half of the runs with a scanner keep each class of keys in a group.
+    fn has_groups(&self) -> bool {
+        self.scans_every.is_some_and(|every| every.is_multiple_of(2))
+    }
+
     fn key(&mut self, name: String) -> Key {
-        // Half of the runs with a scanner keep each class of keys in a group.
-        let key = if self.scans_every.is_some_and(|every| every.is_multiple_of(2)) {
+        let key = if self.has_groups() {
             item::encode(&name.as_bytes()[..1], &name.as_bytes()[1..]).ok()
         } else {
             Key::new(name).ok()

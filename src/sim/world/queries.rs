@@ -6,20 +6,67 @@
 //! - they know every write to that part that a scan's page would have to know;
 //! - a response has at most its limit, and if it has fewer, the range has ended.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
+
 use bytes::Bytes;
 use rand::RngExt;
+use rand::seq::IteratorRandom;
 
 use super::state::World;
 use crate::item;
 use crate::protocol::query::Query;
-use crate::protocol::scan::Direction;
+use crate::protocol::quorum::Consistency;
+use crate::protocol::scan::{Direction, ScanFilter, just_after};
 use crate::protocol::step::MergedPage;
 use crate::sim::model::describe;
 use crate::sim::model::history::{QueryRecord, ScanRecord};
 use crate::sim::observer::violation::Check;
 use crate::types::Key;
 
+/// A query that follows a write covers up to this many keys behind the written one, and ahead of it.
+const KEYS_BEHIND_MAX: usize = 1;
+const KEYS_AHEAD: usize = 6;
+
 impl World {
+    /// Queries the neighbours of a key that `op` has just written, through a replica that did not
+    /// acknowledge it.
+    ///
+    /// A short read needs a replica that lacks adjacent keys, and a page that ends between them. Hinted
+    /// handoff closes such a gap before most queries at random times see it.
+    pub(crate) fn query_after_write(&mut self, op: usize, keys: &BTreeSet<Key>) {
+        let op = &self.history.ops[op];
+        let (key, Some(receipt)) = (op.key(), op.receipt()) else { return };
+        let partition = key.partition(self.config.partitions);
+        let replicas = self.observer.homes(partition).into_iter();
+        let lagging = replicas.filter(|name| !receipt.homes.contains(name));
+        let Some(node) = lagging.choose(&mut self.rng).map(|name| self.names[&name]) else {
+            return;
+        };
+        let behind = self.rng.random_range(0..=KEYS_BEHIND_MAX);
+        let (direction, below, above) = if self.rng.random() {
+            (Direction::Forward, behind, KEYS_AHEAD)
+        } else {
+            (Direction::Backward, KEYS_AHEAD, behind)
+        };
+        let first = keys.range(..=key).rev().take(below + 1).last().unwrap_or(key);
+        let last = keys.range(key..).take(above + 1).last().unwrap_or(key);
+        let query = Some(self.draw_limit(first.bytes().clone()..just_after(last), direction));
+        self.send_page_request(ScanRecord {
+            node,
+            partition,
+            after: Bytes::new(),
+            // Each page has one record.
+            bytes_max: 1,
+            filter: ScanFilter::default(),
+            is_probe: false,
+            query,
+            consistency: Consistency::Quorum,
+            invoked: 0,
+            answered: false,
+        });
+    }
+
     /// A query of the group of `key`, or of its partition if it is no item. It may start or end at the key.
     pub(super) fn draw_query(&mut self, key: &Key) -> QueryRecord {
         let mut keys = match item::decode(key.bytes()) {
@@ -28,10 +75,14 @@ impl World {
         };
         match self.rng.random_range(0..6) {
             0 => keys.start = key.bytes().clone(),
-            1 => keys.end = [&key.bytes()[..], &[0]].concat().into(),
+            1 => keys.end = just_after(key),
             _ => {}
         }
         let direction = if self.rng.random() { Direction::Forward } else { Direction::Backward };
+        self.draw_limit(keys, direction)
+    }
+
+    fn draw_limit(&mut self, keys: Range<Bytes>, direction: Direction) -> QueryRecord {
         let limit = [1, 2, 3, 10, u32::MAX][self.rng.random_range(0..5)];
         QueryRecord { query: Query::new(keys, direction, limit), direction, limit, found: 0 }
     }

@@ -77,7 +77,11 @@ impl World {
     /// Sends a request to a random node.
     fn ask_page(&mut self, scan: ScanRecord) {
         let node = self.rng.random_range(0..self.config.nodes);
-        self.history.scans.push(ScanRecord { node, invoked: self.time, answered: false, ..scan });
+        self.send_page_request(ScanRecord { node, ..scan });
+    }
+
+    pub(super) fn send_page_request(&mut self, scan: ScanRecord) {
+        self.history.scans.push(ScanRecord { invoked: self.time, answered: false, ..scan });
         self.schedule(WAY, Event::Page { scan: self.history.scans.len() - 1 });
     }
 
