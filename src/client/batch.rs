@@ -93,8 +93,12 @@ impl SetEntry {
 
 impl Gets {
     pub(super) fn new(client: &Client, options: &BatchOptions) -> Self {
-        let Sets { consistency, strict } = Sets::new(client, options);
-        Self { consistency, strict, all_siblings: options.all_siblings }
+        let BatchOptions { consistency, strict, all_siblings, .. } = *options;
+        Self {
+            consistency: client.consistency(consistency),
+            strict: client.strict(strict),
+            all_siblings,
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use super::connection::Connection;
 use super::options::millis;
 use super::results::{Reading, Written};
-use super::stub::{Stub, try_another_if_older};
+use super::stub::RpcClient;
 use super::transport::Effect;
 use crate::proto;
 use crate::proto::groups_client::GroupsClient;
@@ -26,7 +26,7 @@ pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
     type Entry: Clone + Send + Sync + 'static;
     type Request: Clone + Send + prost::Message;
     type Answer: Send + 'static;
-    type Stub: Stub;
+    type Stub: RpcClient;
 
     const METHOD: &'static str;
     const EFFECT: Effect;
@@ -172,7 +172,7 @@ impl Kind for InGroup<Gets> {
         mut stub: Self::Stub,
         request: Request<Self::Request>,
     ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
-        Ok(try_another_if_older(stub.batch_get(request)).await?.map(readings))
+        Ok(stub.batch_get(request).await?.map(readings))
     }
 }
 
@@ -214,7 +214,7 @@ impl Kind for InGroup<Sets> {
         mut stub: Self::Stub,
         request: Request<Self::Request>,
     ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
-        Ok(try_another_if_older(stub.batch_set(request)).await?.map(written))
+        Ok(stub.batch_set(request).await?.map(written))
     }
 }
 

@@ -12,7 +12,7 @@ use super::follow::{self, Shared};
 use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::options::Options;
-use super::stub::Stub;
+use super::stub::RpcClient;
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
 use crate::proto::UNCHECKED;
@@ -48,7 +48,7 @@ pub(super) struct Preference<'a> {
 }
 
 /// Runs a call against one node after the other until one answers it.
-pub(super) async fn run<S: Stub, M, R, F, Called>(
+pub(super) async fn run<S: RpcClient, M, R, F, Called>(
     client: &Client,
     preference: Preference<'_>,
     method: &'static str,
@@ -149,7 +149,7 @@ where
 }
 
 /// Sends one RPC to one node.
-pub(super) async fn attempt<S: Stub, M, R, F, Called>(
+pub(super) async fn attempt<S: RpcClient, M, R, F, Called>(
     node: &Node,
     method: &'static str,
     message: M,
@@ -176,7 +176,7 @@ where
             Ok(answer.into_inner())
         }
         Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
-        Ok(Err(status)) => Err(status),
+        Ok(Err(status)) => Err(S::interpret(status)),
         Err(_) => Err(silent(limit)),
     };
     attempt.end(&answer);

@@ -13,7 +13,6 @@ use super::error::Error;
 use super::handle::Client;
 use super::options::{BatchOptions, ReadOptions, WriteOptions, millis, request_id};
 use super::results::{Got, Reading, WriteReply, Written};
-use super::stub::try_another_if_older;
 use super::transport::Effect;
 use crate::proto::groups_client::GroupsClient;
 use crate::{item, proto};
@@ -203,7 +202,6 @@ impl Group {
         let until = within(timeout.unwrap_or(client.shared.options.timeout));
         let replica = client.shared.replica(routing_key);
         let preference = Preference { replica: replica.as_ref(), asked: &[] };
-        let send = |stub, request| try_another_if_older(send(stub, request));
         call::run(client, preference, method, message, effect, until, &send).await.answer
     }
 }

@@ -20,10 +20,8 @@ use super::identity::ClusterIdentity;
 use super::lanes::Lanes;
 use super::link::Links;
 use super::options::Options;
-use super::stub::Stub;
 use super::transport::endpoint;
 use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
-use crate::proto::kv_client::KvClient;
 
 /// How long a node is left out after a failure: short, for it may have been one connection.
 const LEFT_OUT_MS: u64 = 200;
@@ -270,10 +268,6 @@ impl Node {
         if kinds.contains(&error.kind()) && error.reason() != "OVERLOADED" {
             self.set_suspect(true);
         }
-    }
-
-    pub(super) fn kv(&self) -> KvClient<Connection> {
-        Stub::on(self.channel())
     }
 
     /// Whether the node has failed since it said which cluster it is of.

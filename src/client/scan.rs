@@ -13,11 +13,13 @@ use super::follow;
 use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::partial::{Gaps, Partial};
+use super::stub::RpcClient as _;
 use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::silent;
 use crate::consistency::Consistency;
 use crate::proto;
+use crate::proto::kv_client::KvClient;
 
 /// What a walk shows, and where it starts.
 #[derive(Clone, Debug, Default)]
@@ -200,7 +202,7 @@ impl Scan {
                     }
                     let attempt = Attempt::begin("coterie.v1.Kv/Scan", &node.address);
                     attempt.tell(request.metadata_mut());
-                    let answer = node.kv().scan(request).await;
+                    let answer = KvClient::on(node.channel()).scan(request).await;
                     attempt.end(&answer);
                     let answer = answer?;
                     node.cluster.learn(answer.metadata());

@@ -11,27 +11,28 @@ use crate::proto::ERROR_DOMAIN;
 use crate::proto::groups_client::GroupsClient;
 use crate::proto::kv_client::KvClient;
 
-pub(super) trait Stub: Send {
+pub(super) trait RpcClient: Send {
     fn on(connection: Connection) -> Self;
+
+    /// Adds what the client knows about an error of this service.
+    fn interpret(status: Status) -> Status {
+        status
+    }
 }
 
-impl Stub for KvClient<Connection> {
+impl RpcClient for KvClient<Connection> {
     fn on(connection: Connection) -> Self {
         Self::new(connection).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 }
 
-impl Stub for GroupsClient<Connection> {
+impl RpcClient for GroupsClient<Connection> {
     fn on(connection: Connection) -> Self {
         Self::new(connection).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
-}
 
-/// Makes a call of the `Groups` service go on to another node if this one has not been upgraded yet.
-pub(super) async fn try_another_if_older<T>(
-    call: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    call.await.map_err(|status| {
+    /// Makes a call go on to another node if this one has not been upgraded yet.
+    fn interpret(status: Status) -> Status {
         if status.code() != Code::Unimplemented {
             return status;
         }
@@ -40,5 +41,5 @@ pub(super) async fn try_another_if_older<T>(
         let details = ErrorDetails::with_error_info("UPGRADE_REQUIRED", ERROR_DOMAIN, verdict);
         let message = "this node runs an older build, which has no groups; upgrade it";
         Status::with_error_details(Code::Unavailable, message, details)
-    })
+    }
 }
