@@ -23,6 +23,7 @@
 //!
 //! This relies on the inside of XXH3, which placement has already frozen. Every key is checked.
 
+use std::fmt;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
@@ -54,6 +55,13 @@ const ITEM_BITS: u64 = (1 << 36) - 1;
 pub(crate) struct ItemName {
     pub(crate) group: Bytes,
     pub(crate) sort: Bytes,
+}
+
+/// One line for people, who never see the encoded key.
+impl fmt::Display for ItemName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "item `{}` of group `{}`", printable(&self.sort), printable(&self.group))
+    }
 }
 
 /// Why a group and a sort key name no item.
@@ -103,6 +111,22 @@ pub(crate) fn decode(key: &Bytes) -> Option<ItemName> {
     (encode(&group, &sort).ok()?.bytes() == key).then_some(ItemName { group, sort })
 }
 
+/// Like [`decode`], for a borrowed key.
+pub(crate) fn item_of(key: &[u8]) -> Option<ItemName> {
+    // Most keys have no zero byte, and are not copied.
+    key.contains(&0).then(|| decode(&Bytes::copy_from_slice(key)))?
+}
+
+/// The sort key and the group on one line, or `None` if the key names no item.
+pub(crate) fn item_label(key: &[u8]) -> Option<String> {
+    item_of(key).map(|item| item.to_string())
+}
+
+/// Names an item or any other key on one line.
+pub(crate) fn label(key: &[u8]) -> String {
+    item_label(key).unwrap_or_else(|| String::from_utf8_lossy(key).escape_debug().to_string())
+}
+
 /// What the keys of all items of a group start with.
 pub(crate) fn group_prefix(group: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::with_capacity(group.len() + TERMINATOR.len());
@@ -138,6 +162,13 @@ pub(crate) fn keys_between(group: &[u8], low: Bound<&[u8]>, high: Bound<&[u8]>) 
         Bound::Unbounded => successor(group_prefix(group)),
     };
     start.into()..end.into()
+}
+
+fn printable(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks().flat_map(|it| {
+        [it.valid().escape_debug().to_string(), it.invalid().escape_ascii().to_string()]
+    });
+    chunks.collect::<String>().replace("\\\"", "\"").replace("\\'", "'")
 }
 
 fn escape(part: &[u8], out: &mut Vec<u8>) {

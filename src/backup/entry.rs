@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use bytes::{BufMut as _, Bytes};
 
-use crate::item::{self, ItemName};
+use crate::item::item_label;
 use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Record;
@@ -115,12 +115,7 @@ impl Entry {
     pub fn label(&self) -> String {
         let name = self.name().escape_ascii();
         match (self.space, self.database()) {
-            (KeySpace::Ordinary, _) => match item::decode(self.key.bytes()) {
-                Some(ItemName { group, sort }) => {
-                    format!("{} (an item of group {})", sort.escape_ascii(), group.escape_ascii())
-                }
-                None => name.to_string(),
-            },
+            (KeySpace::Ordinary, _) => item_label(self.name()).unwrap_or_else(|| name.to_string()),
             (KeySpace::Registers, 0) => format!("{name} (a register)"),
             (KeySpace::Registers, database) => {
                 format!("{name} (a register of database {database})")

@@ -207,14 +207,11 @@ struct WrittenDocument {
 /// # Errors
 /// If the key is no key, or the read fails, or standard output is closed.
 pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
-    let Name { key, sort, label, .. } = args.name.parse()?;
+    let name = args.name.parse()?;
     let client = args.common.client()?;
     let options = ReadOptions { all_siblings: args.all_siblings, ..ReadOptions::default() };
-    let kind = if sort.is_some() { "" } else { "key " };
-    let read = match sort {
-        Some(sort) => client.group(key).get_with(sort, &options).await,
-        None => client.get_with(key, &options).await,
-    };
+    let (kind, label) = (if name.sort.is_some() { "" } else { "key " }, &name.label);
+    let read = name.target().get(&client, &options).await;
     let reading = read.with_context(|| format!("cannot read {label}"))?;
     match args.output {
         ValueOutput::Json => term::json(&GetDocument::new(&reading))?,
@@ -244,10 +241,7 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &name, false).await?;
     options.ttl = args.ttl;
-    let written = match name.sort {
-        Some(sort) => client.group(name.key).set_with(sort, value, &options).await,
-        None => client.set_with_reply(name.key, value, &options).await,
-    };
+    let written = name.target().write(&client, Some(value.into()), &options, None).await;
     args.write.report(written, &format!("cannot write {}", name.label), id)
 }
 
@@ -259,10 +253,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<Exit> {
     let name = args.name.parse()?;
     let client = args.write.common.client()?;
     let (options, id) = args.write.options(&client, &name, true).await?;
-    let written = match name.sort {
-        Some(sort) => client.group(name.key).delete_with(sort, &options).await,
-        None => client.delete_with_reply(name.key, &options).await,
-    };
+    let written = name.target().write(&client, None, &options, None).await;
     args.write.report(written, &format!("cannot delete {}", name.label), id)
 }
 
@@ -289,15 +280,14 @@ impl Write {
             Some(context) => context.clone(),
             None if self.context_from_get => {
                 let options = UpdateOptions { allow_stale: self.allow_stale, ..Default::default() };
-                let read = client.context_for_update(name.key.clone(), name.sort.clone(), &options);
-                match read.await {
+                match name.target().read(client, &options).await {
                     Err(error) if !is_delete && options.may_go_on(&error) => {
                         term::note(
                             "warning: no replica answered the read, so every earlier value is kept",
                         );
                         Bytes::from_static(EMPTY_CONTEXT)
                     }
-                    read => read.context("cannot read the key's context")?,
+                    read => read.context("cannot read the key's context")?.1,
                 }
             }
             None => Bytes::new(),

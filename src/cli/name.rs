@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::exit::{Coded, Exit};
-use crate::health::explain::item_label::item_label;
+use crate::client::Target;
 use crate::types::KEY_BYTES_MAX;
 use crate::{item, term};
 
@@ -40,8 +40,14 @@ impl NameArgs {
             Some(sort) => item_key(&key, sort)?,
             None => key_of(&self.key)?,
         };
-        let label = item_label(&stored).unwrap_or_else(|| shown(&self.key));
+        let label = item::item_label(&stored).unwrap_or_else(|| shown(&self.key));
         Ok(Name { key, sort, stored, label })
+    }
+}
+
+impl Name {
+    pub(super) fn target(&self) -> Target {
+        Target { key: self.key.clone(), sort: self.sort.clone() }
     }
 }
 

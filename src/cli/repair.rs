@@ -13,7 +13,7 @@ use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::{cluster_view, nodes};
 use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
-use crate::health::explain::item_label::item_label;
+use crate::item;
 use crate::proto::{CollectRequest, Counters, NodeView};
 use crate::term::{self, Output, Progress};
 use crate::transfer::syntax::ndjson::Line;
@@ -205,9 +205,7 @@ impl Summary {
             Some(Ok(Some((key, why)))) => {
                 self.not_checked += 1;
                 if self.examples.len() < NAMED_MAX {
-                    let shown = item_label(&key).unwrap_or_else(|| {
-                        String::from_utf8_lossy(&key).escape_debug().to_string()
-                    });
+                    let shown = item::label(&key);
                     let key = Line::of_key_or_item(&key, None);
                     self.examples.push(Example { key, because: why, shown });
                 }

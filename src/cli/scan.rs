@@ -13,7 +13,7 @@ use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
 use super::kv::SiblingDocument;
 use crate::client::{Entry, Options, Scan, ScanOptions};
-use crate::health::explain::item_label::item_of;
+use crate::item::item_of;
 use crate::term::{self, Progress};
 use crate::transfer::syntax::ndjson::Line;
 use crate::transfer::syntax::tsv;

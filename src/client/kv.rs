@@ -18,6 +18,9 @@ use super::results::{Got, Reading, WriteReply, Written};
 use crate::proto;
 use crate::proto::kv_client::KvClient;
 
+/// Converts the answer of an automatic batch. Without it, a write is sent alone.
+pub(super) type Batched = Option<fn(Written) -> WriteReply>;
+
 impl Client {
     /// Reads a key. None if it is absent.
     ///
@@ -89,12 +92,12 @@ impl Client {
         self.send_set(key.into(), value.into(), options, None).await
     }
 
-    async fn send_set(
+    pub(super) async fn send_set(
         &self,
         key: Bytes,
         value: Bytes,
         options: &WriteOptions,
-        batched: Option<fn(Written) -> WriteReply>,
+        batched: Batched,
     ) -> Result<WriteReply, Error> {
         let replica = self.shared.replica(&key);
         let message = proto::SetRequest {
@@ -144,11 +147,11 @@ impl Client {
         self.send_delete(key.into(), options, None).await
     }
 
-    async fn send_delete(
+    pub(super) async fn send_delete(
         &self,
         key: Bytes,
         options: &WriteOptions,
-        batched: Option<fn(Written) -> WriteReply>,
+        batched: Batched,
     ) -> Result<WriteReply, Error> {
         let replica = self.shared.replica(&key);
         let message = proto::DeleteRequest {
@@ -208,6 +211,6 @@ impl Client {
 }
 
 /// Only for callers that ignore `unchecked`, which a batch does not report for each write.
-fn batched_reply(written: Written) -> WriteReply {
+pub(super) fn batched_reply(written: Written) -> WriteReply {
     WriteReply { written, unchecked: false }
 }

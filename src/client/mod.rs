@@ -103,5 +103,6 @@ pub(crate) use self::tls::{
     TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED, TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };
 pub use self::transport::ANSWER_BYTES_MAX;
+pub(crate) use self::update::Target;
 pub use self::update::UpdateOptions;
 pub use crate::consistency::Consistency;

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::error::Error;
 use super::group::Group;
 use super::handle::Client;
+use super::kv::{Batched, batched_reply};
 use super::options::{ReadOptions, WriteOptions};
-use super::results::Reading;
+use super::results::{Reading, WriteReply};
 use crate::consistency::Consistency;
 use crate::proto::EMPTY_CONTEXT;
 
@@ -35,9 +36,10 @@ pub struct UpdateOptions {
 }
 
 /// A key, or an item of a group.
-enum Target {
-    Key(Bytes),
-    Item(Bytes, Bytes),
+pub(crate) struct Target {
+    /// With `sort`, this is the group.
+    pub(crate) key: Bytes,
+    pub(crate) sort: Option<Bytes>,
 }
 
 impl UpdateOptions {
@@ -68,22 +70,7 @@ impl Client {
         options: &UpdateOptions,
         merge: impl FnMut(&[Bytes]) -> Option<Bytes>,
     ) -> Result<Option<Bytes>, Error> {
-        Target::Key(key.into()).update(self, options, merge).await
-    }
-
-    /// The context of an update's read. With `sort`, `key` is a group.
-    #[cfg(feature = "server")]
-    pub(crate) async fn context_for_update(
-        &self,
-        key: Bytes,
-        sort: Option<Bytes>,
-        options: &UpdateOptions,
-    ) -> Result<Bytes, Error> {
-        let target = match sort {
-            Some(sort) => Target::Item(key, sort),
-            None => Target::Key(key),
-        };
-        Ok(target.read(self, options).await?.1)
+        Target { key: key.into(), sort: None }.update(self, options, merge).await
     }
 }
 
@@ -98,7 +85,8 @@ impl Group {
         options: &UpdateOptions,
         merge: impl FnMut(&[Bytes]) -> Option<Bytes>,
     ) -> Result<Option<Bytes>, Error> {
-        Target::Item(self.name.clone(), sort.into()).update(&self.client, options, merge).await
+        let target = Target { key: self.name.clone(), sort: Some(sort.into()) };
+        target.update(&self.client, options, merge).await
     }
 }
 
@@ -120,19 +108,19 @@ impl Target {
                 Err(error) => return Err(error),
             };
             let write = WriteOptions { consistency, context, ttl, timeout, ..Default::default() };
-            match self.write(client, merged.clone(), &write).await {
+            match self.write(client, merged.clone(), &write, Some(batched_reply)).await {
                 Err(error) if CONFLICTS.contains(&error.reason()) && error.outcome_is_known() => {
                     let pause = PAUSE_MAX.mul_f64(rand::random());
                     patience = patience.checked_sub(pause).ok_or(error)?;
                     tokio::time::sleep(pause).await;
                 }
-                result => return result.map(|()| merged),
+                result => return result.map(|_| merged),
             }
         }
     }
 
     /// The siblings and their context. If that is allowed, one replica stands in for a quorum.
-    async fn read(
+    pub(crate) async fn read(
         &self,
         client: &Client,
         options: &UpdateOptions,
@@ -149,32 +137,32 @@ impl Target {
         read.map(|it| (it.all.into_iter().map(|sibling| sibling.value).collect(), it.context))
     }
 
-    async fn get(&self, client: &Client, options: &ReadOptions) -> Result<Reading, Error> {
-        match self {
-            Self::Key(key) => client.get_with(key.clone(), options).await,
-            Self::Item(group, sort) => {
-                client.group(group.clone()).get_with(sort.clone(), options).await
-            }
+    pub(crate) async fn get(
+        &self,
+        client: &Client,
+        options: &ReadOptions,
+    ) -> Result<Reading, Error> {
+        let key = self.key.clone();
+        match self.sort.clone() {
+            None => client.get_with(key, options).await,
+            Some(sort) => client.group(key).get_with(sort, options).await,
         }
     }
 
-    async fn write(
+    /// Sets a value, or deletes without one.
+    pub(crate) async fn write(
         &self,
         client: &Client,
         value: Option<Bytes>,
         options: &WriteOptions,
-    ) -> Result<(), Error> {
-        match (self, value) {
-            (Self::Key(key), Some(value)) => {
-                client.set_with(key.clone(), value, options).await.map(drop)
-            }
-            (Self::Key(key), None) => client.delete_with(key.clone(), options).await.map(drop),
-            (Self::Item(group, sort), Some(value)) => {
-                client.group(group.clone()).set_with(sort.clone(), value, options).await.map(drop)
-            }
-            (Self::Item(group, sort), None) => {
-                client.group(group.clone()).delete_with(sort.clone(), options).await.map(drop)
-            }
+        batched: Batched,
+    ) -> Result<WriteReply, Error> {
+        let key = self.key.clone();
+        match (self.sort.clone(), value) {
+            (None, Some(value)) => client.send_set(key, value, options, batched).await,
+            (None, None) => client.send_delete(key, options, batched).await,
+            (Some(sort), Some(value)) => client.group(key).set_with(sort, value, options).await,
+            (Some(sort), None) => client.group(key).delete_with(sort, options).await,
         }
     }
 }

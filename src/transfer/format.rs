@@ -8,7 +8,7 @@ use super::record::Record;
 use super::syntax::csv;
 use super::syntax::ndjson;
 use super::syntax::tsv;
-use crate::health::explain::item_label::item_of;
+use crate::item::item_of;
 
 /// How records are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -4,8 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::health::explain::item_label::{item_label, item_of};
-use crate::item;
+use crate::item::{self, ItemName};
 use crate::protocol::register::{Kind, Score, encode_elements};
 
 /// Characters of the input that a message quotes.
@@ -132,16 +131,15 @@ pub fn item_key(group: &[u8], sort: &[u8]) -> Result<Vec<u8>, LineError> {
 ///
 /// # Errors
 /// If one differs from the key's, as after an edit. Either name could be the wrong one.
-pub fn check_item(key: &[u8], given: &[Option<Vec<u8>>; 2]) -> Result<(), LineError> {
-    let Some(item) = item_of(key) else { return Ok(()) };
-    for ((column, stored), given) in [("group", item.group), ("sort", item.sort)].iter().zip(given)
+pub(super) fn check_item(item: &ItemName, given: &[Option<Vec<u8>>; 2]) -> Result<(), LineError> {
+    for ((column, stored), given) in
+        [("group", &item.group), ("sort", &item.sort)].into_iter().zip(given)
     {
         if let Some(given) = given.as_ref().filter(|given| stored != *given) {
             return Err(LineError(format!(
-                "`{column}` is {}, but the key names {}; to go by `group` and `sort`, use \
+                "`{column}` is {}, but the key names {item}; to go by `group` and `sort`, use \
                  --group-column group",
-                excerpt(given),
-                item_label(key).unwrap_or_default()
+                excerpt(given)
             )));
         }
     }

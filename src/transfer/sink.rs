@@ -9,7 +9,7 @@ use super::format::Format;
 use super::record::{Record, Register, key_label};
 use super::syntax::{csv, tsv};
 use crate::client::Entry;
-use crate::health::explain::item_label::item_of;
+use crate::item::item_of;
 use crate::proto::RegisterEntry;
 use crate::protocol::register::Kind;
 use crate::term;

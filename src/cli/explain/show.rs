@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Described, Held};
-use crate::health::explain::item_label::item_label;
 use crate::health::explain::judge::{Findings, State, Verdict};
+use crate::item;
 use crate::proto::LocateResponse;
 use crate::term;
 use crate::term::{coarse, now_ms, table};
@@ -45,7 +45,7 @@ pub(super) fn text(
     term::line(&verdict.sentence)?;
     term::line(format_args!(
         "\n{}  partition {}  placement {}  reported by {}",
-        item_label(key).unwrap_or_else(|| String::from_utf8_lossy(key).escape_debug().to_string()),
+        item::label(key),
         located.partition,
         located.placement_number,
         located.name

@@ -2,13 +2,13 @@
 
 pub(crate) mod document;
 pub(crate) mod held;
-pub(crate) mod item_label;
 pub(crate) mod judge;
 pub(crate) mod register;
 
 use self::held::Inspected;
 use self::judge::Findings;
 use super::Answer;
+pub(crate) use crate::item as item_label;
 use crate::proto::{ClusterView, LocateResponse, NodeReport};
 
 /// What the members store for a key, from a view that was collected with that key.

@@ -5,7 +5,7 @@ use std::io;
 use super::layout::{self, Layout, Naming};
 use super::lines;
 use super::rows::{Dialect, Fault, Row, Rows};
-use crate::health::explain::item_label::item_of;
+use crate::item::item_of;
 use crate::transfer::encoding::{BOM, Encoding};
 use crate::transfer::input::Input;
 use crate::transfer::options::{InputFormat, InputOptions};
@@ -167,13 +167,13 @@ impl Table {
         let (row, options, doubts_before) = (&self.row, &self.options, doubts.len());
         let key = self.field(column, doubts)?;
         let has_name = item.iter().flatten().any(|&column| !row.cell(column).is_empty());
-        if item_of(&key).is_some() {
+        if let Some(name) = item_of(&key) {
             // A misread key would not decode.
             doubts.truncate(doubts_before);
             warnings.note_item();
             if has_name {
                 let [group, sort] = item.map(|it| it.map(|column| self.field(column, &mut vec![])));
-                check_item(&key, &[group.transpose()?, sort.transpose()?])?;
+                check_item(&name, &[group.transpose()?, sort.transpose()?])?;
             }
             return Ok(key);
         }

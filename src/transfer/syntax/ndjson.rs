@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
-use crate::health::explain::item_label::item_of;
+use crate::item::item_of;
 use crate::protocol::register::Kind;
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Record, check_item, excerpt, item_key, list};
@@ -178,9 +178,12 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         }
         None => take_bytes(&mut fields, value, false)?,
     };
-    if !is_item && !is_register && item_of(&key).is_some() {
+    if !is_item
+        && !is_register
+        && let Some(item) = item_of(&key)
+    {
         let mut take = |name| has(&fields, name).then(|| take_bytes(&mut fields, name, true));
-        check_item(&key, &[take("group").transpose()?, take("sort").transpose()?])?;
+        check_item(&item, &[take("group").transpose()?, take("sort").transpose()?])?;
     }
     let record = Record { key, value, expires_ms: take_expiry(&mut fields)?, register };
     // A context is only valid in the cluster that issued it.
