@@ -161,7 +161,7 @@ impl Calls {
     }
 
     /// Adds queries, register calls and Redis commands to the core's counters, which cover only single keys.
-    pub(super) fn add_register_traffic(&self, stats: &mut Stats) {
+    pub(super) fn add_uncounted_traffic(&self, stats: &mut Stats) {
         for (names, tally, served) in
             [(READS, Tally::Read, &mut stats.gets), (WRITES, Tally::Write, &mut stats.puts)]
         {

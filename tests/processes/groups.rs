@@ -11,7 +11,10 @@ use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::proto::admin_client::AdminClient;
 use coterie::proto::groups_client::GroupsClient;
 use coterie::proto::registers_client::RegistersClient;
-use coterie::proto::{LocateRequest, QueryRequest, RegisterScanRequest, StatusResponse};
+use coterie::proto::{
+    BatchSetItemsRequest, ItemWrite, LocateRequest, QueryRequest, RegisterScanRequest,
+    StatusResponse,
+};
 
 use crate::cluster::{Cluster, Threads, address, folder};
 use crate::common::{assert_says, wait_until};
@@ -113,6 +116,11 @@ async fn items_have_siblings_ttls_and_a_limit_on_their_names() {
     group.set("s".repeat(213), "fits").await.unwrap();
     let error = group.set("s".repeat(214), "does not fit").await.unwrap_err();
     assert_says(error.message(), &["219", "220"]);
+
+    let mut stub = GroupsClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
+    let entries = vec![ItemWrite { sort: "tea".into(), ..Default::default() }; 2];
+    let twice = BatchSetItemsRequest { group: "cart/7".into(), entries, ..Default::default() };
+    assert_says(stub.batch_set(twice).await.unwrap_err().message(), &["entries[1].sort:"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -65,6 +65,7 @@ pub(crate) fn bytes_of(entry: &proto::BatchSetEntry) -> usize {
 pub(crate) fn check_sets(
     fields: &mut Fields,
     entries: &[proto::BatchSetEntry],
+    key_field: &str,
     value_bytes_max: usize,
 ) -> Option<()> {
     check_count(fields, "entries", entries.len())?;
@@ -84,7 +85,7 @@ pub(crate) fn check_sets(
                 "this key is also in entries[{before}]; entries are written concurrently, so a \
                  key can appear only once in a batch"
             );
-            return fields.refuse(&format!("entries[{at}].key"), told);
+            return fields.refuse(&format!("entries[{at}].{key_field}"), told);
         }
     }
     Some(())

@@ -61,7 +61,7 @@ impl<B: NodeApi> GroupService<B> {
             proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete }
         });
         let message = proto::BatchSetRequest { entries: entries.collect(), consistency, strict };
-        self.0.write_many(call, message).await
+        self.0.write_many(call, message, "sort").await
     }
 }
 

@@ -63,36 +63,23 @@ pub(crate) trait Leveled {
     fn level(&self) -> (i32, bool);
 }
 
+/// Implements [`Leveled`] for several requests in the same way.
 macro_rules! leveled {
-    ($($request:ident),+) => {$(
+    (|$it:pat_param| $level:expr; $($request:ident),+) => {$(
         impl Leveled for proto::$request {
             fn level(&self) -> (i32, bool) {
-                (self.consistency, self.strict)
+                let $it = self;
+                $level
             }
         }
     )+};
 }
+pub(super) use leveled;
 
-leveled!(GetRequest, SetRequest, DeleteRequest, BatchGetRequest, BatchSetRequest);
-leveled!(
-    GetItemRequest,
-    SetItemRequest,
-    DeleteItemRequest,
-    BatchGetItemsRequest,
-    BatchSetItemsRequest
-);
-
-macro_rules! never_strict {
-    ($($request:ident),+) => {$(
-        impl Leveled for proto::$request {
-            fn level(&self) -> (i32, bool) {
-                (self.consistency, false)
-            }
-        }
-    )+};
-}
-
-never_strict!(ScanRequest, QueryRequest, DeleteRangeRequest);
+leveled!(|it| (it.consistency, it.strict);
+    GetRequest, SetRequest, DeleteRequest, BatchGetRequest, BatchSetRequest,
+    GetItemRequest, SetItemRequest, DeleteItemRequest, BatchGetItemsRequest, BatchSetItemsRequest);
+leveled!(|it| (it.consistency, false); ScanRequest, QueryRequest, DeleteRangeRequest);
 
 impl PutParts {
     fn places(&self) -> usize {
@@ -195,14 +182,16 @@ impl<B: NodeApi> KvService<B> {
         Ok(proto::BatchGetResponse { results })
     }
 
+    /// `key_field` is what the client's message calls the key of an entry.
     pub(super) async fn write_many(
         &self,
         call: &mut Call,
         message: proto::BatchSetRequest,
+        key_field: &str,
     ) -> Result<proto::BatchSetResponse, Status> {
         let mut fields = Fields::default();
         let value_bytes_max = self.settings.value_bytes_max;
-        let fits = batch::check_sets(&mut fields, &message.entries, value_bytes_max);
+        let fits = batch::check_sets(&mut fields, &message.entries, key_field, value_bytes_max);
         let consistency = fields.consistency(message.consistency);
         let (Some(()), Some(_)) = (fits, consistency) else {
             return Err(fields.into_status());
@@ -323,7 +312,7 @@ impl<B: NodeApi> Kv for KvService<B> {
     ) -> Result<Response<proto::BatchSetResponse>, Status> {
         let (mut call, message) = self.begin("coterie.v1.Kv/BatchSet", request);
         call.traced.details.batch_size = Some(message.entries.len());
-        let answer = self.write_many(&mut call, message).await;
+        let answer = self.write_many(&mut call, message, "key").await;
         call.end(answer)
     }
 

@@ -9,7 +9,7 @@ use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::kv::{Call, KvService, Leveled, places, unless_given_up};
+use super::kv::{Call, KvService, Leveled, leveled, places, unless_given_up};
 use crate::api::admission::gate::Gate;
 use crate::api::error;
 use crate::api::node::NodeApi;
@@ -39,26 +39,9 @@ pub(crate) struct RegisterService<B> {
     watches: Gate,
 }
 
-macro_rules! at_quorum {
-    ($($request:ident),+) => {$(
-        impl Leveled for proto::$request {
-            fn level(&self) -> (i32, bool) {
-                (proto::Consistency::Quorum.into(), true)
-            }
-        }
-    )+};
-}
-
-at_quorum!(
-    RegisterGetRequest,
-    RegisterSetRequest,
-    RegisterDeleteRequest,
-    RegisterIncrementRequest,
-    RegisterExpireRequest,
-    RegisterWatchRequest,
-    RegisterScanRequest,
-    RegisterLoadRequest
-);
+leveled!(|_| (proto::Consistency::Quorum.into(), true);
+    RegisterGetRequest, RegisterSetRequest, RegisterDeleteRequest, RegisterIncrementRequest,
+    RegisterExpireRequest, RegisterWatchRequest, RegisterScanRequest, RegisterLoadRequest);
 
 impl<B: NodeApi> RegisterService<B> {
     pub(crate) fn new(keys: Arc<KvService<B>>) -> Self {

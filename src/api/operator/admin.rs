@@ -39,7 +39,7 @@ impl<B: NodeApi> AdminService<B> {
 /// This node's status, with the traffic of both key spaces.
 pub(super) fn status_of(backend: &impl NodeApi) -> proto::StatusResponse {
     let mut own = backend.status();
-    backend.calls().add_register_traffic(&mut own.stats);
+    backend.calls().add_uncounted_traffic(&mut own.stats);
     status(own)
 }
 
