@@ -131,6 +131,8 @@ pub mod proto {
     pub(crate) const COMMITS: &str = "coterie-commits";
     /// Request metadata of `Health` that asks about zones, and the response metadata with the answer.
     pub(crate) const ZONES: &str = "coterie-zones-bin";
+    /// Request metadata of `Health` that asks for Redis refusals, and the response metadata with them.
+    pub(crate) const REFUSALS: &str = "coterie-redis-refusals-bin";
     /// The request metadata of `CanRestart` that names a zone, and the response metadata for one.
     pub(crate) const ZONE: &str = "coterie-zone-bin";
     pub(crate) const KEEPS_MAJORITY: &str = "coterie-keeps-majority";

@@ -32,7 +32,9 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
             &address,
             ClusterHealthRequest::default(),
             async |mut it, mut request| {
-                request.metadata_mut().insert_bin(proto::ZONES, MetadataValue::from_bytes(b"1"));
+                for key in [proto::ZONES, proto::REFUSALS] {
+                    request.metadata_mut().insert_bin(key, MetadataValue::from_bytes(b"1"));
+                }
                 request
                     .metadata_mut()
                     .insert(EXPECTED_CLUSTER, MetadataValue::from_static(ANY_CLUSTER));
@@ -44,6 +46,9 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let cluster_fingerprint =
             metadata.and_then(|it| it.get(FINGERPRINT)?.to_str().ok()).map(String::from);
         let zones = metadata.and_then(|it| it.get_bin(proto::ZONES)?.to_bytes().ok());
+        let refusals = metadata.and_then(|it| it.get_bin(proto::REFUSALS)?.to_bytes().ok());
+        let redis_refusals =
+            refusals.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let changes = answer.as_ref().and_then(|it| number(it, proto::MEMBERSHIP_CHANGES));
         let log_usage = LogUsage(changes.unwrap_or(0) as usize);
         let (verdict, commits) = match answer.map(|it| with_counts(with_commits(it)).into_inner()) {
@@ -55,7 +60,13 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
                     None => judge_zones(&client, &address, &verdict, counts).await,
                 };
                 let health = Health::new(verdict, Some(counts), &commits);
-                return Ok(Health { cluster_fingerprint, zones, log_usage, ..health });
+                return Ok(Health {
+                    cluster_fingerprint,
+                    zones,
+                    redis_refusals,
+                    log_usage,
+                    ..health
+                });
             }
             answer => answer.map(|(answer, _)| answer).unzip(),
         };
@@ -67,7 +78,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let zones = ZoneTolerance::new(&view, &availability, &BTreeMap::new());
         let verdict = security.add_to(health::judge(view, &availability));
         let health = Health::new(verdict, availability.counts(), &commits.unwrap_or_default());
-        Ok(Health { cluster_fingerprint, zones, log_usage, ..health })
+        Ok(Health { cluster_fingerprint, zones, redis_refusals, log_usage, ..health })
     };
     ask_any(client, ask).await
 }

@@ -73,16 +73,18 @@ pub struct ServeArgs {
 /// If the settings are wrong or the node cannot run on.
 pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     let mut settings = args.settings()?;
-    if settings.redis.is_auto {
-        match free_redis_address(&settings) {
-            Ok(address) => settings.redis.listen = Some(address),
-            Err(why) => announce(&settings, &format!("Running without a Redis port: {why}.")),
-        }
+    let client = settings.listen.client;
+    if settings.redis.standalone.is_auto {
+        settings.redis.standalone.listen = if_free(&settings, Redis::auto_address(client), "Redis");
+    }
+    if settings.redis.cluster.is_auto {
+        let address = Redis::auto_cluster_address(client);
+        settings.redis.cluster.listen = if_free(&settings, address, "Redis Cluster");
     }
     if args.check {
         return check(&settings, args.output);
     }
-    if let Some(address) = settings.redis.listen.filter(|_| args.dev) {
+    if let Some(address) = settings.redis.standalone.listen.filter(|_| args.dev) {
         let secure = settings.security.mode == SecurityMode::Enforced;
         let command = local::redis_cli(dev::reachable(address), secure);
         announce(&settings, &format!("Redis clients: {command}"));
@@ -108,15 +110,19 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     }
 }
 
-/// The address for `listen.redis = "auto"`, or why there is none.
-fn free_redis_address(settings: &Config) -> Result<SocketAddr, String> {
-    let listen = &settings.listen;
-    let address = Redis::auto_address(listen.client).ok_or("it would be above 65535")?;
-    let is_own = [listen.internal, listen.admin].iter().any(|own| own.port() == address.port());
-    if is_own || TcpListener::bind(address).is_err() {
-        return Err(format!("{address} is in use"));
-    }
-    Ok(address)
+/// The address for a listener that is "auto". If it cannot be used, this says why.
+fn if_free(settings: &Config, address: Option<SocketAddr>, port: &str) -> Option<SocketAddr> {
+    let (listen, redis) = (&settings.listen, settings.redis.addresses().into_iter().flatten());
+    let own: Vec<u16> = redis.chain([listen.internal, listen.admin]).map(|it| it.port()).collect();
+    let why = match address {
+        None => "it would be above 65535".to_owned(),
+        Some(it) if own.contains(&it.port()) || TcpListener::bind(it).is_err() => {
+            format!("{it} is in use")
+        }
+        Some(_) => return address,
+    };
+    announce(settings, &format!("Running without a {port} port: {why}."));
+    None
 }
 
 /// Prints a line before the log starts. A JSON log stays JSON.
@@ -188,6 +194,8 @@ struct CheckDocument<'a> {
     admin: SocketAddr,
     #[serde(skip_serializing_if = "Option::is_none")]
     redis: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redis_cluster: Option<SocketAddr>,
     founders: Vec<&'a str>,
     seeds: Vec<String>,
     /// N, if this node founds.
@@ -211,7 +219,7 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
     let expires = security.map(|security| security.current().expires());
     Budget::claim(settings).map_err(|error| cannot(error.into()))?;
     let disk = look(settings).map_err(cannot)?;
-    let redis = settings.redis.listen;
+    let redis = settings.redis.addresses();
     drop(Reserved::bind(&settings.listen, redis).map_err(|error| cannot(error.into()))?);
     let (node, listen) = (&settings.node, &settings.listen);
     let found = CheckDocument {
@@ -222,7 +230,8 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
         client: listen.client,
         internal: listen.internal,
         admin: listen.admin,
-        redis,
+        redis: settings.redis.standalone.listen,
+        redis_cluster: settings.redis.cluster.listen,
         founders: settings.bootstrap.founders.iter().map(NodeName::as_str).collect(),
         seeds: settings.bootstrap.seeds.iter().map(ToString::to_string).collect(),
         replicas: settings.replication.replicas,
@@ -262,6 +271,7 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
         Some(at) => ("https", format!("{} (the certificate expires at {at})", found.security)),
         None => ("http", found.security.to_owned()),
     };
+    let cluster_mode = found.redis_cluster.map(|address| format!("{address} (cluster mode)"));
     term::line("The node can start with these settings:")?;
     for (what, told) in [
         ("node", format!("{} in cluster {}", found.node, found.cluster)),
@@ -270,6 +280,7 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
         ("internal", found.internal.to_string()),
         ("admin", format!("{scheme}://{}", found.admin)),
         ("redis", found.redis.map(|address| address.to_string()).unwrap_or_default()),
+        ("redis", cluster_mode.unwrap_or_default()),
         ("security", security),
         ("bootstrap", found.founders.join(", ")),
         ("seeds", seeds),
@@ -278,7 +289,7 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
             format!("{} (applies only when a new cluster is bootstrapped)", found.replicas),
         ),
     ] {
-        if what != "redis" || found.redis.is_some() {
+        if !told.is_empty() {
             term::line(format_args!("  {what:<10}{told}"))?;
         }
     }

@@ -39,7 +39,7 @@ use self::layers::Layers;
 pub(crate) use self::layers::ZONE_FILE;
 use self::names::{Address, Names};
 use self::otel::{METRICS_INTERVAL_MAX, METRICS_INTERVAL_MIN};
-pub(crate) use self::redis::{PipelineOrder, Redis};
+pub(crate) use self::redis::{PipelineOrder, Redis, RedisListener};
 use self::sections::derived_founders;
 pub use self::sections::{
     Advertise, AntiEntropy, Bootstrap, ClockSettings, ClusterSettings, Collection, Effective,
@@ -265,14 +265,18 @@ fn recovery(layers: &mut Layers) -> Consent {
     }
 }
 
-fn redis(layers: &mut Layers, listen: Option<SocketAddr>) -> Redis {
+fn redis(layers: &mut Layers, [standalone, cluster]: [Option<SocketAddr>; 2]) -> Redis {
     // A script blocks its worker, so it must end well within the default replica timeout.
     let (least, most) = (Duration::from_millis(1), Duration::from_millis(100));
     let texts = |labels: Vec<Label>| labels.into_iter().map(|it| it.0).collect::<Vec<_>>();
-    Redis {
+    let mut listener = |listen, listen_key, advertise_key| RedisListener {
         listen,
-        is_auto: is_redis_auto(layers),
-        advertise: layers.get("advertise.redis"),
+        is_auto: is_auto(layers, listen_key),
+        advertise: layers.get(advertise_key),
+    };
+    Redis {
+        standalone: listener(standalone, "listen.redis", "advertise.redis"),
+        cluster: listener(cluster, "listen.redis_cluster", "advertise.redis_cluster"),
         allow_non_atomic: layers.get("redis.allow_non_atomic"),
         ordered_pipelines: layers.get("redis.ordered_pipelines"),
         concurrent_pipelines: layers.get("redis.concurrent_pipelines"),
@@ -282,8 +286,8 @@ fn redis(layers: &mut Layers, listen: Option<SocketAddr>) -> Redis {
     }
 }
 
-fn is_redis_auto(layers: &Layers) -> bool {
-    layers.literal("listen.redis") == values::quoted(AUTO)
+fn is_auto(layers: &Layers, key: &'static str) -> bool {
+    layers.literal(key) == values::quoted(AUTO)
 }
 
 fn memory(layers: &mut Layers, internal: SocketAddr, bootstrap: &Bootstrap) -> Memory {
@@ -361,10 +365,10 @@ fn stand_in() -> NodeName {
 }
 
 impl Listen {
-    /// Also returns `listen.redis`.
-    fn of(layers: &mut Layers, mode: SecurityMode) -> (Self, Option<SocketAddr>) {
-        let redis: Option<Address> =
-            if is_redis_auto(layers) { None } else { layers.get("listen.redis") };
+    /// Also returns `listen.redis` and `listen.redis_cluster`.
+    fn of(layers: &mut Layers, mode: SecurityMode) -> (Self, [Option<SocketAddr>; 2]) {
+        let redis: [(_, Option<Address>); 2] = ["listen.redis", "listen.redis_cluster"]
+            .map(|key| (key, if is_auto(layers, key) { None } else { layers.get(key) }));
         let insecure: bool = layers.get("listen.insecure");
         let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
         let mut listen = |key: &'static str, address: Option<Address>| {
@@ -385,7 +389,7 @@ impl Listen {
         };
         let [client, internal, admin] =
             ["listen.client", "listen.internal", "listen.admin"].map(|key| listen(key, None));
-        let redis = redis.map(|address| listen("listen.redis", Some(address)));
+        let redis = redis.map(|(key, address)| address.map(|it| listen(key, Some(it))));
         (Self { client, internal, admin, insecure }, redis)
     }
 }

@@ -5,22 +5,29 @@ use std::time::Duration;
 
 use super::values::{AUTO, HostPort, duration_text, list, quoted};
 
-/// `listen.redis`, `advertise.redis` and `[redis]`.
+/// The two listeners, and `[redis]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a setting")]
 pub(crate) struct Redis {
-    /// `None` if the port is closed.
-    pub(crate) listen: Option<SocketAddr>,
-    /// `listen.redis = "auto"`. The port is closed until `serve` has found it free.
-    pub(crate) is_auto: bool,
-    /// Only if it was set. See [`Config::redis_address`](super::Config::redis_address).
-    pub(crate) advertise: Option<HostPort>,
+    /// `listen.redis` and `advertise.redis`.
+    pub(crate) standalone: RedisListener,
+    /// `listen.redis_cluster` and `advertise.redis_cluster`.
+    pub(crate) cluster: RedisListener,
     pub(crate) allow_non_atomic: bool,
     pub(crate) ordered_pipelines: bool,
     pub(crate) concurrent_pipelines: bool,
     pub(crate) script_time: Duration,
     pub(crate) sentinel_names: Vec<String>,
     pub(crate) single_master_clients: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RedisListener {
+    /// `None` if the port is closed.
+    pub(crate) listen: Option<SocketAddr>,
+    /// With "auto", the port is closed until `serve` has found it free.
+    pub(crate) is_auto: bool,
+    /// Only if it was set. See [`Config::redis_address`](super::Config::redis_address).
+    pub(crate) advertise: Option<HostPort>,
 }
 
 /// Which pipelined commands for different keys may run concurrently.
@@ -48,12 +55,31 @@ impl Redis {
         Some(SocketAddr::new(client.ip(), client.port().checked_add(3)?))
     }
 
-    pub(super) fn listen_literal(&self) -> (&'static str, String) {
-        ("listen.redis", if self.is_auto { quoted(AUTO) } else { optional(self.listen.as_ref()) })
+    /// Like [`Self::auto_address`], for `listen.redis_cluster`.
+    pub(crate) fn auto_cluster_address(client: SocketAddr) -> Option<SocketAddr> {
+        Some(SocketAddr::new(client.ip(), client.port().checked_add(4)?))
     }
 
-    pub(super) fn advertise_literal(&self) -> (&'static str, String) {
-        ("advertise.redis", optional(self.advertise.as_ref()))
+    /// The addresses of the standalone and the cluster-mode listener.
+    pub(crate) fn addresses(&self) -> [Option<SocketAddr>; 2] {
+        [self.standalone.listen, self.cluster.listen]
+    }
+
+    pub(super) fn listen_literals(&self) -> [(&'static str, String); 2] {
+        let literal = |it: &RedisListener| {
+            if it.is_auto { quoted(AUTO) } else { optional(it.listen.as_ref()) }
+        };
+        [
+            ("listen.redis", literal(&self.standalone)),
+            ("listen.redis_cluster", literal(&self.cluster)),
+        ]
+    }
+
+    pub(super) fn advertise_literals(&self) -> [(&'static str, String); 2] {
+        [
+            ("advertise.redis", optional(self.standalone.advertise.as_ref())),
+            ("advertise.redis_cluster", optional(self.cluster.advertise.as_ref())),
+        ]
     }
 
     pub(super) fn literals(&self) -> [(&'static str, String); 6] {

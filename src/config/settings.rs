@@ -1,7 +1,7 @@
 //! The validated settings.
 
 use super::budget::memory::Memory;
-use super::redis::Redis;
+use super::redis::{Redis, RedisListener};
 use super::sections::{
     Advertise, AntiEntropy, Bootstrap, ClockSettings, ClusterSettings, Collection, Hints, Limits,
     Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Storage, Telemetry,
@@ -47,8 +47,17 @@ pub(crate) struct Config {
 impl Config {
     /// The host and port at which Redis clients reach this node, if its Redis port is open.
     pub(crate) fn redis_address(&self) -> Option<(String, u16)> {
-        let listen = self.redis.listen?;
-        Some(match &self.redis.advertise {
+        self.advertised(&self.redis.standalone)
+    }
+
+    /// Like [`Self::redis_address`], for the cluster-mode listener.
+    pub(crate) fn redis_cluster_address(&self) -> Option<(String, u16)> {
+        self.advertised(&self.redis.cluster)
+    }
+
+    fn advertised(&self, listener: &RedisListener) -> Option<(String, u16)> {
+        let listen = listener.listen?;
+        Some(match &listener.advertise {
             Some(given) => (given.host().to_owned(), given.port()),
             None if listen.ip().is_unspecified() => {
                 (self.advertise.client.host().to_owned(), listen.port())

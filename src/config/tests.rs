@@ -412,6 +412,7 @@ fn a_written_file_reads_back_as_the_same_settings() {
     let text = "
         [node]\nname = \"node-1\"\ndata = \"/x \\\"y\\\"/ü\\\\z\"\nweight = 7
         [listen]\nclient = \"127.0.0.1:7410\"\ninternal = \"0.0.0.0:7411\"\ninsecure = true
+        redis_cluster = \"0.0.0.0:6380\"
         redis = \"0.0.0.0:6379\"\n[redis]\nallow_non_atomic = true\nsentinel_names = [\"a\"]
         [advertise]\ninternal = \"[::1]:99\"\nclient = \"node-1.example:80\"
         [bootstrap]\nexpect = 5\nseeds = [\"127.0.0.1:7401\", \"dns:///x.y:7401\"]
@@ -421,6 +422,7 @@ fn a_written_file_reads_back_as_the_same_settings() {
         [limits]\nvalue_bytes = 1000\n[telemetry]\nsample_ratio = 1\n";
     let first = settings(text);
     assert_eq!(first.redis_address(), Some(("node-1.example".to_owned(), 6379)));
+    assert_eq!(first.redis_cluster_address(), Some(("node-1.example".to_owned(), 6380)));
     let written = first.to_toml("Node 1 of a local cluster.\nStart it with: coterie serve");
     assert_eq!(settings(&written), first);
     assert!(written.starts_with("# Node 1 of a local cluster.\n# Start it with"), "{written}");

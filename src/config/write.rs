@@ -52,11 +52,11 @@ impl Config {
             ("listen.client", quoted(&listen.client.to_string())),
             ("listen.internal", quoted(&listen.internal.to_string())),
             ("listen.admin", quoted(&listen.admin.to_string())),
-            self.redis.listen_literal(),
-            ("listen.insecure", listen.insecure.to_string()),
         ];
+        all.extend(self.redis.listen_literals());
+        all.push(("listen.insecure", listen.insecure.to_string()));
         all.extend(self.advertise_literals());
-        all.push(self.redis.advertise_literal());
+        all.extend(self.redis.advertise_literals());
         all.extend(self.bootstrap_literals());
         all.extend([
             ("membership.auto_join", self.membership.auto_join.to_string()),

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::availability::Counts;
 use super::builds::{Build, ClusterLevel};
 use super::commits::Commits;
+use super::refusals::Refusal;
 use super::security::{Note, SecurityWarning};
 use super::under_way::UnderWay;
 use super::zones::ZoneTolerance;
@@ -50,6 +51,9 @@ pub struct Health {
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) security_warnings: Vec<SecurityWarning>,
+    /// They change neither the verdict nor an exit code.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) redis_refusals: Vec<Refusal>,
     /// Only for people. Programs read the metric.
     #[serde(skip)]
     pub(crate) log_usage: LogUsage,
@@ -189,6 +193,7 @@ impl Health {
             security_warnings: SecurityWarning::collect(
                 members.iter().map(|row| (row.name.as_str(), row.parsed_note.clone())),
             ),
+            redis_refusals: Vec::new(),
             log_usage: LogUsage::default(),
             members,
         }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::refusals::{self, Refusal};
+use crate::proto::ClusterView;
 use crate::protocol::control::NotReady;
 use crate::protocol::expiry::ClockFault;
 use crate::protocol::worker::RegisterLag;
@@ -50,6 +52,8 @@ pub struct Vitals {
     /// The host and port for Redis clients, if that port is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<(String, u16)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) refusals: Vec<Refusal>,
     /// `None` if its build does not know its commit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) commit: Option<String>,
@@ -80,8 +84,21 @@ impl Vitals {
     /// The part that is small enough for response metadata.
     pub(crate) fn brief(self) -> Self {
         let replica = self.replica.map(|it| ReplicaState { rebuilding: Vec::new(), ..it });
-        Self { replica, register_lag: BTreeMap::new(), events: Vec::new(), is_brief: true, ..self }
+        Self {
+            replica,
+            register_lag: BTreeMap::new(),
+            events: Vec::new(),
+            refusals: Vec::new(),
+            is_brief: true,
+            ..self
+        }
     }
+}
+
+/// The recent refusals of the nodes that have answered for this view. Other vitals are out of date.
+pub(crate) fn refusals_in(view: &ClusterView, vitals: &BTreeMap<String, Vitals>) -> Vec<Refusal> {
+    let answered = view.statuses().filter_map(|status| vitals.get(&status.node_id));
+    refusals::merge(answered.flat_map(|it| it.refusals.iter().cloned()))
 }
 
 /// The partitions whose registers are not known to be in sync with one peer.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use super::histogram::{Histogram, LATENCIES};
 use super::page::{Kind, Page};
 use super::quiet::Quiet;
+use super::refusals::Reason;
 use super::requests::{RequestResult, ResultCounts};
 use crate::sync::lock;
 
@@ -23,7 +24,8 @@ pub(crate) struct CommandMeters {
     connections: AtomicU64,
     totals: Totals,
     unsupported: Mutex<BTreeMap<String, u64>>,
-    quiet: Quiet,
+    /// For each reason, a count and the rate limit of its log line.
+    refusals: [(AtomicU64, Quiet); Reason::ALL.len()],
     started: Instant,
 }
 
@@ -69,7 +71,7 @@ impl CommandMeters {
             connections: 0.into(),
             totals: Totals::default(),
             unsupported: Mutex::new(BTreeMap::from([(OTHER.to_owned(), 0)])),
-            quiet: Quiet::new(),
+            refusals: Default::default(),
             started: Instant::now(),
         }
     }
@@ -83,8 +85,15 @@ impl CommandMeters {
         }
     }
 
-    /// Counts an unsupported command. Each name is logged at its first use, and rarely after that.
-    pub(crate) fn unsupported(&self, name: &[u8]) {
+    /// Counts a refusal. If it may be logged now, returns how many were not.
+    pub(crate) fn refused(&self, reason: Reason) -> Option<u64> {
+        let (count, quiet) = &self.refusals[reason as usize];
+        count.fetch_add(1, Ordering::Relaxed);
+        quiet.allow()
+    }
+
+    /// Counts an unsupported command, and returns its label.
+    pub(crate) fn unsupported(&self, name: &[u8]) -> String {
         let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.iter().all(|byte| byte.is_ascii_alphabetic() || b"._-| ".contains(byte));
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -92,11 +101,8 @@ impl CommandMeters {
         let has_room = counts.len() <= NAMES_MAX || counts.contains_key(&name);
         let command = if is_name { name.as_str() } else { OTHER };
         let label = if has_room { command } else { OTHER };
-        let count = *counts.entry(label.to_owned()).and_modify(|it| *it += 1).or_insert(1);
-        drop(counts);
-        if self.quiet.allow().is_some() || count == 1 {
-            tracing::warn!(command, "refused an unsupported Redis command");
-        }
+        *counts.entry(label.to_owned()).or_default() += 1;
+        label.to_owned()
     }
 
     pub(crate) fn lookup(&self, is_hit: bool) {
@@ -170,6 +176,12 @@ impl CommandMeters {
         let help = "Time from reading a successful Redis command to its reply, in seconds.";
         let family = page.family("coterie_redis_command_duration_seconds", Kind::Histogram, help);
         self.used().for_each(|(name, durations, _)| family.times(&[("method", name)], durations));
+        let help = "Redis commands and transactions that were refused, by reason.";
+        let family = page.family("coterie_redis_refusals_total", Kind::Counter, help);
+        for reason in Reason::ALL {
+            let count = self.refusals[reason as usize].0.load(Ordering::Relaxed);
+            family.sample(&[("reason", reason.label())], count);
+        }
         let help = "Redis commands that were refused as unsupported, by name.";
         let family = page.family("coterie_redis_unsupported_commands_total", Kind::Counter, help);
         for (name, count) in &*lock(&self.unsupported) {
@@ -192,7 +204,7 @@ mod tests {
     fn unsupported_names_are_bounded() {
         let meters = CommandMeters::new(std::iter::empty());
         meters.unsupported(b"user:17");
-        (0..100).for_each(|n| meters.unsupported(&[b'a' + n / 10, b'a' + n % 10]));
+        (0..100).for_each(|n| drop(meters.unsupported(&[b'a' + n / 10, b'a' + n % 10])));
         meters.unsupported(b"AA");
         let counts = lock(&meters.unsupported);
         assert_eq!((counts.len(), counts["aa"], counts[OTHER]), (NAMES_MAX + 1, 2, 37));

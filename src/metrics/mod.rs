@@ -20,6 +20,7 @@ mod limits;
 mod page;
 mod process;
 pub(crate) mod quiet;
+mod refusals;
 mod requests;
 mod text;
 
@@ -29,5 +30,6 @@ pub(crate) use limits::Limit;
 pub use page::{Distribution, Family, Kind, Number, Page, Sample, Value};
 pub use process::process;
 pub(crate) use process::{ProcessUsage, cpu_time};
+pub(crate) use refusals::Reason;
 pub(crate) use requests::{RequestResult, ResultCounts};
 pub use text::{TEXT_TYPE, text};

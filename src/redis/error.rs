@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::api::register_error::NOTHING_CHANGED;
+use crate::metrics::Reason;
 
 /// How much of a client's text an error repeats.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -15,6 +16,7 @@ pub(super) struct Error {
     pub(super) kind: ErrorKind,
     why: Cow<'static, str>,
     says_unchanged: bool,
+    reason: Option<Reason>,
     /// A thin pointer, because every element of a reply is as large as an error.
     unsupported: Option<Arc<String>>,
 }
@@ -32,7 +34,9 @@ pub(super) enum ErrorKind {
     /// A text that includes its code, such as a script's own error. It decides nothing.
     Verbatim,
     ClusterDown,
+    CrossSlot,
     ExecAbort,
+    Moved,
     NoAuth,
     NoPerm,
     NoProto,
@@ -51,7 +55,9 @@ impl ErrorKind {
             Self::Refused | Self::Stopped | Self::NeedsUpgrade => "REFUSED ",
             Self::Verbatim => "",
             Self::ClusterDown => "CLUSTERDOWN ",
+            Self::CrossSlot => "CROSSSLOT ",
             Self::ExecAbort => "EXECABORT ",
+            Self::Moved => "MOVED ",
             Self::NoAuth => "NOAUTH ",
             Self::NoPerm => "NOPERM ",
             Self::NoProto => "NOPROTO ",
@@ -66,11 +72,23 @@ impl ErrorKind {
 
 impl Error {
     pub(super) fn new(kind: ErrorKind, why: impl Into<String>) -> Self {
-        Self { kind, why: Cow::Owned(why.into()), says_unchanged: false, unsupported: None }
+        Self {
+            kind,
+            why: Cow::Owned(why.into()),
+            says_unchanged: false,
+            reason: None,
+            unsupported: None,
+        }
     }
 
     pub(super) const fn of(kind: ErrorKind, why: &'static str) -> Self {
-        Self { kind, why: Cow::Borrowed(why), says_unchanged: false, unsupported: None }
+        Self {
+            kind,
+            why: Cow::Borrowed(why),
+            says_unchanged: false,
+            reason: None,
+            unsupported: None,
+        }
     }
 
     pub(super) const fn fixed(why: &'static str) -> Self {
@@ -100,6 +118,24 @@ impl Error {
     pub(super) const fn unchanged(mut self) -> Self {
         self.says_unchanged = true;
         self
+    }
+
+    /// Sets what the operator is told. `None` hides an error that follows from an earlier refusal.
+    pub(super) fn because(self, reason: impl Into<Option<Reason>>) -> Self {
+        Self { reason: reason.into(), ..self }
+    }
+
+    /// `None` unless the operator should see it.
+    pub(super) fn reason(&self) -> Option<Reason> {
+        self.reason.or(match (self.kind, &self.unsupported) {
+            (ErrorKind::Stopped, _) => Some(Reason::ScriptTime),
+            (ErrorKind::NeedsUpgrade, _) => Some(Reason::Upgrade),
+            (ErrorKind::CrossSlot, _) => Some(Reason::CrossSlot),
+            (ErrorKind::Refused, None) => Some(Reason::Other),
+            (ErrorKind::Refused, Some(_)) => Some(Reason::Unsupported),
+            (_, Some(_)) => Some(Reason::UnknownCommand),
+            (_, None) => None,
+        })
     }
 
     pub(super) fn with_unsupported(self, name: String) -> Self {

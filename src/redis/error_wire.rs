@@ -9,12 +9,22 @@ use bytes::BytesMut;
 
 use super::error::{Error, ErrorKind};
 use crate::api::register_error::NOTHING_CHANGED;
+use crate::metrics::Reason;
 
 pub(super) const NEEDS_UPGRADE: Error = Error::of(ErrorKind::NeedsUpgrade, UPGRADE).unchanged();
 pub(super) const UNKNOWN_COMMAND: &str = "unknown command '";
 const UPGRADE: &str = "the script calls a command that needs every node upgraded";
 const STOPPED_START: &str = "the script was stopped after ";
 const STOPPED_END: &str = " (see redis.script_time)";
+
+/// A phrase of each refusal that has a reason of its own.
+const REASONS: &[(&str, Reason)] = &[
+    ("but limits.value_bytes allows", Reason::ValueSize),
+    ("a script can access only one key", Reason::SeveralKeys),
+    (" is not supported by Coterie", Reason::Unsupported),
+    (" is not allowed from scripts in Coterie", Reason::Unsupported),
+    ("Coterie lacks the option", Reason::Unsupported),
+];
 
 /// How the refusals of a 0.1.1 proposer start, after `ERR`.
 const OLD_REFUSALS: &[&str] = &[
@@ -52,7 +62,7 @@ pub(super) fn encode(error: &Error) -> String {
 pub(super) fn decode(text: &str) -> Option<Error> {
     let (_code, message) = text.split_once(' ')?;
     let Some(why) = message.strip_suffix(NOTHING_CHANGED) else {
-        return Some(Error::refusal(message));
+        return Some(refusal(message));
     };
     let error = if why == UPGRADE {
         NEEDS_UPGRADE
@@ -61,9 +71,13 @@ pub(super) fn decode(text: &str) -> Option<Error> {
     } else if let Some(rest) = why.strip_prefix(UNKNOWN_COMMAND) {
         Error::refusal(why).with_unsupported(rest.split('\'').next()?.to_owned())
     } else {
-        Error::refusal(why)
+        refusal(why)
     };
     Some(error.unchanged())
+}
+
+fn refusal(why: &str) -> Error {
+    Error::refusal(why).because(REASONS.iter().find(|it| why.contains(it.0)).map(|it| it.1))
 }
 
 /// Decodes the error reply of a built-in command, after its `-`.

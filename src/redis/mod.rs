@@ -27,7 +27,7 @@ pub(crate) mod support;
 mod table;
 mod unsupported;
 
-pub(crate) use self::port::Server;
+pub(crate) use self::port::{Announcement, Host, Server};
 pub(crate) use self::program::INTERPRETER;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::program::check_stored;

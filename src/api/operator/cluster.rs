@@ -12,7 +12,7 @@ use super::discovery;
 use super::upgrade::UpgradeService;
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::node::NodeApi;
-use crate::health::vitals::Vitals;
+use crate::health::vitals::{Vitals, refusals_in};
 use crate::health::{self, Availability, Commits, Scope, ZoneTolerance};
 use crate::proto::admin_server::Admin;
 use crate::proto::cluster_server::Cluster;
@@ -64,12 +64,18 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         let vitals = self.0.vitals();
         let commits = Commits::of(&vitals).encode(&view);
         let changes = vitals.values().map(|it| it.membership_changes).max().unwrap_or(0);
+        let refusals = refusals_in(&view, &vitals);
         let (verdict, availability, zones) = verdict(&self.0, view, vitals).await;
         let mut response = with_counts(verdict, &availability);
         if request.metadata().get_bin(proto::ZONES).is_some()
             && let Ok(json) = serde_json::to_vec(&zones)
         {
             response.metadata_mut().insert_bin(proto::ZONES, MetadataValue::from_bytes(&json));
+        }
+        if request.metadata().get_bin(proto::REFUSALS).is_some()
+            && let Ok(json) = serde_json::to_vec(&refusals)
+        {
+            response.metadata_mut().insert_bin(proto::REFUSALS, MetadataValue::from_bytes(&json));
         }
         response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
         response.metadata_mut().insert(proto::MEMBERSHIP_CHANGES, changes.into());

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -138,6 +139,14 @@ impl<B: DataPath> Pager<B> {
         let position = if is_skipped { Position::start_of(plan.position()) } else { position };
         let (current, window, peak_bytes) = (Fetched::default(), Window::default(), PAGE_BYTES / 2);
         Self { backend, selection, plan, position, current, ahead, window, peak_bytes, end }
+    }
+
+    /// Reads only the partitions that are `wanted`, if that is given.
+    pub(crate) fn within(mut self, wanted: Option<Arc<[bool]>>) -> Self {
+        if let Some(wanted) = wanted {
+            self.plan.restrict(wanted);
+        }
+        self
     }
 
     /// How many partitions it may read at a time.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::types::Partition;
 
@@ -14,6 +15,8 @@ const EMPTY_IN_A_ROW: u8 = 4;
 /// Partitions in one probe: 16 of each lane. With more, a slow disk would delay the progress
 /// messages, and a client that stops early would waste more work.
 const WINDOW: u16 = 1024;
+/// A scan of at most one in this many partitions never probes.
+const SHARE_PROBED: usize = 16;
 
 /// The partitions that a scan has yet to request.
 pub(super) struct Plan {
@@ -26,18 +29,34 @@ pub(super) struct Plan {
     /// The end of the last window, and the empty partitions in it.
     probed_until: u16,
     empty: BTreeSet<Partition>,
+    /// Whether to read each partition. `None` for all.
+    wanted: Option<Arc<[bool]>>,
 }
 
 impl Plan {
     pub(super) fn new(partitions: Range<u16>, has_prefix: bool) -> Self {
         let (rest, empty) = (partitions, BTreeSet::new());
-        Self { rest, has_prefix, is_single: false, empty_in_a_row: 0, probed_until: 0, empty }
+        Self {
+            rest,
+            has_prefix,
+            is_single: false,
+            empty_in_a_row: 0,
+            probed_until: 0,
+            empty,
+            wanted: None,
+        }
     }
 
     /// A scan that needs only one of the partitions.
     pub(super) fn only(partition: Partition, partitions: Range<u16>) -> Self {
         let first = if partitions.contains(&partition.0) { partition.0 } else { partitions.end };
         Self { is_single: true, ..Self::new(first..partitions.end, false) }
+    }
+
+    /// Skips the partitions that are not wanted. Reading a few costs less than probing all.
+    pub(super) fn restrict(&mut self, wanted: Arc<[bool]>) {
+        self.has_prefix &= wanted.iter().filter(|it| **it).count() > wanted.len() / SHARE_PROBED;
+        self.wanted = Some(wanted);
     }
 
     /// The first partition that has been neither requested nor skipped.
@@ -52,7 +71,8 @@ impl Plan {
             if self.is_single {
                 self.rest.start = self.rest.end;
             }
-            if !self.empty.contains(&partition) {
+            let is_wanted = self.wanted.as_ref().is_none_or(|it| it[usize::from(partition.0)]);
+            if is_wanted && !self.empty.contains(&partition) {
                 return Some(partition);
             }
         }

@@ -99,6 +99,11 @@ impl Incoming {
         }
     }
 
+    /// Counts its connections against the limit of another port.
+    pub(crate) fn sharing_limit(self, other: Option<&Self>) -> Self {
+        Self { room: other.map_or(self.room, |it| it.room.clone()), ..self }
+    }
+
     pub(crate) fn refusing_with(self, refusal: &'static [u8]) -> Self {
         Self { refusal, ..self }
     }

@@ -13,6 +13,7 @@ use super::cluster_view;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use crate::client::Client;
+use crate::health::refusals::Refusal;
 use crate::health::{Build, Grade, Health, Row, is_present, skew_label};
 use crate::proto::{GaveWay, MemberStatus, StatusResponse};
 use crate::term::{self, Output, coarse, table, yes_no};
@@ -230,6 +231,40 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
         term::line(table.add_rows(rows.into_iter().map(cells)))?;
     }
     rest.map_or(Ok(()), term::line)?;
+    print_refusals(&health.redis_refusals)
+}
+
+fn print_refusals(refusals: &[Refusal]) -> anyhow::Result<()> {
+    if !refusals.is_empty() {
+        term::line("\nRedis commands refused in the last hour:")?;
+    }
+    for Refusal {
+        reason,
+        command,
+        count,
+        age_ms,
+        message,
+        setting,
+        client,
+        name,
+        library,
+        user,
+        ..
+    } in refusals
+    {
+        let known = [("name", name), ("library", library), ("user", user)];
+        let known = known.iter().filter(|it| !it.1.is_empty());
+        let who: Vec<String> = known.map(|(what, text)| format!(", {what} {text}")).collect();
+        let advice = setting.as_ref().filter(|it| !message.contains(it.as_str()));
+        term::line(format_args!(
+            "  {} {} ({reason}), last {} ago from {client}{}\n    {message}{}",
+            term::grouped(*count),
+            if command.is_empty() { "unread".to_owned() } else { command.to_uppercase() },
+            coarse(*age_ms),
+            who.concat(),
+            advice.map(|it| format!(" (see {it})")).unwrap_or_default(),
+        ))?;
+    }
     Ok(())
 }
 

@@ -76,7 +76,7 @@ impl Budget {
         let shares = Shares::of(settings.memory.bytes_within(machine.memory));
         let threads = Threads::of(settings.runtime.threads, machine, &shares);
         let files = Files::of(machine.open_files, cluster_size(settings), &threads);
-        let has_redis = settings.redis.listen.is_some();
+        let has_redis = settings.redis.addresses().iter().any(Option::is_some);
         Self {
             memory: shares.adjusted(&settings.storage, threads.bytes(), machine.memory.bytes()),
             threads,

@@ -17,6 +17,7 @@ use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::config::budget::Files;
 use crate::gossip::Outlet;
+use crate::health::refusals::RecentRefusals;
 use crate::health::vitals::Vitals;
 use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::node::telemetry::membership_log::Timeline;
@@ -44,6 +45,7 @@ pub(crate) struct Collector {
     pub(crate) timeline: Timeline,
     pub(crate) gauges: LastGauges,
     pub(crate) read_failures: ReadFailures,
+    pub(crate) refusals: Arc<RecentRefusals>,
     peers: Peers,
     mode: Mode,
     cache: Cache<ClusterView>,
@@ -70,6 +72,7 @@ impl Collector {
             timeline: Timeline::new(&settings.node.name),
             gauges: LastGauges::default(),
             read_failures: ReadFailures::default(),
+            refusals: Arc::default(),
             peers,
             mode,
             cache: Cache::default(),

@@ -12,6 +12,7 @@ pub(super) mod peer_calls;
 pub(super) mod read_failures;
 pub(super) mod readiness;
 pub(super) mod rebuild_reports;
+mod redis_host;
 pub(super) mod reports;
 pub(super) mod strict;
 pub(super) mod vitals;

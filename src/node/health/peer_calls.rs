@@ -9,6 +9,9 @@
 //!
 //! Frames travel as control messages, but never reach the control core: they change no state. A
 //! stream belongs to one node ID, so a reused address cannot answer for a peer.
+//!
+//! Every frame also has the sender's Redis [`Announcement`], so a new stream delivers it. A change is
+//! sent once, in an empty frame.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -24,6 +27,7 @@ use crate::health::ANSWER_WITHIN;
 use crate::health::vitals::Vitals;
 use crate::proto::{CollectRequest, NodeReport, RegisterReplica};
 use crate::protocol::control::peer_call_probe;
+use crate::redis::Announcement;
 use crate::sync::lock;
 use crate::types::NodeId;
 
@@ -65,6 +69,9 @@ struct Frame {
     register: Option<Bytes>,
     #[prost(message, optional, tag = "8")]
     replica: Option<RegisterReplica>,
+    /// Needs feature level 5.
+    #[prost(message, optional, tag = "9")]
+    announcement: Option<Announcement>,
 }
 
 /// A call from a peer.
@@ -79,6 +86,8 @@ pub(crate) struct Call {
 pub(crate) struct PeerCalls {
     probe: Bytes,
     is_permissive: bool,
+    /// It stays locked while a frame is queued, so that no frame overtakes a newer announcement.
+    announcement: Mutex<Option<Announcement>>,
     state: Mutex<State>,
     probe_answered: Notify,
     incoming: mpsc::Sender<Call>,
@@ -104,6 +113,8 @@ struct State {
     waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Frame>>,
     /// When the last frame of each peer arrived.
     heard: BTreeMap<NodeId, Instant>,
+    /// From each peer's last frame.
+    announcements: BTreeMap<NodeId, Announcement>,
 }
 
 impl PeerCalls {
@@ -112,6 +123,7 @@ impl PeerCalls {
         Self {
             probe: peer_call_probe(),
             is_permissive,
+            announcement: Mutex::default(),
             state: Mutex::default(),
             probe_answered: Notify::new(),
             incoming,
@@ -197,6 +209,18 @@ impl PeerCalls {
         state.heard.retain(|id, _| keep(*id));
     }
 
+    pub(crate) fn announcements(&self) -> BTreeMap<NodeId, Announcement> {
+        lock(&self.state).announcements.clone()
+    }
+
+    /// Tells every peer, unless the announcement is the same as before.
+    pub(crate) fn announce(&self, outlet: &impl Outlet, announcement: Option<Announcement>) {
+        if std::mem::replace(&mut *lock(&self.announcement), announcement.clone()) != announcement {
+            let peers: Vec<NodeId> = lock(&self.state).support.keys().copied().collect();
+            peers.into_iter().for_each(|peer| self.send(outlet, peer, Frame::default()));
+        }
+    }
+
     /// Handles a control message. Returns false if it is for the control core.
     pub(crate) fn receive(&self, outlet: &impl Outlet, from: NodeId, message: &Bytes) -> bool {
         if *message == self.probe {
@@ -209,6 +233,10 @@ impl PeerCalls {
         lock(&self.state).heard.insert(from, Instant::now());
         self.end_probe(from, frame.permissive);
         let mut state = lock(&self.state);
+        match frame.announcement.take() {
+            Some(announcement) => state.announcements.insert(from, announcement),
+            None => state.announcements.remove(&from),
+        };
         if let Some(request) = frame.request {
             let _ = self.incoming.try_send(Call { from, id, request, register: frame.register });
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
@@ -287,7 +315,8 @@ impl PeerCalls {
     }
 
     fn send(&self, outlet: &impl Outlet, to: NodeId, frame: Frame) {
-        let frame = Frame { permissive: self.is_permissive, ..frame };
+        let own = lock(&self.announcement);
+        let frame = Frame { permissive: self.is_permissive, announcement: own.clone(), ..frame };
         outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
     }
 }

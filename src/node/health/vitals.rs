@@ -49,6 +49,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports>(
         clock_fault: node.host.view().and_then(|view| view.expiry_clock().fault()),
         slow: node.host.slow_nodes().ids().iter().map(ToString::to_string).collect(),
         redis: settings.redis_address(),
+        refusals: node.collector.refusals.list(),
         commit: own_commit().map(str::to_owned),
         needs_two_zones: settings.min_zones.count() > 1,
         events: node.collector.timeline.events(),

@@ -14,6 +14,7 @@ const CLIENT: Role = ("clients (gRPC)", "listen.client");
 const INTERNAL: Role = ("other nodes", "listen.internal");
 const ADMIN: Role = ("operators (HTTP)", "listen.admin");
 const REDIS: Role = ("Redis clients", "listen.redis");
+const REDIS_CLUSTER: Role = ("Redis Cluster clients", "listen.redis_cluster");
 
 type Role = (&'static str, &'static str);
 
@@ -37,7 +38,8 @@ pub(crate) struct Reserved {
     pub(crate) internal: ReservedPort,
     pub(crate) gossip: UdpSocket,
     pub(crate) admin: ReservedPort,
-    pub(crate) redis: Option<ReservedPort>,
+    /// The standalone and the cluster-mode listener.
+    pub(crate) redis: [Option<ReservedPort>; 2],
 }
 
 /// A TCP port that refuses connections until [`ReservedPort::listen`].
@@ -66,7 +68,7 @@ impl Ports {
     /// # Errors
     /// The first that cannot be bound, what it is for, and what to do.
     pub fn bind(listen: &Listen) -> Result<Self, PortError> {
-        let Reserved { client, internal, gossip, admin, .. } = Reserved::bind(listen, None)?;
+        let Reserved { client, internal, gossip, admin, .. } = Reserved::bind(listen, [None; 2])?;
         Ok(Self {
             client: client.listen()?,
             internal: internal.listen()?,
@@ -77,14 +79,19 @@ impl Ports {
 }
 
 impl Reserved {
-    pub(crate) fn bind(listen: &Listen, redis: Option<SocketAddr>) -> Result<Self, PortError> {
+    pub(crate) fn bind(
+        listen: &Listen,
+        [standalone, cluster]: [Option<SocketAddr>; 2],
+    ) -> Result<Self, PortError> {
+        let optional =
+            |address: Option<_>, role| address.map(|it| ReservedPort::bind(it, role)).transpose();
         Ok(Self {
             client: ReservedPort::bind(listen.client, CLIENT)?,
             internal: ReservedPort::bind(listen.internal, INTERNAL)?,
             gossip: UdpSocket::bind(listen.internal)
                 .map_err(|source| error(listen.internal, "UDP", INTERNAL, source))?,
             admin: ReservedPort::bind(listen.admin, ADMIN)?,
-            redis: redis.map(|address| ReservedPort::bind(address, REDIS)).transpose()?,
+            redis: [optional(standalone, REDIS)?, optional(cluster, REDIS_CLUSTER)?],
         })
     }
 }

@@ -62,7 +62,7 @@ pub(crate) fn run_node<W: HostedWorker, K: ControlCore + Reports>(
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let budget = Budget::claim(settings)?;
-    let ports = Reserved::bind(&settings.listen, settings.redis.listen)?;
+    let ports = Reserved::bind(&settings.listen, settings.redis.addresses())?;
     let data = data_runtime(budget.threads).context("starting the data path's threads")?;
     let mut shutdown = pin!(shutdown);
     // Opening may take long. What is asked for meanwhile is heard from here on.
@@ -131,12 +131,14 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     node.warm_up().await;
     // Together, so that a node whose probe says "ready" also accepts clients.
     let (client_port, admin_port) = (ports.client.listen(), ports.admin.listen());
-    let redis = ports.redis.and_then(|port| serve_redis(port, &node, settings));
+    let redis = serve_redis(ports.redis, &node, settings);
+    let [standalone, cluster] =
+        settings.redis.addresses().map(|it| it.map(tracing::field::display));
     let listen = &settings.listen;
     tracing::info!(
         target: LOG_TARGET,
         name = %settings.node.name, client = %listen.client, internal = %listen.internal,
-        admin = %listen.admin, redis = settings.redis.listen.map(tracing::field::display),
+        admin = %listen.admin, redis = standalone, redis_cluster = cluster,
         data = %settings.node.data.display(), "listening"
     );
 
@@ -201,14 +203,15 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
 
 /// A failure ends the node.
 fn serve_redis<W: HostedWorker, K: ControlCore + Reports>(
-    port: ReservedPort,
+    ports: [Option<ReservedPort>; 2],
     node: &Node<W, K>,
     settings: &Config,
 ) -> Option<redis::Server> {
-    let listen = || anyhow::Ok(TcpListener::from_std(port.listen()?)?);
+    let listen = |port: ReservedPort| anyhow::Ok(TcpListener::from_std(port.listen()?)?);
     let fail = |error| node.ending().fail(format!("cannot serve the Redis port: {error:#}"));
-    let listener = listen().map_err(fail).ok()?;
-    Some(redis::Server::start(listener, node.handle.clone(), node.bus(), settings))
+    let listeners = ports.map(|port| listen(port?).map_err(fail).ok());
+    let is_open = listeners.iter().any(Option::is_some);
+    is_open.then(|| redis::Server::start(listeners, node.handle.clone(), node.bus(), settings))
 }
 
 /// Waits until the node is told to stop, has left or must not go on, and then for the requests under way.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::collection::{Collection, Edit};
+use crate::metrics::Reason;
 use crate::protocol::register::{Kind, Step, Time, Value};
 use crate::redis::reply::{Error, ErrorKind};
 use crate::types::Wall;
@@ -241,7 +242,8 @@ pub(in crate::redis) fn check_size(size: usize, size_max: usize) -> Result<(), E
     }
     Err(Error::refusal(format!(
         "the value would have {size} bytes, but limits.value_bytes allows {size_max}"
-    )))
+    ))
+    .because(Reason::ValueSize))
 }
 
 fn empty(kind: Kind) -> Value {

@@ -25,6 +25,8 @@ const BRIEF_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(super) struct Census {
+    /// Whether each partition counts. `None` for all.
+    wanted: Option<Arc<[bool]>>,
     last: Arc<Mutex<Option<Count>>>,
     /// When the ration allows the next count. A running count holds the lock.
     due: Arc<tokio::sync::Mutex<Option<Instant>>>,
@@ -46,6 +48,10 @@ pub(super) struct Database {
 }
 
 impl Census {
+    pub(super) fn within(wanted: Arc<[bool]>) -> Self {
+        Self { wanted: Some(wanted), ..Self::default() }
+    }
+
     /// `None` before the first count, and after one that failed.
     pub(super) fn last(&self) -> Option<Count> {
         lock(&self.last).clone()
@@ -65,10 +71,10 @@ impl Census {
             if from > now + advance {
                 return;
             }
-            let (backend, last) = (backend.clone(), self.last.clone());
+            let (backend, last, wanted) = (backend.clone(), self.last.clone(), self.wanted.clone());
             // The handle is stored before the next count can store its own.
             lock(&self.task).replace(AbortOnDropHandle::new(tokio::spawn(async move {
-                let count = count(backend, timeout).await;
+                let count = count(backend, wanted, timeout).await;
                 *lock(&last) = count;
                 *due = Some(from + now.elapsed() * TIME_DIVISOR);
             })));
@@ -78,7 +84,11 @@ impl Census {
     }
 }
 
-async fn count(backend: impl DataPath, timeout: Duration) -> Option<Count> {
+async fn count(
+    backend: impl DataPath,
+    wanted: Option<Arc<[bool]>>,
+    timeout: Duration,
+) -> Option<Count> {
     let (began, now) = (Instant::now(), backend.cluster_time());
     let partitions = backend.view()?.partitions();
     let selection = Selection {
@@ -91,7 +101,8 @@ async fn count(backend: impl DataPath, timeout: Duration) -> Option<Count> {
         timeout,
         partitions,
     };
-    let mut pager = Pager::new(backend, selection, Position::start_of(Partition(0)));
+    let mut pager =
+        Pager::new(backend, selection, Position::start_of(Partition(0))).within(wanted.clone());
     let mut databases = BTreeMap::<u8, Database>::new();
     while let Some(page) = pager.next().await.ok()? {
         for (key, record) in page.entries {
@@ -109,9 +120,11 @@ async fn count(backend: impl DataPath, timeout: Duration) -> Option<Count> {
             pager.wind_down();
         }
     }
-    let read = pager.position().partition.0.clamp(1, partitions);
+    let is_wanted = |at: &u16| wanted.as_ref().is_none_or(|it| it[usize::from(*at)]);
+    let [read, all] = [pager.position().partition.0.min(partitions), partitions]
+        .map(|end| (0..end).filter(is_wanted).count().max(1) as u64);
     for number in databases.values_mut().flat_map(|it| [&mut it.keys, &mut it.expiring]) {
-        *number = *number * u64::from(partitions) / u64::from(read);
+        *number = *number * all / read;
     }
-    Some(Count { databases, began, is_estimate: read < partitions })
+    Some(Count { databases, began, is_estimate: read < all })
 }

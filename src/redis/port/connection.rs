@@ -22,7 +22,7 @@ use super::node::Node;
 use super::session::Session;
 use crate::api::node::NodeApi;
 use crate::api::transport::connection::Connection as Stream;
-use crate::metrics::{CommandMeters, Limit};
+use crate::metrics::{CommandMeters, Limit, Reason};
 use crate::redis::parser::{Parsed, Parser};
 use crate::redis::reply::{Error, ErrorKind};
 
@@ -215,11 +215,14 @@ impl<B: NodeApi> Connection<'_, B> {
                 Ok(Some(Parsed::TooLarge)) => {
                     Limit::RequestSize.reached(size_max);
                     let (limits, size) = (node.limits, size_max);
-                    session.refuse(Error::refusal(format!(
-                        "a request is limited to {size} bytes, and a value to {} \
+                    session.refuse(
+                        Error::refusal(format!(
+                            "a request is limited to {size} bytes, and a value to {} \
                          (limits.value_bytes); nothing was changed",
-                        limits.value_bytes
-                    )));
+                            limits.value_bytes
+                        ))
+                        .because(Reason::ValueSize),
+                    );
                 }
                 Err(error) => session.close_with(format!("Protocol error: {error}").into()),
             }

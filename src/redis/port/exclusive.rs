@@ -7,19 +7,22 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::keyspace::{self, Walk};
+use super::keyspace::{self, Scope, Walk};
 use super::node::{Cause, Failure, Node, unreadable};
+use super::routing::Shard;
 use super::transaction::Watch;
 use super::{info, pubsub};
 use crate::api::admission::access::Grant;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
+use crate::metrics::Reason;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{
     Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
 };
 use crate::redis::program::{self, Block};
 use crate::redis::reply::{Error, OK, Reply, SYNTAX, is};
-use crate::redis::table::{Command, ExclusiveCommand};
+use crate::redis::table::{Access, Command, ExclusiveCommand};
 
 /// How often RENAME copies a source that keeps changing.
 const RENAME_ATTEMPTS: usize = 16;
@@ -39,6 +42,7 @@ struct Requests<'a, B> {
     node: &'a Node<B>,
     command: &'static Command,
     client: &'a Arc<Usage>,
+    shard: Option<&'a Shard>,
 }
 
 impl Exclusive {
@@ -48,14 +52,36 @@ impl Exclusive {
         client: &Arc<Usage>,
         watch: &mut Watch,
     ) -> Result<Reply, Failure> {
+        let covers_keyspace = matches!(self.command.access, Access::Scan | Access::Erase);
+        let Some(routes) = node.routes.as_ref().filter(|_| covers_keyspace) else {
+            return self.run_within(node, client, watch, None).await;
+        };
+        node.require_level("commands over a master's slots", FeatureLevel::SCALE)?;
+        let shard = routes.agreed_shard(node.timeout).await?;
+        let reply = self.run_within(node, client, watch, Some(&shard)).await?;
+        match routes.check_unchanged(&shard).map_err(Failure::from) {
+            Ok(()) => Ok(reply),
+            Err(failure) if self.command.writes() => Err(failure.after_changes()),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn run_within<B: NodeApi>(
+        &self,
+        node: &Node<B>,
+        client: &Arc<Usage>,
+        watch: &mut Watch,
+        shard: Option<&Shard>,
+    ) -> Result<Reply, Failure> {
         let Self { command, args, database, grant, .. } = self;
-        let requests = Requests { node, command, client };
+        let requests = Requests { node, command, client, shard };
+        let scope = Scope { database: *database, shard };
         let key =
             |at: usize| RegisterKey::in_database(*database, &args[at]).expect("it was checked");
         match self.which {
-            ExclusiveCommand::Count => keyspace::count(node, *database, grant).await,
-            ExclusiveCommand::Keys => keyspace::keys(node, *database, grant, &args[1]).await,
-            ExclusiveCommand::Scan => keyspace::scan(node, *database, grant, args).await,
+            ExclusiveCommand::Count => keyspace::count(node, scope, grant).await,
+            ExclusiveCommand::Keys => keyspace::keys(node, scope, grant, &args[1]).await,
+            ExclusiveCommand::Scan => keyspace::scan(node, scope, grant, args).await,
             ExclusiveCommand::FlushAll => requests.flush(0..RegisterKey::DATABASES, args).await,
             ExclusiveCommand::FlushDatabase => requests.flush(*database..database + 1, args).await,
             ExclusiveCommand::Rename => requests.rename(&key(1), &key(2)).await,
@@ -148,7 +174,8 @@ impl<B: NodeApi> Requests<'_, B> {
         check_flush_mode(&args[1..])?;
         let mut has_deleted = false;
         for database in databases {
-            let mut walk = Walk::start(self.node, database, b"", 0).await?;
+            let mut walk =
+                Walk::start(self.node, Scope { database, shard: self.shard }, b"", 0).await?;
             let failed =
                 |it: Failure, has_deleted| if has_deleted { it.after_changes() } else { it };
             while let Some(found) = walk.next_batch().await.map_err(|it| failed(it, has_deleted))? {
@@ -212,4 +239,5 @@ pub(super) fn several_keys(command: &Command) -> Error {
     Error::refusal(format!(
         "{name} over several keys is not supported, because only one key can be changed atomically"
     ))
+    .because(Reason::SeveralKeys)
 }

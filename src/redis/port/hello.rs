@@ -35,6 +35,11 @@ impl Client {
         }
     }
 
+    /// Its name and that of its library. Either may be empty.
+    pub(super) fn names(&self) -> [&[u8]; 2] {
+        [self.name.as_deref().unwrap_or_default(), &self.library]
+    }
+
     pub(super) fn has_library(&self) -> bool {
         !self.library.is_empty()
     }
@@ -42,6 +47,11 @@ impl Client {
     /// Whether its library's name has this prefix, in any case.
     pub(super) fn uses(&self, prefix: &str) -> bool {
         self.library.get(..prefix.len()).is_some_and(|start| is(start, prefix))
+    }
+
+    /// Whether its library refreshes its slot map only after MOVED, and not after a lost connection.
+    pub(super) fn needs_moved(&self) -> bool {
+        self.uses("node-redis")
     }
 
     /// Whether its library turns to cluster mode unasked if CLUSTER works. The application would then
@@ -59,6 +69,7 @@ impl Client {
         command: &Command,
         args: &[Bytes],
         login: &mut Login,
+        mode: &str,
     ) -> Outcome {
         let protocol = match args.get(1).map(|version| integer(version)) {
             None => self.protocol,
@@ -96,7 +107,7 @@ impl Client {
             ("version", Reply::text(REDIS_VERSION)),
             ("proto", Reply::Integer(protocol as i64)),
             ("id", Reply::Integer(self.id)),
-            ("mode", Reply::text("standalone")),
+            ("mode", Reply::text(mode)),
             ("role", Reply::text("master")),
             ("modules", Reply::Array(Vec::new())),
         ]))

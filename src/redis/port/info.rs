@@ -1,10 +1,12 @@
-//! INFO. Key counts cover the cluster, and all other fields this node. What is not measured is left out.
+//! INFO. Key counts cover the cluster or the master's slots, and all other fields this node.
+//! What is not measured is left out.
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::census::{Count, Database};
+use super::census::{Census, Count, Database};
 use super::hello::REDIS_VERSION;
 use super::node::Node;
 use super::plan::Plan;
@@ -20,21 +22,25 @@ pub(super) async fn fresh_report<B: NodeApi>(
     grant: &Grant,
     args: &[Bytes],
 ) -> Reply {
-    if includes(args, "Keyspace") && shows_keys(node, grant) {
-        node.census.refresh(&node.backend, node.timeout, is_named(args, "Keyspace")).await;
+    if includes(args, "Keyspace")
+        && shows_keys(node, grant)
+        && let Some(census) = census(node)
+    {
+        census.refresh(&node.backend, node.timeout, is_named(args, "Keyspace")).await;
     }
     report(node, grant, args)
 }
 
 pub(super) fn report<B: NodeApi>(node: &Node<B>, grant: &Grant, args: &[Bytes]) -> Reply {
     let (meters, usage) = (&node.meters, ProcessUsage::own());
-    let count = node.census.last().filter(|_| shows_keys(node, grant));
+    let count = census(node).and_then(|it| it.last()).filter(|_| shows_keys(node, grant));
     let (channels, patterns, subscribers) = node.hub.counts();
     let (port, uptime) = (node.address.1, meters.uptime().as_secs());
     let server = format!(
-        "redis_version:{REDIS_VERSION} server_name:coterie coterie_version:{} redis_mode:standalone \
+        "redis_version:{REDIS_VERSION} server_name:coterie coterie_version:{} redis_mode:{} \
          process_id:{} tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{}",
         env!("CARGO_PKG_VERSION"),
+        node.mode(),
         std::process::id(),
         uptime / 86_400
     );
@@ -67,7 +73,7 @@ pub(super) fn report<B: NodeApi>(node: &Node<B>, grant: &Grant, args: &[Bytes]) 
         ("Replication", "role:master connected_slaves:0".to_owned()),
         ("CPU", cpu),
         ("Commandstats", command_stats(meters)),
-        ("Cluster", "cluster_enabled:0".to_owned()),
+        ("Cluster", format!("cluster_enabled:{}", u8::from(node.routes.is_some()))),
         ("Keyspace", count.map_or_else(String::new, keyspace)),
     ];
     let mut text = String::new();
@@ -91,6 +97,14 @@ pub(super) fn count_lookups(meters: &CommandMeters, plan: &Plan) {
         let value =
             reply.splitn(2, |byte| *byte == b'\n').nth(usize::from(reply.starts_with(b"*")));
         meters.lookup(!matches!(value, Some([b'_', ..] | [b'$', b'-', ..])));
+    }
+}
+
+/// `None` on the cluster-mode listener while it has no slot map.
+fn census<B>(node: &Node<B>) -> Option<Arc<Census>> {
+    match &node.routes {
+        Some(routes) => routes.shard().map(|shard| shard.census.clone()),
+        None => Some(node.census.clone()),
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! A SCAN cursor is a partition and a hash of the name. It needs no state on any node, reveals no key,
 //! and stays below 2^53, so that a client may parse it as a floating-point number.
+//!
+//! On the cluster-mode listener they cover a [`Shard`]. A cursor then gives up some bits of the hash for
+//! the shard's tag, so that it is valid only with the same slots.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,10 +15,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::node::{Cause, Failure, Node};
 use super::pipeline::{REPLY_BYTES_MAX, too_large};
+use super::routing::Shard;
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::api::register_error::register_failed;
 use crate::api::scan::pager::{Order, Page, Pager, Position, Selection};
+use crate::metrics::Reason;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State};
@@ -32,6 +37,18 @@ const SCAN_TIME: Duration = Duration::from_millis(100);
 const SCAN_TRIPS: u64 = 8;
 /// The types that SCAN accepts.
 const TYPES: [&str; 6] = ["string", "hash", "set", "list", "zset", "stream"];
+/// A shard's cursor has 20 bits of its tag, 14 of the partition and 19 of the hash.
+const DROPPED_BITS: u32 = 13;
+const POSITION_BITS: u32 = 33;
+const TAG_BITS: u32 = 20;
+
+/// The keys that a command covers.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) database: u8,
+    /// `None` for the whole cluster.
+    pub(super) shard: Option<&'a Shard>,
+}
 
 /// Lists the keys of a database that have a prefix.
 pub(super) struct Walk<'a, B> {
@@ -49,10 +66,10 @@ pub(super) struct Found {
 
 pub(super) async fn count<B: NodeApi>(
     node: &Node<B>,
-    database: u8,
+    scope: Scope<'_>,
     grant: &Grant,
 ) -> Result<Reply, Failure> {
-    let (mut walk, mut count) = (Walk::start(node, database, b"", 0).await?, 0);
+    let (mut walk, mut count) = (Walk::start(node, scope, b"", 0).await?, 0);
     while let Some(found) = walk.next().await? {
         count += found.iter().filter(|found| grant.may_read(&found.key.name())).count();
     }
@@ -61,13 +78,13 @@ pub(super) async fn count<B: NodeApi>(
 
 pub(super) async fn keys<B: NodeApi>(
     node: &Node<B>,
-    database: u8,
+    scope: Scope<'_>,
     grant: &Grant,
     pattern: &[u8],
 ) -> Result<Reply, Failure> {
     let glob = Glob::new(pattern)?;
     let (mut walk, mut keys, mut size) =
-        (Walk::start(node, database, &glob.prefix(), 0).await?, Vec::new(), 0);
+        (Walk::start(node, scope, &glob.prefix(), 0).await?, Vec::new(), 0);
     while let Some(found) = walk.next().await? {
         for name in found.iter().map(|found| found.key.name()) {
             if grant.may_read(&name) && glob.matches(&name) {
@@ -85,20 +102,25 @@ pub(super) async fn keys<B: NodeApi>(
 
 pub(super) async fn scan<B: NodeApi>(
     node: &Node<B>,
-    database: u8,
+    scope: Scope<'_>,
     grant: &Grant,
     args: &[Bytes],
 ) -> Result<Reply, Failure> {
     let cursor = str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
     let (cursor, began) = (cursor.ok_or(Error::fixed("invalid cursor"))?, Instant::now());
     let (glob, count, kind) = scan_options(&args[2..])?;
+    let (cursor, dropped) = match scope.shard {
+        Some(shard) => (untagged(cursor, shard)?, DROPPED_BITS),
+        None => (cursor, 0),
+    };
     let first = u16::try_from(cursor >> 32).unwrap_or(u16::MAX);
-    let mut walk = Walk::start(node, database, &glob.prefix(), first).await?;
+    let mut walk = Walk::start(node, scope, &glob.prefix(), first).await?;
     let time = SCAN_TIME + Duration::from_micros(SCAN_TRIPS * node.backend.distance_micros());
     // By cursor. Those from `end` on are left for the next call.
     let (mut keys, mut end) = (BTreeMap::<u64, Vec<Reply>>::new(), u64::MAX);
     while let Some(found) = walk.next().await? {
         for Found { key, kind: own, cursor: at } in found {
+            let at = at >> dropped << dropped;
             let (name, is_of_kind) =
                 (key.name(), kind.is_none_or(|it| own.map(Kind::name) == Some(it)));
             if (cursor..end).contains(&at)
@@ -118,8 +140,24 @@ pub(super) async fn scan<B: NodeApi>(
     }
     let position = Some(walk.pager.position().partition.0).filter(|it| *it < walk.partitions);
     let next = if end == u64::MAX { position.map_or(0, |it| u64::from(it) << 32) } else { end };
+    let next = scope.shard.map_or(next, |shard| tagged(next, shard));
     let keys = keys.into_values().flatten().collect();
     Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)]))
+}
+
+fn tagged(cursor: u64, shard: &Shard) -> u64 {
+    let tag = shard.tag % (1 << TAG_BITS);
+    if cursor == 0 { 0 } else { tag << POSITION_BITS | cursor >> DROPPED_BITS }
+}
+
+fn untagged(given: u64, shard: &Shard) -> Result<u64, Error> {
+    let cursor = (given % (1 << POSITION_BITS)) << DROPPED_BITS;
+    if tagged(cursor, shard) == given {
+        return Ok(cursor);
+    }
+    let why = "invalid cursor: the slot map has changed, or the cursor is another node's; refresh \
+               the map, and scan every master again";
+    Err(Error::refusal(why).because(Reason::SlotsChanged))
 }
 
 /// MATCH, COUNT and TYPE.
@@ -145,7 +183,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
     /// Starts at the partition `first`.
     pub(super) async fn start(
         node: &'a Node<B>,
-        database: u8,
+        Scope { database, shard }: Scope<'_>,
         prefix: &[u8],
         first: u16,
     ) -> Result<Self, Failure> {
@@ -169,7 +207,8 @@ impl<'a, B: NodeApi> Walk<'a, B> {
             partitions,
         };
         let pager =
-            Pager::new(node.backend.clone(), selection, Position::start_of(Partition(first)));
+            Pager::new(node.backend.clone(), selection, Position::start_of(Partition(first)))
+                .within(shard.map(|it| it.partitions.clone()));
         Ok(Self { node, pager, partitions, _place: place })
     }
 
@@ -208,8 +247,6 @@ impl<'a, B: NodeApi> Walk<'a, B> {
 }
 
 fn unavailable<B: NodeApi>(node: &Node<B>, status: &tonic::Status) -> Failure {
-    Failure::new(
-        if node.is_cut_off() { Cause::CutOff } else { Cause::Unavailable },
-        status.message(),
-    )
+    let cause = if node.is_cut_off() { Cause::CutOff } else { Cause::Unavailable };
+    node.in_mode(Failure::new(cause, status.message()))
 }

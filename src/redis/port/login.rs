@@ -43,6 +43,13 @@ impl Login {
         self.is_known
     }
 
+    /// The name of the user whose credentials are valid now.
+    pub(super) fn user(&self) -> Option<String> {
+        let authorization = self.authorization.as_ref().map(HeaderValue::as_bytes);
+        let user = self.security.as_ref()?.authenticate(self.remote.caller()?, authorization);
+        Some(user.ok()?.name().to_owned())
+    }
+
     /// AUTH. A failure leaves the earlier credentials in place.
     pub(super) fn authenticate(&mut self, user: Option<&Bytes>, token: &[u8]) -> Result<(), Error> {
         let name = user.map(|user| &user[..]).filter(|user| *user != ANY_USER);

@@ -24,11 +24,14 @@ mod order;
 mod pipeline;
 mod plan;
 mod pubsub;
+mod refusals;
 mod round;
+mod routing;
 mod scripts;
 mod sentinel;
 mod session;
 mod slot_map;
+mod topology;
 mod transaction;
 
 use std::sync::Arc;
@@ -41,6 +44,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::node::Node;
+pub(crate) use self::topology::{Announcement, Host};
 use crate::api::node::NodeApi;
 use crate::api::transport::closing::Closing;
 use crate::api::transport::connection::{Incoming, Patience};
@@ -50,9 +54,22 @@ use crate::peers::bus::Bus;
 use crate::security::Port;
 
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+/// A stopping node redirects its cluster-mode clients for this long, unless they all disconnect.
+/// Some libraries refresh their map only after MOVED.
+const REDIRECT_FOR: Duration = Duration::from_secs(2);
 
-/// The running port.
+/// The running listeners.
 pub(crate) struct Server {
+    standalone: Listener,
+    cluster: Listener,
+    /// Gives this node's slots to others.
+    withdraw: CancellationToken,
+    /// Ends what the listeners share.
+    end: CancellationToken,
+}
+
+#[derive(Default)]
+struct Listener {
     stop: CancellationToken,
     connections: TaskTracker,
 }
@@ -60,21 +77,52 @@ pub(crate) struct Server {
 impl Server {
     /// Serves on the current runtime.
     pub(crate) fn start(
-        listener: TcpListener,
-        backend: impl NodeApi,
+        [standalone, cluster]: [Option<TcpListener>; 2],
+        backend: impl Host,
         bus: Bus,
         settings: &Config,
     ) -> Self {
-        let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
+        let (withdraw, end) = (CancellationToken::new(), CancellationToken::new());
+        let server =
+            Self { standalone: Listener::default(), cluster: Listener::default(), withdraw, end };
         // Pools keep connections open without a word.
-        let mut incoming =
+        let incoming = |listener| {
             Incoming::new(listener, Budget::of(settings).files.redis, Patience::Endless)
                 .secured(backend.security(), Port::Redis)
-                .refusing_with(TOO_MANY);
-        let closing = Closing::new(&stop, backend.disconnect_signal());
-        let node = Arc::new(Node::new(backend, bus, settings));
-        pubsub::start(&node, &stop);
-        let tracker = connections.clone();
+                .refusing_with(TOO_MANY)
+        };
+        let standalone = standalone.map(incoming);
+        let cluster = cluster.map(|it| incoming(it).sharing_limit(standalone.as_ref()));
+        let refusals = backend.refusals();
+        let node = Arc::new(Node::new(backend, bus, refusals, settings));
+        pubsub::start(&node, &server.end);
+        if let Some((incoming, address)) = cluster.zip(settings.redis_cluster_address()) {
+            let routes =
+                topology::start(node.backend.clone(), address.clone(), server.withdraw.clone());
+            server.cluster.serve(incoming, Arc::new(node.in_cluster_mode(address, routes)));
+        }
+        if let Some(incoming) = standalone {
+            server.standalone.serve(incoming, node);
+        }
+        server
+    }
+
+    /// Closes the ports, and waits up to `limit` for the commands that have been read.
+    pub(crate) async fn stop(self, limit: Duration) {
+        self.withdraw.cancel();
+        let cluster = async {
+            self.cluster.is_idle_within(REDIRECT_FOR).await;
+            self.cluster.stop(limit).await;
+        };
+        tokio::join!(self.standalone.stop(limit), cluster);
+        self.end.cancel();
+    }
+}
+
+impl Listener {
+    fn serve<B: NodeApi>(&self, mut incoming: Incoming, node: Arc<Node<B>>) {
+        let closing = Closing::new(&self.stop, node.backend.disconnect_signal());
+        let tracker = self.connections.clone();
         let accept = async move {
             loop {
                 let (stream, _) = incoming.accept().await;
@@ -83,15 +131,17 @@ impl Server {
                 tokio::spawn(serve.boxed());
             }
         };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(accept).boxed());
-        Self { stop, connections }
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(accept).boxed());
     }
 
-    /// Closes the port, and waits up to `limit` for the commands that have been read.
-    pub(crate) async fn stop(self, limit: Duration) {
-        self.stop.cancel();
+    async fn is_idle_within(&self, limit: Duration) -> bool {
         self.connections.close();
-        if tokio::time::timeout(limit, self.connections.wait()).await.is_err() {
+        tokio::time::timeout(limit, self.connections.wait()).await.is_ok()
+    }
+
+    async fn stop(&self, limit: Duration) {
+        self.stop.cancel();
+        if !self.is_idle_within(limit).await {
             let connections = self.connections.len();
             tracing::warn!(connections, "aborting Redis commands that are still running");
         }

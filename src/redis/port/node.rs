@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::census::Census;
 use super::hub::Hub;
 use super::memory::Pool;
+use super::routing::Routes;
 use super::scripts::Scripts;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
@@ -17,7 +18,8 @@ use crate::api::register_error::{explain, why_upgrade};
 use crate::api::trace::{Sampling, Traced};
 use crate::config::budget::Budget;
 use crate::config::{Config, Redis};
-use crate::metrics::{CommandMeters, Limit, RequestResult, Tally};
+use crate::health::refusals::RecentRefusals;
+use crate::metrics::{CommandMeters, Limit, Reason, RequestResult, Tally};
 use crate::peers::bus::Bus;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{
@@ -34,23 +36,28 @@ const IN_FLIGHT_DIVISOR: usize = 8;
 /// Concurrent SCAN, KEYS, DBSIZE and flush commands. Further ones wait.
 const WALKS_MAX: usize = 8;
 
+/// Each listener has one, and they share their scripts, subscriptions and limits.
+#[derive(Clone)]
 pub(super) struct Node<B> {
     pub(super) backend: B,
     pub(super) settings: Redis,
-    /// The host and port that it tells Sentinel clients.
+    /// The advertised host and port of the listener.
     pub(super) address: (String, u16),
+    /// Only on the cluster-mode listener.
+    pub(super) routes: Option<Routes>,
     pub(super) limits: Limits,
     pub(super) timeout: Duration,
-    pub(super) scripts: Scripts,
+    pub(super) scripts: Arc<Scripts>,
     pub(super) bus: Bus,
-    pub(super) hub: Hub,
-    pub(super) census: Census,
+    pub(super) hub: Arc<Hub>,
+    pub(super) census: Arc<Census>,
     pub(super) clients_max: usize,
     pub(super) meters: Arc<CommandMeters>,
-    pub(super) requests: Pool,
-    pub(super) replies: Pool,
-    pub(super) walks: Semaphore,
-    in_flight: Semaphore,
+    pub(super) refusals: Arc<RecentRefusals>,
+    pub(super) requests: Arc<Pool>,
+    pub(super) replies: Arc<Pool>,
+    pub(super) walks: Arc<Semaphore>,
+    in_flight: Arc<Semaphore>,
     /// The requests that all connections together may run at a time.
     pub(super) in_flight_max: usize,
     sampling: Arc<Sampling>,
@@ -81,13 +88,21 @@ pub(super) enum Cause {
 }
 
 impl<B: NodeApi> Node<B> {
-    pub(super) fn new(backend: B, bus: Bus, settings: &Config) -> Self {
+    pub(super) fn new(
+        backend: B,
+        bus: Bus,
+        refusals: Arc<RecentRefusals>,
+        settings: &Config,
+    ) -> Self {
         let (redis, telemetry) = (settings.redis.clone(), &settings.telemetry);
         let limits =
             Limits { value_bytes: settings.limits.value_bytes, script_time: redis.script_time };
         let pool_bytes = usize::try_from(settings.memory.redis_pool()).unwrap_or(usize::MAX);
         let pool_bytes = pool_bytes.max(2 * limits.message_bytes());
-        let address = settings.redis_address().unwrap_or_default();
+        let address = settings
+            .redis_address()
+            .or_else(|| settings.redis_cluster_address())
+            .unwrap_or_default();
         let (ratio, slow) = (telemetry.sample_ratio, telemetry.slow_request);
         let node = backend.clone();
         let replicas = move || Some(usize::from(node.view()?.newest().placement.replicas));
@@ -99,21 +114,41 @@ impl<B: NodeApi> Node<B> {
             backend,
             settings: redis,
             address,
+            routes: None,
             limits,
             timeout: settings.timeouts.request,
-            scripts: Scripts::default(),
+            scripts: Arc::default(),
             bus,
-            hub: Hub::new(pool_bytes),
-            census: Census::default(),
+            hub: Arc::new(Hub::new(pool_bytes)),
+            census: Arc::default(),
             clients_max: Budget::of(settings).files.redis,
             meters,
-            requests: Pool::new(pool_bytes),
-            replies: Pool::new(pool_bytes),
-            walks: Semaphore::new(WALKS_MAX),
-            in_flight: Semaphore::new(in_flight_max),
+            refusals,
+            requests: Arc::new(Pool::new(pool_bytes)),
+            replies: Arc::new(Pool::new(pool_bytes)),
+            walks: Arc::new(Semaphore::new(WALKS_MAX)),
+            in_flight: Arc::new(Semaphore::new(in_flight_max)),
             in_flight_max,
             sampling: Arc::new(sampling),
         }
+    }
+
+    /// The same node, for the cluster-mode listener at `address`.
+    pub(super) fn in_cluster_mode(&self, address: (String, u16), routes: Routes) -> Self {
+        Self { address, routes: Some(routes), ..self.clone() }
+    }
+
+    /// As INFO and HELLO name it.
+    pub(super) fn mode(&self) -> &'static str {
+        if self.routes.is_some() { "cluster" } else { "standalone" }
+    }
+
+    /// Cluster-mode clients look for another node after CLUSTERDOWN.
+    pub(super) fn in_mode(&self, mut failure: Failure) -> Failure {
+        if self.routes.is_some() && failure.cause == Cause::CutOff {
+            failure.error.kind = ErrorKind::ClusterDown;
+        }
+        failure
     }
 
     /// Runs one request. Its span is named after `command`.
@@ -177,6 +212,10 @@ impl<B: NodeApi> Node<B> {
         self.backend.view().is_some_and(|view| view.feature_level() >= level)
     }
 
+    pub(super) fn require_level(&self, plural: &str, level: FeatureLevel) -> Result<(), Error> {
+        if self.has_level(level) { Ok(()) } else { Err(self.needs_upgrade(plural, level)) }
+    }
+
     /// The error for commands that need `level`. It names the nodes to upgrade.
     pub(super) fn needs_upgrade(&self, plural: &str, level: FeatureLevel) -> Error {
         if self.backend.view().is_none() {
@@ -184,7 +223,9 @@ impl<B: NodeApi> Node<B> {
             let (_, why) = explain("key", error, &self.backend);
             return self.failure(error, &why).error;
         }
-        Error::refusal(why_upgrade(plural, level, &self.backend)).unchanged()
+        Error::refusal(why_upgrade(plural, level, &self.backend))
+            .unchanged()
+            .because(Reason::Upgrade)
     }
 
     pub(super) fn out_of_memory(&self) -> Error {
@@ -193,6 +234,7 @@ impl<B: NodeApi> Node<B> {
             ErrorKind::Unavailable,
             "this node holds too many large requests; nothing was changed, so try again",
         )
+        .because(Reason::Memory)
     }
 
     /// Waits until so many requests may start, but no longer than the request timeout.
@@ -218,7 +260,11 @@ impl<B: NodeApi> Node<B> {
             RegisterError::NotStarted(_) if self.is_cut_off() => Cause::CutOff,
             RegisterError::NotStarted(_) => Cause::Unavailable,
         };
-        Failure::unchanged(cause, text)
+        let mut failure = Failure::unchanged(cause, text);
+        if matches!(error, RegisterError::NotStarted(Refusal::UpgradeRequired)) {
+            failure.error = failure.error.because(Reason::Upgrade);
+        }
+        self.in_mode(failure)
     }
 }
 
@@ -233,7 +279,12 @@ impl Failure {
                 ErrorKind::Unavailable
             }
         };
-        Self { error: Error::new(kind, text), cause }
+        let reason = match cause {
+            Cause::DiskFull => Some(Reason::DiskFull),
+            Cause::Overloaded => Some(Reason::Overloaded),
+            _ => None,
+        };
+        Self { error: Error::new(kind, text).because(reason), cause }
     }
 
     /// A failure that also says that nothing was changed.
@@ -255,7 +306,7 @@ impl Failure {
     pub(super) fn after_changes(&self) -> Self {
         let why = self.error.why();
         let text = format!("outcome unknown: other keys may have been changed; for one key, {why}");
-        Self { error: text.into(), cause: Cause::Unknown }
+        Self { error: Error::from(text).because(self.error.reason()), cause: Cause::Unknown }
     }
 }
 

@@ -13,6 +13,7 @@ use super::hub::{Delivery, Kind};
 use super::node::{Cause, Failure, Node};
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
+use crate::metrics::Reason;
 use crate::peers::bus::Listener;
 use crate::protocol::broadcast::frame::{Counts, Verb};
 use crate::protocol::feature::FeatureLevel;
@@ -81,7 +82,11 @@ pub(super) async fn publish<B: NodeApi>(
         let count = args.len() / 2;
         if bytes >= BATCH_BYTES || results.len() + count == total {
             match call(node, Verb::Publish, std::mem::take(&mut args)).await {
-                Ok(answers) => results.extend((0..count).map(|at| Ok(sum(&answers, at)))),
+                Ok(answers) => {
+                    // Redis Cluster counts only this node's subscribers, whose answer is the last.
+                    let own = node.routes.as_ref().map(|_| answers.len().saturating_sub(1));
+                    results.extend((0..count).map(|at| Ok(sum(&answers[own.unwrap_or(0)..], at))));
+                }
                 Err(failure) => results.extend(vec![Err(failure); count]),
             }
             bytes = 0;
@@ -127,32 +132,7 @@ pub(super) async fn share_script<B: NodeApi>(node: &Node<B>, source: Option<Byte
 
 impl<B: NodeApi> Listener for Weak<Node<B>> {
     fn serve(&self, verb: Verb, args: &[Bytes]) -> Counts {
-        let Some(node) = self.upgrade() else { return Counts::new() };
-        let (hub, mut counts) = (&node.hub, Counts::new());
-        match (verb, args.first()) {
-            (Verb::Publish, _) => {
-                for [channel, payload] in args.as_chunks::<2>().0 {
-                    let count = hub.lock().publish(channel, payload);
-                    counts.push((Bytes::new(), count));
-                }
-            }
-            (Verb::CountSubscribers, _) => {
-                counts.extend(args.iter().map(|it| (Bytes::new(), hub.lock().subscribers_of(it))));
-            }
-            (Verb::ListChannels | Verb::ListPatterns, pattern) => {
-                let kind = if verb == Verb::ListChannels { Kind::Channel } else { Kind::Pattern };
-                counts.extend(hub.lock().names(kind).map(|name| (name.clone(), 1)));
-                if let Some(Ok(glob)) = pattern.map(|it| Glob::new(it)) {
-                    counts.retain(|it| glob.matches(&it.0));
-                }
-                if counts.iter().map(|it| it.0.len()).sum::<usize>() > LIST_BYTES_MAX {
-                    counts = vec![(Bytes::new(), 0)];
-                }
-            }
-            (Verb::Script, Some(source)) => drop(node.scripts.load(source)),
-            (Verb::Script, None) => node.scripts.flush(),
-        }
-        counts
+        self.upgrade().map_or_else(Counts::new, |node| serve(&node, verb, args))
     }
 
     fn gap(&self, peer: NodeId) {
@@ -275,6 +255,35 @@ impl<B> Drop for Subscriptions<'_, B> {
     }
 }
 
+/// This node's answer to a call.
+fn serve<B>(node: &Node<B>, verb: Verb, args: &[Bytes]) -> Counts {
+    let (hub, mut counts) = (&node.hub, Counts::new());
+    match (verb, args.first()) {
+        (Verb::Publish, _) => {
+            for [channel, payload] in args.as_chunks::<2>().0 {
+                let count = hub.lock().publish(channel, payload);
+                counts.push((Bytes::new(), count));
+            }
+        }
+        (Verb::CountSubscribers, _) => {
+            counts.extend(args.iter().map(|it| (Bytes::new(), hub.lock().subscribers_of(it))));
+        }
+        (Verb::ListChannels | Verb::ListPatterns, pattern) => {
+            let kind = if verb == Verb::ListChannels { Kind::Channel } else { Kind::Pattern };
+            counts.extend(hub.lock().names(kind).map(|name| (name.clone(), 1)));
+            if let Some(Ok(glob)) = pattern.map(|it| Glob::new(it)) {
+                counts.retain(|it| glob.matches(&it.0));
+            }
+            if counts.iter().map(|it| it.0.len()).sum::<usize>() > LIST_BYTES_MAX {
+                counts = vec![(Bytes::new(), 0)];
+            }
+        }
+        (Verb::Script, Some(source)) => drop(node.scripts.load(source)),
+        (Verb::Script, None) => node.scripts.flush(),
+    }
+    counts
+}
+
 /// Sentinel's clients need no role. Their patterns, such as `*`, match only what the user may read.
 fn check_subscribe<B: NodeApi>(
     node: &Node<B>,
@@ -287,7 +296,8 @@ fn check_subscribe<B: NodeApi>(
         .iter()
         .any(|it| name.starts_with(it.as_bytes()))
     {
-        return Err(Error::refusal("keyspace notifications are not supported by Coterie"));
+        return Err(Error::refusal("keyspace notifications are not supported by Coterie")
+            .because(Reason::Unsupported));
     }
     match kind {
         Kind::Channel if is_sentinel_event(name) => return Ok(()),
@@ -327,6 +337,10 @@ async fn call<B: NodeApi>(
     verb: Verb,
     args: Vec<Bytes>,
 ) -> Result<Vec<Counts>, Failure> {
+    // Cluster-mode clients add up the counts of all masters, so each gives only its own.
+    if node.routes.is_some() && verb != Verb::Publish {
+        return Ok(vec![serve(node, verb, &args)]);
+    }
     let needed = node.backend.view().map_or(1, |view| view.members().len().div_ceil(2));
     let answers = node.bus.call(verb, args.clone()).await.unwrap_or_default();
     if answers.len() >= needed {

@@ -14,11 +14,13 @@ use super::pipeline::Pipeline;
 use super::plan::{Plan, Shape, array_header, names_several_keys};
 use super::pubsub::{self, Subscriptions};
 use super::round::{self, cluster_time};
+use super::routing::Router;
 use super::transaction::{self, Transaction, Watch, aborted, not_atomic};
-use super::{cluster, info, sentinel};
+use super::{cluster, info, refusals, sentinel};
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
+use crate::metrics::{Reason, RequestResult};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::RegisterKey;
 use crate::redis::channels::is_sentinel_channel;
@@ -28,12 +30,15 @@ use crate::redis::table::{
     Access, Command, ConnectionCommand, ExclusiveCommand, Keys, Run, TransactionCommand,
     script_keys,
 };
+use crate::redis::unsupported::unknown_command;
 
 pub(super) struct Session<'a, B> {
     node: &'a Node<B>,
     usage: Arc<Usage>,
     login: Login,
     client: Client,
+    /// Only on the cluster-mode listener.
+    router: Option<Router<'a>>,
     database: u8,
     subscriptions: Subscriptions<'a, B>,
     watch: Watch,
@@ -55,6 +60,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             login: Login::new(node.backend.security(), usage.remote()),
             usage,
             client: Client::new(),
+            router: node.routes.as_ref().map(Router::new),
             database: 0,
             subscriptions: Subscriptions::new(node),
             watch: Watch::Off,
@@ -94,7 +100,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
     /// Without `has_memory`, a transaction takes no further command.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool) {
         let mut plan = Plan::new(self.client.protocol);
-        let named = Command::named(&args[0]);
+        // No slot is ever being imported, so ASKING has as little effect as READONLY.
+        let asking = || {
+            (self.router.is_some() && is(&args[0], "asking"))
+                .then(|| Command::named(b"readonly"))?
+        };
+        let named = Command::named(&args[0]).or_else(asking);
         let run = named.map(|command| command.run);
         let is_watch = matches!(run, Some(Run::Exclusive(ExclusiveCommand::Watch)));
         let watched = if is_watch { args[1..].to_vec() } else { Vec::new() };
@@ -142,10 +153,19 @@ impl<'a, B: NodeApi> Session<'a, B> {
             }
             info::count_lookups(&node.meters, plan);
             // Clients without credentials must not use up the bounded number of names.
-            if let Some(name) = unsupported_name(plan).filter(|_| self.login.is_known()) {
-                node.meters.unsupported(name.as_bytes());
+            if result != RequestResult::Ok && self.login.is_known() {
+                refusals::report(
+                    node,
+                    plan,
+                    &self.client,
+                    &self.login,
+                    self.usage.remote().address(),
+                );
             }
         });
+        if let Some(router) = &mut self.router {
+            router.unpin();
+        }
         if self.is_idle() {
             self.replay.take_if(|rest| rest.is_empty());
         }
@@ -215,6 +235,13 @@ impl<'a, B: NodeApi> Session<'a, B> {
     ) -> Result<Option<Shape>, Error> {
         let command = Command::called(named, &args)?;
         let grant = self.check(command, &args)?;
+        // A transaction that has begun to run is not redirected halfway.
+        if let (Some(router), None) = (&mut self.router, &self.replay) {
+            let keys = command.keys_in(&args);
+            let queued =
+                keys.clone().next().and(self.transaction.as_ref()).and_then(Transaction::first_key);
+            router.check(keys.chain(queued), self.client.needs_moved())?;
+        }
         let is_info = matches!(command.run, Run::Connection(ConnectionCommand::Info));
         let run = if is_info { Run::Exclusive(ExclusiveCommand::Info) } else { command.run };
         let reply = match (run, &mut self.transaction) {
@@ -298,7 +325,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         let error = self.node.needs_upgrade(&plural, level);
         // Standalone clients probe with CLUSTER, and go on only after `ERR`.
         let is_probe = command.name == "cluster" && error.is_refusal();
-        Err(if is_probe { error.message().into() } else { error })
+        Err(if is_probe { Error::from(error.message()).because(Reason::Upgrade) } else { error })
     }
 
     fn exec(&mut self, exec: &'static Command, plan: &mut Plan) -> Result<Shape, Error> {
@@ -433,18 +460,28 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 _ => return Err(SYNTAX),
             },
             ConnectionCommand::Client => self.client.command(args)?,
-            ConnectionCommand::Cluster => cluster::command(self.node, &self.client, args)?,
+            ConnectionCommand::Cluster => {
+                cluster::command(self.node, &self.client, self.usage.remote().address(), args)?
+            }
             ConnectionCommand::Command => hello::commands(args)?,
-            ConnectionCommand::Hello => self.client.hello(command, args, &mut self.login)?,
+            ConnectionCommand::Hello => {
+                self.client.hello(command, args, &mut self.login, self.node.mode())?
+            }
             ConnectionCommand::Info => info::report(self.node, grant, args),
             ConnectionCommand::Publish => return Ok(plan.publish(args[1].clone(), args[2].clone())),
             ConnectionCommand::Role => sentinel::role(),
             ConnectionCommand::Script => self.script(command, args)?,
+            ConnectionCommand::Select if self.router.is_some() && integer(&args[1])? != 0 => {
+                return Err(Error::fixed("SELECT is not allowed in cluster mode"));
+            }
             ConnectionCommand::Select => {
                 let database =
                     u8::try_from(integer(&args[1])?).ok().filter(|it| *it < RegisterKey::DATABASES);
                 self.database = database.ok_or(Error::fixed("DB index is out of range"))?;
                 OK
+            }
+            ConnectionCommand::Sentinel if self.router.is_some() => {
+                return Err(unknown_command(&args[0]));
             }
             ConnectionCommand::Sentinel => sentinel::query(self.node, args)?,
             ConnectionCommand::Unwatch => {
@@ -480,13 +517,4 @@ impl<'a, B: NodeApi> Session<'a, B> {
     fn encoded(&self, reply: &Reply) -> Shape {
         Shape::Encoded(reply.encoded(self.client.protocol))
     }
-}
-
-/// The unsupported command on which a finished plan, or a script in it, has failed.
-fn unsupported_name(plan: &Plan) -> Option<&str> {
-    if let Shape::Failed(failure) = &plan.shape {
-        return failure.error.unsupported();
-    }
-    let mut failures = plan.tasks.iter().filter_map(|task| task.result.as_ref()?.as_ref().err());
-    failures.find_map(|failure| failure.error.unsupported())
 }

@@ -1,20 +1,25 @@
 //! Which node a cluster-mode client should use for each slot. A wrong guess costs only a hop.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::node::Node;
 use crate::api::node::NodeApi;
+use crate::protocol::placement::Version;
 use crate::protocol::register::RegisterKey;
 use crate::types::Partition;
 
 pub(super) struct SlotMap {
-    /// This node, and then the reachable nodes with a Redis port. Each address appears once.
     pub(super) servers: Vec<Server>,
     /// They cover all slots, in order.
     pub(super) ranges: Vec<Slots>,
     pub(super) epoch: u32,
+    /// The position of this node in `servers`.
+    pub(super) own: Option<usize>,
+    /// Whether all nodes give this map. It then has no replicas.
+    pub(super) is_shared: bool,
 }
 
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Server {
     pub(super) id: String,
     pub(super) host: String,
@@ -29,12 +34,39 @@ pub(super) struct Slots {
 }
 
 impl SlotMap {
-    /// Ranks each partition's replicas as the core does when it picks a proposer. With
-    /// `has_one_master`, this node gets all slots. `None` if this node is cut off.
-    pub(super) fn of<B: NodeApi>(node: &Node<B>, has_one_master: bool) -> Option<Self> {
-        let view = node.backend.view().filter(|_| !node.is_cut_off())?;
-        let (status, vitals) = (node.backend.status(), node.backend.vitals());
-        let (host, port) = node.address.clone();
+    /// The map of the cluster-mode listener. A partition's master is the first of its replicas, or
+    /// else of its fallbacks, that is among the `servers`, which have their names. `None` if none is.
+    pub(super) fn shared(
+        version: &Version,
+        servers: &[(String, Server)],
+        own: Option<usize>,
+    ) -> Option<Self> {
+        let position = |name: &str| servers.iter().position(|it| it.0 == name);
+        let members = version.placement.members.iter();
+        let positions: Vec<_> = members.map(|it| position(it.name.as_str())).collect();
+        let any = positions.iter().find_map(|it| *it)?;
+        let first = |members: &[u16]| members.iter().find_map(|it| positions[usize::from(*it)]);
+        let master =
+            |it| first(version.homes(it)).or_else(|| first(&version.fallbacks(it))).unwrap_or(any);
+        Some(Self {
+            servers: servers.iter().map(|it| it.1.clone()).collect(),
+            ranges: ranges(version.placement.partitions, master),
+            epoch: version.tag().number,
+            own,
+            is_shared: true,
+        })
+    }
+
+    /// The map of the standalone listener at `address`. It has this node, and then the reachable nodes
+    /// with such a listener, each address once. It ranks each partition's replicas as the core does when
+    /// it picks a proposer. With `has_one_master`, this node gets all slots.
+    pub(super) fn local(
+        backend: &impl NodeApi,
+        (host, port): (String, u16),
+        has_one_master: bool,
+    ) -> Option<Self> {
+        let view = backend.view()?;
+        let (status, vitals) = (backend.status(), backend.vitals());
         let mut servers = vec![Server { id: padded(&status.node_id), host, port }];
         let mut candidates = BTreeMap::new();
         for member in
@@ -62,15 +94,33 @@ impl SlotMap {
         };
         let ranges =
             if has_one_master { ranges(1, |_| 0) } else { ranges(view.partitions(), proposer) };
-        Some(Self { servers, ranges, epoch: status.placement_number })
+        Some(Self {
+            servers,
+            ranges,
+            epoch: status.placement_number,
+            own: Some(0),
+            is_shared: false,
+        })
     }
 
     pub(super) fn ranges_of(&self, server: usize) -> impl Iterator<Item = &Slots> {
         self.ranges.iter().filter(move |it| it.master == server)
     }
 
-    /// The server itself if it has slots. Any other is shown as a replica of slot 0's master.
+    pub(super) fn owner(&self, slot: u32) -> usize {
+        self.ranges[self.ranges.partition_point(|it| it.last < slot)].master
+    }
+
+    /// Whether the server is the master of each partition.
+    pub(super) fn partitions_of(&self, server: Option<usize>, partitions: u16) -> Arc<[bool]> {
+        (0..partitions).map(|it| Some(self.owner(first_slot(it, partitions))) == server).collect()
+    }
+
+    /// In a local map, a server without slots is shown as a replica of slot 0's master.
     pub(super) fn master_of(&self, server: usize) -> usize {
+        if self.is_shared {
+            return server;
+        }
         self.ranges_of(server).next().unwrap_or(&self.ranges[0]).master
     }
 
@@ -84,9 +134,12 @@ pub(super) fn padded(id: &str) -> String {
     format!("{id:0<40}")
 }
 
+fn first_slot(partition: u16, partitions: u16) -> u32 {
+    (u32::from(partition) * RegisterKey::SLOTS).div_ceil(u32::from(partitions))
+}
+
 fn ranges(partitions: u16, master_of: impl Fn(Partition) -> usize) -> Vec<Slots> {
-    let start =
-        |index: u16| (u32::from(index) * RegisterKey::SLOTS).div_ceil(u32::from(partitions));
+    let start = |index| first_slot(index, partitions);
     let mut ranges = Vec::<Slots>::new();
     for index in 0..partitions {
         let (last, master) = (start(index + 1) - 1, master_of(Partition(index)));

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::metrics::Reason;
 use crate::protocol::register::RegisterKey;
 use crate::redis::parser;
 use crate::redis::reply::{Error, ErrorKind};
@@ -63,7 +64,7 @@ impl Transaction {
     pub(super) fn doom(&mut self, error: &Error) {
         let abort = match self.abort.take() {
             Some(first) => first,
-            None if error.is_refusal() => aborted(error),
+            None if error.is_refusal() => aborted(error).because(None),
             None => {
                 Error::of(ErrorKind::ExecAbort, "Transaction discarded because of previous errors.")
             }
@@ -79,7 +80,7 @@ impl Transaction {
         } else if command.is_subscription()
             || matches!(command.run, Run::Connection(Auth | Hello | Select))
         {
-            return Err(Error::refusal(not_allowed()));
+            return Err(Error::refusal(not_allowed()).because(Reason::Unsupported));
         } else if self.abort.is_some() {
             return Ok(());
         }
@@ -101,6 +102,10 @@ impl Transaction {
         self.commands.iter().any(|(command, _)| matches!(command.run, Run::Exclusive(_)))
     }
 
+    pub(super) fn first_key(&self) -> Option<&Bytes> {
+        self.key.as_ref()
+    }
+
     pub(super) fn only_key(&self, database: u8) -> Option<RegisterKey> {
         let key = self.key.as_ref().filter(|_| !self.is_split)?;
         RegisterKey::in_database(database, key)
@@ -119,7 +124,8 @@ impl Transaction {
             if self.is_split || !self.key.as_ref().is_none_or(is_watched) {
                 return Err(Error::refusal(
                     "after WATCH, a transaction can use only the watched key",
-                ));
+                )
+                .because(Reason::SeveralKeys));
             }
         } else if self.is_split && !allows_non_atomic {
             return Err(not_atomic("a transaction"));
@@ -153,6 +159,7 @@ pub(super) fn aborted(cause: &Error) -> Error {
     let hides_code = cause.kind == ErrorKind::Generic || cause.is_refusal();
     let why = if hides_code { cause.message() } else { cause.text() };
     Error::new(ErrorKind::ExecAbort, format!("Transaction discarded because of: {why}"))
+        .because(cause.reason())
 }
 
 pub(super) fn not_atomic(what: &str) -> Error {
@@ -160,4 +167,5 @@ pub(super) fn not_atomic(what: &str) -> Error {
         "{what} over several keys cannot be atomic in Coterie; use one key or a plain pipeline, or \
          set redis.allow_non_atomic = true on the server to run it key by key"
     ))
+    .because(Reason::NonAtomic)
 }

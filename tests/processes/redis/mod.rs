@@ -1,6 +1,7 @@
 //! The Redis port, as its clients see it.
 
 mod client;
+mod cluster_listener;
 mod cluster_mode;
 mod faults;
 mod pipelines;

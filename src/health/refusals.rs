@@ -1,0 +1,74 @@
+//! The recent refusals of the Redis port, which `status` shows. They are no fault of the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::sync::lock;
+
+const RECENT: Duration = Duration::from_secs(3600);
+/// The list travels in response metadata, which has room for a few kilobytes.
+const LISTED_MAX: usize = 8;
+
+/// The refusals of one command for one reason. The other fields describe the latest.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Refusal {
+    pub(crate) reason: String,
+    pub(crate) command: String,
+    /// Since each node that has a recent one started.
+    pub(crate) count: u64,
+    pub(crate) age_ms: u64,
+    pub(crate) message: String,
+    pub(crate) setting: Option<String>,
+    /// The client's address.
+    pub(crate) client: String,
+    pub(crate) name: String,
+    pub(crate) library: String,
+    pub(crate) user: String,
+    /// Whether libraries provoke it routinely. It then displaces no other from a list.
+    pub(crate) is_probe: bool,
+}
+
+/// One node's refusals by reason and command. Both have a bounded number of values.
+#[derive(Default)]
+pub(crate) struct RecentRefusals(Mutex<BTreeMap<(String, String), (Instant, Refusal)>>);
+
+impl RecentRefusals {
+    /// Returns whether it is the first with its reason and command.
+    pub(crate) fn add(&self, refusal: Refusal) -> bool {
+        let (key, mut all) = ((refusal.reason.clone(), refusal.command.clone()), lock(&self.0));
+        let count = all.get(&key).map_or(0, |it| it.1.count) + 1;
+        all.insert(key, (Instant::now(), Refusal { count, ..refusal })).is_none()
+    }
+
+    pub(crate) fn list(&self) -> Vec<Refusal> {
+        let all = lock(&self.0);
+        merge(all.values().filter(|it| it.0.elapsed() < RECENT).map(|(at, refusal)| Refusal {
+            age_ms: u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX),
+            ..refusal.clone()
+        }))
+    }
+}
+
+/// Adds up those with the same reason and command. The latest come first, but each reason has an
+/// entry before any has a second.
+pub(crate) fn merge(all: impl Iterator<Item = Refusal>) -> Vec<Refusal> {
+    let mut all: Vec<Refusal> = all.collect();
+    all.sort_by_key(|it| it.age_ms);
+    let mut merged = Vec::<(usize, Refusal)>::new();
+    for refusal in all {
+        let of_reason =
+            merged.iter_mut().map(|it| &mut it.1).filter(|it| it.reason == refusal.reason);
+        let mut of_reason: Vec<_> = of_reason.collect();
+        let rank = of_reason.len();
+        match of_reason.iter_mut().find(|it| it.command == refusal.command) {
+            Some(latest) => latest.count = latest.count.saturating_add(refusal.count),
+            None => merged.push((rank, refusal)),
+        }
+    }
+    merged.sort_by_key(|(rank, it)| (it.is_probe, *rank));
+    merged.into_iter().take(LISTED_MAX).map(|it| it.1).collect()
+}

@@ -1,0 +1,32 @@
+//! Gives the Redis port what it exchanges with other nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::collector::LocalNode as _;
+use super::reports::Reports;
+use crate::api::backend::MemberStatus;
+use crate::gossip::ControlCore;
+use crate::health::refusals::RecentRefusals;
+use crate::node::handle::NodeHandle;
+use crate::node::host::hosted::HostedWorker;
+use crate::redis::{Announcement, Host};
+use crate::types::NodeId;
+
+impl<W: HostedWorker, K: ControlCore + Reports> Host for NodeHandle<W, K> {
+    fn members(&self) -> Vec<MemberStatus> {
+        NodeHandle::members(self)
+    }
+
+    fn announce(&self, announcement: Option<Announcement>) {
+        self.collector().calls.announce(self.outlet(), announcement);
+    }
+
+    fn announcements(&self) -> BTreeMap<NodeId, Announcement> {
+        self.collector().calls.announcements()
+    }
+
+    fn refusals(&self) -> Arc<RecentRefusals> {
+        self.collector().refusals.clone()
+    }
+}

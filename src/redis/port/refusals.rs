@@ -1,0 +1,87 @@
+//! Shows refusals to the operator, because an application may ignore them.
+
+use std::net::SocketAddr;
+
+use super::hello::Client;
+use super::login::Login;
+use super::node::Node;
+use super::plan::{Plan, Shape};
+use crate::health::refusals::Refusal;
+use crate::metrics::Reason;
+use crate::redis::reply::Error;
+
+/// Users name this target in `log.level`.
+const LOG_TARGET: &str = "coterie::metrics::commands";
+/// Bounds what a client can put into the log, and the size of `status` metadata.
+const NAME_BYTES_MAX: usize = 48;
+const MESSAGE_BYTES_MAX: usize = 192;
+
+/// Counts, logs and remembers the first refusal of a finished plan, if it has one.
+pub(super) fn report<B>(
+    node: &Node<B>,
+    plan: &Plan,
+    client: &Client,
+    login: &Login,
+    from: SocketAddr,
+) {
+    let of_tasks = plan.tasks.iter().filter_map(|task| task.result.as_ref()?.as_ref().err());
+    let mut of_tasks = of_tasks.map(|failure| &failure.error);
+    let found = of_tasks.find_map(with_reason).or_else(|| first_in(&plan.shape));
+    let Some((error, reason)) = found else { return };
+    // The text of an unknown command may be data, so only its metric label is shown.
+    let (command, message) = match error.unsupported() {
+        Some(name) => {
+            (node.meters.unsupported(name.as_bytes()), "Coterie does not support this command")
+        }
+        None => (plan.counted.map_or("", |it| it.0.name).to_owned(), error.why()),
+    };
+    let [name, library] = client.names().map(|it| printable(it, NAME_BYTES_MAX));
+    let refusal = Refusal {
+        reason: reason.label().to_owned(),
+        command,
+        message: printable(message.as_bytes(), MESSAGE_BYTES_MAX),
+        setting: reason.setting().map(str::to_owned),
+        client: from.to_string(),
+        name,
+        library,
+        user: printable(login.user().unwrap_or_default().as_bytes(), NAME_BYTES_MAX),
+        is_probe: reason == Reason::UnknownCommand,
+        ..Refusal::default()
+    };
+    let is_new = node.refusals.add(refusal.clone());
+    if let Some(suppressed) = node.meters.refused(reason).or(is_new.then_some(0)) {
+        let Refusal { reason, command, message, setting, client, name, library, user, .. } =
+            refusal;
+        let [name, library, user] =
+            [name, library, user].map(|it| Some(it).filter(|it| !it.is_empty()));
+        tracing::warn!(
+            target: LOG_TARGET,
+            reason,
+            command,
+            client,
+            client_name = name,
+            library,
+            user,
+            setting,
+            suppressed,
+            "refused a Redis command: {message}"
+        );
+    }
+}
+
+fn first_in(shape: &Shape) -> Option<(&Error, Reason)> {
+    match shape {
+        Shape::Failed(failure) => with_reason(&failure.error),
+        Shape::Transaction(shapes) => shapes.iter().find_map(first_in),
+        _ => None,
+    }
+}
+
+fn with_reason(error: &Error) -> Option<(&Error, Reason)> {
+    Some((error, error.reason()?))
+}
+
+fn printable(text: &[u8], bytes_max: usize) -> String {
+    let shown = |byte: &u8| if matches!(byte, b' '..=b'~') { char::from(*byte) } else { '?' };
+    text.iter().take(bytes_max).map(shown).collect()
+}

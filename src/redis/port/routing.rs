@@ -1,0 +1,131 @@
+//! Which commands the cluster-mode listener serves, and which it redirects.
+//!
+//! Any node can serve any key, so MOVED only saves a hop and makes the client refresh its map. It names
+//! only a reachable master that has announced the same map, so redirects cannot loop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::census::Census;
+use super::slot_map::{Server, SlotMap};
+use crate::metrics::Reason;
+use crate::protocol::register::RegisterKey;
+use crate::redis::reply::{Error, ErrorKind};
+
+pub(super) const DOWN: Error =
+    Error::of(ErrorKind::ClusterDown, "this node is not serving, or reaches no majority");
+const CROSS_SLOT: Error =
+    Error::of(ErrorKind::CrossSlot, "Keys in request don't hash to the same slot");
+const DISPUTED: Error = Error::of(
+    ErrorKind::ClusterDown,
+    "the nodes do not agree on the slot map; if this lasts, check that all reach each other, and \
+     that each has its own advertise.redis_cluster",
+);
+const CHANGED: Error =
+    Error::of(ErrorKind::ClusterDown, "the slot map has changed during the command");
+
+/// The slot map, and what the other nodes say about it.
+pub(super) struct Routing {
+    pub(super) map: Arc<SlotMap>,
+    pub(super) shard: Arc<Shard>,
+    /// Whether clients may be redirected to each server of the map.
+    pub(super) targets: Vec<bool>,
+    /// Whether a reachable server has another map, or two have the same address.
+    pub(super) is_disputed: bool,
+    /// Whether this node is being decommissioned, or has been.
+    pub(super) is_leaving: bool,
+    /// How often a server has dropped out of the map.
+    pub(super) departures: u64,
+}
+
+/// This node's slots in one map.
+pub(super) struct Shard {
+    pub(super) partitions: Arc<[bool]>,
+    /// Identifies the map and this node.
+    pub(super) tag: u64,
+    pub(super) census: Arc<Census>,
+}
+
+/// The current routing. There is none until some member serves in cluster mode.
+#[derive(Clone)]
+pub(super) struct Routes(pub(super) watch::Receiver<Option<Arc<Routing>>>);
+
+/// Routes the commands of one connection.
+pub(super) struct Router<'a> {
+    routes: &'a Routes,
+    /// Kept until its MOVED has been sent. Otherwise a later command of the same pipeline could be
+    /// served here, and overtake the redirected one.
+    pinned: Option<Arc<Routing>>,
+    /// The departures before the connection was opened, or before its last MOVED was sent.
+    departures: u64,
+}
+
+impl Routes {
+    pub(super) fn current(&self) -> Option<Arc<Routing>> {
+        self.0.borrow().clone()
+    }
+
+    pub(super) fn shard(&self) -> Option<Arc<Shard>> {
+        self.current().map(|it| it.shard.clone())
+    }
+
+    /// Waits until the nodes agree. Until then, their shards can overlap or leave slots out.
+    pub(super) async fn agreed_shard(&self, limit: Duration) -> Result<Arc<Shard>, Error> {
+        let mut changes = self.0.clone();
+        let agreed = changes.wait_for(|it| it.as_ref().is_some_and(|it| !it.is_disputed));
+        let _ = tokio::time::timeout(limit, agreed).await;
+        let routing = self.current().ok_or(DOWN)?;
+        if routing.is_disputed {
+            return Err(DISPUTED.because(Reason::SlotsChanged));
+        }
+        Ok(routing.shard.clone())
+    }
+
+    pub(super) fn check_unchanged(&self, shard: &Shard) -> Result<(), Error> {
+        let is_same = self.shard().is_some_and(|it| it.tag == shard.tag);
+        if is_same { Ok(()) } else { Err(CHANGED.because(Reason::SlotsChanged)) }
+    }
+}
+
+impl<'a> Router<'a> {
+    pub(super) fn new(routes: &'a Routes) -> Self {
+        Self { routes, pinned: None, departures: routes.current().map_or(0, |it| it.departures) }
+    }
+
+    /// Fails unless this node should serve a command on these keys.
+    ///
+    /// A client that `needs_moved` would call a dead master forever. After a departure, it is
+    /// redirected once even if this node is the master.
+    pub(super) fn check<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k Bytes>,
+        needs_moved: bool,
+    ) -> Result<(), Error> {
+        let mut slots = keys.map(|key| RegisterKey::slot(key));
+        let Some(slot) = slots.next() else { return Ok(()) };
+        if slots.any(|other| other != slot) {
+            return Err(CROSS_SLOT);
+        }
+        let Some(routing) = self.pinned.clone().or_else(|| self.routes.current()) else {
+            return Ok(());
+        };
+        let master = routing.map.owner(slot);
+        let is_stale = needs_moved && routing.departures > self.departures && !routing.is_disputed;
+        if !(routing.targets[master] || is_stale && routing.map.own == Some(master)) {
+            return Ok(());
+        }
+        let Server { host, port, .. } = &routing.map.servers[master];
+        let moved = Error::new(ErrorKind::Moved, format!("{slot} {host}:{port}"));
+        self.pinned = Some(routing);
+        Err(moved)
+    }
+
+    pub(super) fn unpin(&mut self) {
+        if let Some(routing) = self.pinned.take() {
+            self.departures = routing.departures;
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The listener for clients in cluster mode.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use super::client::Redis;
+use super::{LONG, connect, open_port, scan_all};
+use crate::cluster::{Cluster, until_logged};
+use crate::common::wait_until;
+use crate::process::{Signal, coterie};
+use crate::turn;
+
+fn address(cluster: &Cluster, node: usize) -> SocketAddr {
+    SocketAddr::new(cluster.place(node).client.ip(), cluster.place(node).client.port() + 4)
+}
+
+/// Only the first node also has the standalone listener.
+async fn start(nodes: u16) -> (Cluster, Vec<Redis>) {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
+    cluster.tell_all("partitions = 256\n[redis]\nallow_non_atomic = true\n");
+    for node in 0..cluster.size() {
+        cluster.place_mut(node).environment.push(("COTERIE__LISTEN__REDIS_CLUSTER", "auto".into()));
+    }
+    open_port(cluster.place_mut(0));
+    let (cluster, mut masters) = (cluster.run().await, Vec::new());
+    for node in 0..cluster.size() {
+        masters.push(Redis::connect(address(&cluster, node)).await);
+    }
+    until_agreed(&mut masters).await;
+    (cluster, masters)
+}
+
+/// Waits until exactly these nodes have slots, and all give the same map.
+async fn until_agreed(masters: &mut [Redis]) {
+    let size = format!("cluster_size:{}\r", masters.len());
+    let agree = async || {
+        let mut maps = BTreeSet::new();
+        for master in &mut *masters {
+            let mut map = String::new();
+            for query in ["INFO", "SLOTS", "SHARDS", "NODES"] {
+                map += &master.call(&format!("CLUSTER {query}")).await.replace("myself,", "");
+            }
+            // A count waits for the announcements of all other masters.
+            maps.insert((map, master.call("DBSIZE").await.starts_with('-')));
+        }
+        maps.len() == 1 && maps.iter().all(|(map, failed)| map.contains(&size) && !failed)
+    };
+    wait_until(LONG, "the maps differ", agree).await;
+}
+
+/// Sends the command to every master. All but one must redirect it, and to the same address.
+async fn owner(masters: &mut [Redis], command: &str) -> usize {
+    let mut replies = Vec::new();
+    for master in masters {
+        replies.push(master.call(command).await);
+    }
+    let served = replies.iter().position(|it| !it.starts_with('-')).expect("nobody serves it");
+    replies.remove(served);
+    assert!(replies.iter().all(|it| it.starts_with("-MOVED") && *it == replies[0]), "{replies:?}");
+    served
+}
+
+/// Stores 60 keys, and checks that each master lists and counts exactly those that it serves.
+async fn assert_partitioned(masters: &mut [Redis]) {
+    let mut owned = vec![Vec::new(); masters.len()];
+    for key in 10..70 {
+        owned[owner(masters, &format!("SET k{key} v")).await].push(format!("k{key}"));
+    }
+    for (master, keys) in masters.iter_mut().zip(owned) {
+        let mut scanned = scan_all(std::slice::from_mut(master), "MATCH k* COUNT 1").await;
+        scanned.sort();
+        assert_eq!(scanned, keys);
+        assert_eq!(master.call("KEYS *").await.matches('k').count(), keys.len());
+        assert_eq!(master.call("DBSIZE").await, keys.len().to_string());
+        let field = format!("db0:keys={},", keys.len());
+        let is_counted = async || master.call("INFO keyspace").await.contains(&field);
+        wait_until(LONG, "INFO counts other keys", is_counted).await;
+    }
+}
+
+#[tokio::test]
+async fn each_master_serves_and_counts_its_own_slots() {
+    let (cluster, mut masters) = start(3).await;
+    assert_partitioned(&mut masters).await;
+    let own = owner(&mut masters, "GET foo").await;
+    let moved = format!("-MOVED 12182 {}", address(&cluster, own));
+    let other = &mut masters[(own + 1) % 3];
+    other.play(&format!("MULTI => OK\nSET foo 1 => {moved}\nEXEC => -EXECABORT")).await;
+    assert!(other.call("HELLO 2").await.contains("mode cluster"));
+    assert!(other.call("INFO cluster").await.contains("cluster_enabled:1"));
+    // Only phpredis is shown replicas, one for each master.
+    let mentions = |map: String| map.matches("[127.").count();
+    let plain = mentions(other.call("cluster slots").await);
+    assert_eq!(mentions(other.call("CLUSTER SLOTS").await), plain + 3);
+    let steps = "EXISTS foo => 0
+        ASKING => OK
+        SELECT 0 => OK
+        SELECT 1 => -ERR SELECT is not allowed in cluster mode
+        MGET foo {foo}2 => [nil nil]
+        DEL foo bar => -CROSSSLOT
+        MULTI => OK
+        SET foo 1 => QUEUED
+        SET bar 1 => -CROSSSLOT
+        EXEC => -EXECABORT
+        SUBSCRIBE news => [subscribe news 1]";
+    masters[own].play(steps).await;
+    let mut subscriber = masters.remove(own);
+    masters[0].play("PUBSUB NUMSUB news => [news 0]\nPUBLISH news m => 0").await;
+    assert_eq!(subscriber.reply().await, "[message news m]");
+    Redis::connect(address(&cluster, own)).await.play("PUBSUB NUMSUB news => [news 1]").await;
+
+    let flushed: usize = masters[0].call("DBSIZE").await.parse().unwrap();
+    masters[0].play("FLUSHALL => OK\nDBSIZE => 0").await;
+    let mut standalone = connect(&cluster, 0).await;
+    standalone.play(&format!("DBSIZE => {}\nASKING => -ERR unknown command", 60 - flushed)).await;
+    standalone.call("CLUSTER SLOTS").await;
+    until_logged(cluster.place(0), &["use listen.redis_cluster"]).await;
+}
+
+#[tokio::test]
+async fn the_slots_of_a_dead_master_move_and_a_scan_notices() {
+    let (mut cluster, mut masters) = start(3).await;
+    assert_partitioned(&mut masters).await;
+    let page = masters[0].call("SCAN 0 COUNT 1").await;
+    let resume =
+        format!("SCAN {} => -REFUSED invalid cursor", page[1..].split(' ').next().unwrap());
+    masters[1].play(&resume).await;
+    let mut node_redis = Redis::connect(address(&cluster, 0)).await;
+    node_redis.play("CLIENT SETINFO LIB-NAME node-redis => OK").await;
+    let get = format!("GET {}", &masters[0].call("KEYS *").await[1..4]);
+    cluster.kill(2);
+    until_agreed(&mut masters[..2]).await;
+    // It must be made to refresh its map, although this slot has not moved.
+    node_redis.play(&format!("{get} => -MOVED")).await;
+    node_redis.play(&format!("{get} => v")).await;
+    masters[0].play(&resume).await;
+    assert_partitioned(&mut masters[..2]).await;
+    cluster.start_nodes([2]).await;
+    masters[2] = Redis::connect(address(&cluster, 2)).await;
+    until_agreed(&mut masters).await;
+}
+
+#[tokio::test]
+async fn a_node_redirects_its_clients_before_it_leaves_or_stops() {
+    let (mut cluster, mut masters) = start(4).await;
+    for is_decommission in [true, false] {
+        let (node, mut key) = (masters.len() - 1, 0);
+        while owner(&mut masters, &format!("GET {key}")).await != node {
+            key += 1;
+        }
+        if is_decommission {
+            coterie(&["decommission", "node-3", "--addr", &cluster.address(0)]).await.exits(0);
+        } else {
+            cluster.signal(node, Signal::TERM);
+        }
+        let mut leaving = masters.remove(node);
+        let is_moved = async || leaving.call(&format!("GET {key}")).await.starts_with("-MOVED");
+        wait_until(LONG, "it has not redirected", is_moved).await;
+        let map = leaving.call("CLUSTER SLOTS").await;
+        assert!(
+            map.starts_with("[[0 ")
+                && !map.contains(&format!(" {} ", address(&cluster, node).port())),
+            "{map}"
+        );
+        if is_decommission {
+            // It keeps redirecting after it has lost its peers.
+            until_logged(cluster.place(node), &["has left the cluster"]).await;
+            wait_until(LONG, "it has stopped redirecting", async || {
+                leaving.call(&format!("GET {key}")).await.starts_with("-MOVED")
+            })
+            .await;
+        }
+        until_agreed(&mut masters).await;
+    }
+}
