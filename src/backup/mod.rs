@@ -4,7 +4,7 @@
 //!   cluster ── hints, online ──▶ writer ──▶ DIR ──▶ reader ── compare, restore ──▶ cluster
 //! ```
 //!
-//! Backup and restore use only the client API. `docs/backup.md` specifies the format.
+//! Backup and restore use only the client API. `docs/internals/backup-format.md` specifies the format.
 
 pub(crate) mod block;
 pub(crate) mod catalog;

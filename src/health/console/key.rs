@@ -4,8 +4,8 @@ use serde::Serialize;
 
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Held, HeldRecord, Writes};
-use crate::health::explain::item_label::item_label;
 use crate::health::explain::judge::Findings;
+use crate::item::item_label;
 use crate::types::Dot;
 
 #[derive(Serialize)]

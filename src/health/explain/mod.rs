@@ -8,7 +8,6 @@ pub(crate) mod register;
 use self::held::Inspected;
 use self::judge::Findings;
 use super::Answer;
-pub(crate) use crate::item as item_label;
 use crate::proto::{ClusterView, LocateResponse, NodeReport};
 
 /// What the members store for a key, from a view that was collected with that key.
