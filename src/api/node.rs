@@ -76,6 +76,15 @@ pub(crate) trait DataPath: ClusterState {
         requests: Vec<(register::Request, Trace)>,
         timeout: Duration,
     ) -> impl Future<Output = Vec<RegisterResult>> + Send;
+    /// Returns the answers in order. By default, nothing is granted.
+    fn reserve(
+        &self,
+        claims: &[register::Claim],
+    ) -> impl Future<Output = Vec<register::Reservation>> + Send {
+        std::future::ready(vec![register::Reservation::NoProposer; claims.len()])
+    }
+    /// Gives up places that no request will fill.
+    fn release(&self, _places: Vec<register::Place>) {}
     /// Returns the program's output, or `None` if it was not started in time.
     fn run_keyless(
         &self,

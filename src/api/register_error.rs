@@ -51,6 +51,10 @@ pub(crate) fn explain(
                 ),
             )
         }
+        RegisterError::NotStarted(Refusal::PlaceLost) => refused(
+            Reason::QuorumNotReached,
+            &format!("a node failed or stalled, and the {noun} lost its turn in the pipeline"),
+        ),
         RegisterError::NotStarted(Refusal::UncertainClock) => refused(
             Reason::QuorumNotReached,
             "TTLs are unavailable until the nodes' clocks agree (see `coterie status`)",

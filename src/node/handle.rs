@@ -368,6 +368,18 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
         self.requests(timeout).registers(requests).await
     }
 
+    async fn reserve(&self, claims: &[register::Claim]) -> Vec<register::Reservation> {
+        // A request that waits for room would keep its place empty.
+        if !self.0.window.has_room() {
+            return vec![register::Reservation::Busy; claims.len()];
+        }
+        self.0.node.host.reserve(claims).await
+    }
+
+    fn release(&self, places: Vec<register::Place>) {
+        self.0.node.host.release(places);
+    }
+
     async fn run_keyless(
         &self,
         program: register::Program,

@@ -164,6 +164,10 @@ seeded_defects! {
     LossNoticeIgnored,
     /// A node that is known to be slow is used like any other.
     SlowNodeKeepsWork,
+    /// A request without a place passes the empty places of its key.
+    PlaceIgnored,
+    /// A place's request may see a write that a deposed proposer began after the grant.
+    LateWriteKeepsPlaces,
     /// `min_zones` counts a hint for its holder's zone, wherever it will be delivered.
     HintStaysInZone,
     /// A register write ignores `min_zones` once a majority has accepted it.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::program::{self, Block, INTERPRETER, Limits};
 use super::reply::Protocol;
 use super::table::{Command, Run};
-use crate::protocol::register::{Effort, Kind, State, Step, Time};
+use crate::protocol::register::{Effort, Kind, Output, State, Step, Time};
 use crate::types::Wall;
 
 const LIMITS: Limits = Limits { value_bytes: 1 << 10, script_time: Duration::from_secs(1) };
@@ -74,7 +74,8 @@ fn run(state: &mut State, args: Vec<Bytes>) -> Option<Bytes> {
     let (protocol, channels) = (Protocol::Resp2, Some(Vec::new()));
     let block = Block::Commands { protocol, watched: None, commands: vec![args], channels };
     let code = program::encode(LIMITS, [&block]);
-    let (step, output) = INTERPRETER.0(&code, state, TIME, Effort::Full).unwrap();
+    let Output { step, bytes: output, .. } =
+        INTERPRETER.0(&code, state, TIME, Effort::Full).unwrap();
     let replies = program::decode_output(output).unwrap().remove(0);
     let reply = replies.ok().map(|it| it.unwrap().remove(0));
     if let Step::Store(value) | Step::StoreUntil(value) = step {

@@ -5,6 +5,7 @@
 //!   block    0 ‖ protocol ‖ watched version + 1, or 0 ‖ count ‖ (count ‖ argument...)...
 //!            1 (watch)   2 (dump)   3 ‖ dumped value (restore)
 //!            4 ‖ count ‖ channel prefix... ‖ the fields of 0
+//!            5 ‖ count ‖ message... ‖ a block whose messages keep the order of commits (level 5)
 //!   output   for each block that ran: 0 (watched key has changed)   1 ‖ error   count + 2 ‖ reply...
 //!   message  index of the command ‖ channel ‖ payload; these follow the replies, and count as such
 //! ```
@@ -23,7 +24,7 @@ use super::reply::{Error, ErrorKind, Protocol, Reply};
 use super::script::{self, Allowance, Message};
 use super::table::{Command, Run};
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
-use crate::protocol::register::{Effort, Interpreter, State, Step, Time, Value};
+use crate::protocol::register::{Effort, Extras, Interpreter, Output, State, Step, Time, Value};
 use crate::types::Wall;
 
 /// No further block starts once a program has replied or copied this much.
@@ -32,10 +33,12 @@ const WORK_BYTES: usize = 1 << 20;
 const SLACK_BYTES: usize = 8 << 20;
 /// The scripts of one transaction may together run this many times as long as one may.
 const SCRIPTS_PER_BLOCK: u32 = 5;
+const ORDERED: u8 = 5;
 
 pub(crate) const INTERPRETER: Interpreter = Interpreter(|code, state, time, effort| {
     // The port reports an empty output as an error.
-    interpret(code.clone(), state, time, effort).unwrap_or(Some((Step::Keep, Bytes::new())))
+    interpret(code.clone(), state, time, effort)
+        .unwrap_or(Some(Output::new(Step::Keep, Bytes::new())))
 });
 
 /// The settings of the client's node that apply on the proposer.
@@ -66,6 +69,10 @@ pub(super) enum Block {
 /// The encoded replies of a block. `None` if its watched key has changed.
 pub(super) type Replies = Option<Vec<Bytes>>;
 
+/// The PUBLISH commands of a transaction: how many commands of its block precede each, its channel and
+/// its payload.
+pub(super) type Publishes = Vec<(usize, Bytes, Bytes)>;
+
 struct Machine {
     entry: Entry,
     limits: Limits,
@@ -76,6 +83,12 @@ struct Machine {
     work: usize,
 }
 
+impl Block {
+    fn commands(&self) -> usize {
+        if let Self::Commands { commands, .. } = self { commands.len() } else { 1 }
+    }
+}
+
 impl Limits {
     /// The most that a request, or the replies to one command or transaction, may hold.
     pub(super) fn message_bytes(self) -> usize {
@@ -84,10 +97,25 @@ impl Limits {
 }
 
 pub(super) fn encode<'a>(limits: Limits, blocks: impl IntoIterator<Item = &'a Block>) -> Bytes {
+    encode_ordered(limits, blocks.into_iter().map(|block| (block, None)))
+}
+
+/// The core keeps the messages of a block in the order of commits if it comes with [`Publishes`].
+pub(super) fn encode_ordered<'a>(
+    limits: Limits,
+    blocks: impl Iterator<Item = (&'a Block, Option<Publishes>)>,
+) -> Bytes {
     let mut code = Vec::new();
     code.varint(limits.value_bytes as u64);
     code.varint(u64::try_from(limits.script_time.as_micros()).unwrap_or(u64::MAX));
-    for block in blocks {
+    for (block, publishes) in blocks {
+        if let Some(publishes) = publishes {
+            code.put_u8(ORDERED);
+            let encoded = publishes
+                .into_iter()
+                .map(|(at, channel, payload)| encode_message(at, (channel, payload)));
+            encode_list(&encoded.collect::<Vec<_>>(), &mut code);
+        }
         match block {
             Block::Commands { protocol, watched, commands, channels } => {
                 code.put_u8(if channels.is_some() { 4 } else { 0 });
@@ -132,8 +160,11 @@ pub(super) fn messages<'a>(
     block: &Block,
     replies: &'a [Bytes],
 ) -> impl Iterator<Item = (usize, Bytes, Bytes)> + use<'a> {
-    let count = if let Block::Commands { commands, .. } = block { commands.len() } else { 1 };
-    replies.iter().skip(count).filter_map(|encoded| {
+    decode_messages(replies.get(block.commands()..).unwrap_or_default())
+}
+
+fn decode_messages(encoded: &[Bytes]) -> impl Iterator<Item = (usize, Bytes, Bytes)> {
+    encoded.iter().filter_map(|encoded| {
         let mut reader = Reader::new(encoded.clone());
         Some((usize::try_from(reader.varint().ok()?).ok()?, reader.bytes().ok()?, reader.rest()))
     })
@@ -165,7 +196,7 @@ fn interpret(
     state: &State,
     time: Time,
     effort: Effort,
-) -> Result<Option<(Step, Bytes)>, DecodeError> {
+) -> Result<Option<Output>, DecodeError> {
     let mut code = Reader::new(code);
     let value_bytes =
         usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
@@ -173,13 +204,19 @@ fn interpret(
     let entry = Entry::new(state.value.clone(), time, value_bytes);
     let mut machine =
         Machine { entry, limits, script_time_used: Duration::ZERO, effort: Some(effort), work: 0 };
-    let mut output = Vec::new();
+    let (mut output, mut messages) = (Vec::new(), Vec::new());
     while !code.is_at_end()
         && machine.effort.is_some()
         && machine.work < WORK_BYTES
         && machine.script_time_used <= limits.script_time
     {
-        match machine.run(decode_block(&mut code)?, state.changed.0) {
+        let (publishes, tag) = match code.u8()? {
+            ORDERED => (Some(decode_list(&mut code)?), code.u8()?),
+            tag => (None, tag),
+        };
+        let block = decode_block(tag, &mut code)?;
+        let commands = block.commands();
+        match machine.run(block, state.changed.0) {
             Ok(None) => output.varint(0),
             Err(error) => {
                 output.varint(1);
@@ -188,15 +225,29 @@ fn interpret(
             Ok(Some(replies)) => {
                 output.varint(replies.len() as u64 + 2);
                 replies.iter().for_each(|reply| output.bytes(reply));
+                if let (Some(publishes), Some(of_scripts)) = (publishes, replies.get(commands..)) {
+                    let mut own: Vec<_> =
+                        decode_messages(&publishes).chain(decode_messages(of_scripts)).collect();
+                    own.sort_by_key(|it| it.0);
+                    messages
+                        .extend(own.into_iter().map(|(_, channel, payload)| (channel, payload)));
+                }
             }
         }
     }
-    Ok(machine.effort.map(|_| (machine.entry.into_step(), output.into())))
+    let is_partial = !code.is_at_end();
+    let extras = (is_partial || !messages.is_empty())
+        .then(|| Box::new(Extras { is_partial, messages, receivers: Vec::new() }));
+    Ok(machine.effort.map(|_| Output {
+        step: machine.entry.into_step(),
+        bytes: output.into(),
+        extras,
+    }))
 }
 
-fn decode_block(code: &mut Reader) -> Result<Block, DecodeError> {
-    Ok(match code.u8()? {
-        tag @ (0 | 4) => {
+fn decode_block(tag: u8, code: &mut Reader) -> Result<Block, DecodeError> {
+    Ok(match tag {
+        0 | 4 => {
             let channels = (tag == 4).then(|| decode_list(code)).transpose()?;
             let protocol = if code.u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
             let (watched, count) = (code.varint()?.checked_sub(1), code.count(1)?);

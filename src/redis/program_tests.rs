@@ -26,7 +26,7 @@ impl Key {
 
     fn try_run(&mut self, blocks: &[Block]) -> Vec<Result<Replies, Error>> {
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
-        let (step, output) =
+        let Output { step, bytes: output, .. } =
             INTERPRETER.0(&encode(self.limits, blocks), &self.state, time, Effort::Full).unwrap();
         if let Step::Store(value) | Step::StoreUntil(value) = step {
             let stamp = Stamp(self.state.stamp.0 + 1);
@@ -396,13 +396,32 @@ fn a_refusal_undoes_its_transaction_and_only_a_commit_has_messages() {
 }
 
 #[test]
+fn the_core_gets_the_messages_of_ordered_blocks_in_the_order_of_their_commands() {
+    let key = Key::new();
+    let script = ["EVAL", "redis.call('publish', 'news', 'script')", "0"];
+    let mut block = block(None, &[&["INCR", "k"], &script]);
+    let Block::Commands { channels, .. } = &mut block else { unreachable!() };
+    *channels = Some(vec![Bytes::new()]);
+    let publishes = vec![(0, "news".into(), "before".into()), (2, "news".into(), "after".into())];
+    let limits = Limits { script_time: Duration::from_secs(60), ..key.limits };
+    let code = encode_ordered(limits, [(&block, None), (&block, Some(publishes))].into_iter());
+    let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
+    let extras = INTERPRETER.0(&code, &key.state, time, Effort::Full).unwrap().extras.unwrap();
+    assert_eq!(
+        extras.messages.iter().map(|it| &it.1).collect::<Vec<_>>(),
+        ["before", "script", "after"]
+    );
+    assert!(!extras.is_partial);
+}
+
+#[test]
 fn an_uncertain_time_affects_only_positive_ttls() {
     let mut key = Key::new();
     key.play("SET k v => +OK");
     let step = |command: &[&str]| {
         let code = encode(key.limits, &[block(None, &[command])]);
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW + 5_000) };
-        INTERPRETER.0(&code, &key.state, time, Effort::Full).unwrap().0
+        INTERPRETER.0(&code, &key.state, time, Effort::Full).unwrap().step
     };
     let until = |ms| key.state.value.clone().map(|it| Value { expiry: Some(Wall(NOW + ms)), ..it });
     assert_eq!(step(&["EXPIRE", "k", "0"]), Step::Store(None));

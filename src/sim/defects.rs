@@ -72,6 +72,8 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::CoveredOfferMatches,
         SeededDefect::OfferNotSuperseded,
         SeededDefect::ReplayAfterRefusal,
+        SeededDefect::PlaceIgnored,
+        SeededDefect::LateWriteKeepsPlaces,
     ];
     for defect in SeededDefect::ALL {
         let has_schedule = SCHEDULED.contains(defect) || scenarios.contains(defect);
@@ -81,7 +83,8 @@ fn every_defect_is_hunted_or_has_a_schedule() {
 
 /// Where the search for a rare defect starts, to save time. It wraps around, so a stale seed cannot
 /// fail the test. Run the test with `--nocapture` to see the current ones.
-const KNOWN_SEEDS: [(SeededDefect, u64); 13] = [
+const KNOWN_SEEDS: [(SeededDefect, u64); 16] = [
+    (SeededDefect::AcceptOverRound, 76),
     (SeededDefect::BareTrackers, 49),
     (SeededDefect::ConfirmWithoutBarrier, 75),
     (SeededDefect::CountHomeAndHint, 28),
@@ -94,6 +97,8 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 13] = [
     (SeededDefect::MinorityConfirmsTime, 173),
     (SeededDefect::RunPassedTwice, 82),
     (SeededDefect::ScanFirstHome, 61),
+    (SeededDefect::ShortReadBackward, 92),
+    (SeededDefect::ShortReadForward, 46),
     (SeededDefect::TakeUntold, 233),
 ];
 

@@ -20,6 +20,7 @@
 //! - once the node has failed no worker is stepped any more: nothing is acknowledged.
 
 pub(super) mod hosted;
+mod publisher;
 mod script_pool;
 mod surroundings;
 mod turn;
@@ -34,6 +35,7 @@ use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 
 use self::hosted::HostedWorker;
+use self::publisher::Publisher;
 use self::script_pool::ScriptPool;
 pub use self::surroundings::{Commits, Surroundings};
 pub(super) use self::turn::Attempt;
@@ -42,6 +44,7 @@ pub use super::compat::DataCore;
 use super::telemetry::slow_nodes::SlowNodes;
 use crate::api::full_reply::FullReply;
 use crate::config::budget::Threads;
+use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::message::Packet;
@@ -51,7 +54,7 @@ use crate::protocol::progress::Progresses;
 use crate::protocol::query::RangeQuery;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{
-    Job, Program, Refusal, RegisterError, RegisterResult, Request, Time,
+    Claim, Job, Place, Program, Refusal, RegisterError, RegisterResult, Request, Reservation, Time,
 };
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
@@ -108,6 +111,7 @@ impl<C: HostedWorker> Host<C> {
             rearm: Notify::new(),
             queued: Notify::new(),
             readers: ThreadPool::for_reads(readers),
+            publisher: Publisher::default(),
             quiet: Quiet::default(),
             slow: SlowNodes::default(),
             unchecked: AtomicU64::new(0),
@@ -259,6 +263,54 @@ impl<C: HostedWorker> Host<C> {
             own.for_each(drop);
         }
         results
+    }
+
+    /// Claims places, and returns the answers in order.
+    pub(super) async fn reserve(&self, claims: &[Claim]) -> Vec<Reservation> {
+        let mut answers = vec![Reservation::NoProposer; claims.len()];
+        let Some(partitions) = self.partitions() else { return answers };
+        let mut groups = vec![Vec::new(); self.0.workers.len()];
+        for (at, claim) in claims.iter().enumerate() {
+            groups[self.index(claim.key.partition(partitions))].push(at);
+        }
+        let begin = |(index, group): (usize, Vec<usize>)| {
+            let (answer, answered) = oneshot::channel();
+            let own = group.iter().map(|&at| claims[at].clone()).collect();
+            self.0.turn(index, |turn| {
+                let ticket = turn.state.expect(Waiter::Reserve(answer));
+                turn.input(WorkerInput::Reserve(ticket, own));
+            });
+            (group, answered)
+        };
+        let begun: Vec<_> =
+            groups.into_iter().enumerate().filter(|it| !it.1.is_empty()).map(begin).collect();
+        for (group, answered) in begun {
+            for (at, answer) in group.into_iter().zip(answered.await.unwrap_or_default()) {
+                answers[at] = answer;
+            }
+        }
+        answers
+    }
+
+    pub(super) fn release(&self, mut places: Vec<Place>) {
+        places.sort_by_key(|it| self.index(it.partition));
+        for own in places.chunk_by(|a, b| self.index(a.partition) == self.index(b.partition)) {
+            self.0.turn(self.index(own[0].partition), |turn| {
+                own.iter().for_each(|place| turn.input(WorkerInput::Release(*place)));
+            });
+        }
+    }
+
+    /// Publishes the messages of the workers' programs, for ever.
+    pub(super) async fn keep_publishing(self, bus: Bus) {
+        let members = || self.view().map_or(1, |view| view.members().len());
+        loop {
+            for publication in self.0.publisher.next(&bus, members).await {
+                self.0.turn(self.index(publication.partition), |turn| {
+                    turn.input(WorkerInput::Published(publication.into()));
+                });
+            }
+        }
     }
 
     /// Runs a program that has no key, and returns its output. `None` if it was not started in time.

@@ -125,7 +125,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use super::*;
-    use crate::protocol::register::{Program, Step, Time};
+    use crate::protocol::register::{Output, Program, Step, Time};
     use crate::types::{Mono, Wall};
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
             if code == "slow" {
                 (effort == Effort::Full).then(|| drop(lock(&GATE)))?;
             }
-            Some((Step::Keep, code.clone()))
+            Some(Output::new(Step::Keep, code.clone()))
         });
         let pool = ScriptPool::new(interpreter, 1, SystemClock::start(), Ending::default());
         let job = |code: &'static str| {

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use tokio::sync::{Notify, oneshot};
 
 use super::hosted::HostedWorker;
+use super::publisher::Publisher;
 use super::script_pool::ScriptPool;
 use super::surroundings::Surroundings;
 use crate::api::full_reply::FullReply;
@@ -26,7 +27,7 @@ use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
-use crate::protocol::register::{Job, Refusal, RegisterError, RegisterResult};
+use crate::protocol::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket, Token};
 use crate::protocol::worker::{JobId, Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
@@ -60,6 +61,7 @@ pub(super) struct Shared<C> {
     pub queued: Notify,
     pub readers: ThreadPool,
     pub scripts: Arc<ScriptPool>,
+    pub publisher: Publisher,
     pub quiet: Quiet,
     pub slow: SlowNodes,
     /// Writes that this node's clients were told are unchecked.
@@ -186,6 +188,7 @@ pub(super) enum Waiter {
     Range(oneshot::Sender<RangeAttempt>),
     Probe(oneshot::Sender<Vec<Partition>>),
     Register(oneshot::Sender<RegisterResult>),
+    Reserve(oneshot::Sender<Vec<Reservation>>),
 }
 
 impl<C> State<C> {
@@ -288,6 +291,12 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                     let _ = answer.send(result);
                 }
             }
+            WorkerEffect::Reserved(ticket, answers) => {
+                if let Some(Waiter::Reserve(answer)) = self.state.waiting.remove(&ticket) {
+                    let _ = answer.send(answers);
+                }
+            }
+            WorkerEffect::Publish(publication) => self.host.publisher.push(*publication),
             WorkerEffect::IncompletePage(ticket, page) => {
                 self.reply_page(ticket, Ok((page, false)));
             }

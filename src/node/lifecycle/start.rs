@@ -354,6 +354,7 @@ fn spawn_tasks<W: HostedWorker, K: ControlCore>(
     let outlet = switchboard.clone();
     let bus = switchboard.bus.clone().run(switchboard.me, move |to, frame| outlet.send(to, frame));
     spawn(tasks, ending, "the bus", bus);
+    spawn(tasks, ending, "publishing", host.clone().keep_publishing(switchboard.bus.clone()));
     spawn(tasks, ending, "the beat", keep_beat(*clock, beat.clone()));
     beat
 }

@@ -61,6 +61,11 @@ impl Window {
         self.turn(requests, 0, None)
     }
 
+    /// Whether a call would be admitted at once.
+    pub fn has_room(&self) -> bool {
+        self.small.available_permits() > 0 && self.large.available_permits() > 0
+    }
+
     /// Admits requests, among which are `writes` that carry `bytes` in all. It waits for at most half of
     /// `timeout`, and leaves the other half to the writes.
     pub async fn enter(

@@ -11,7 +11,7 @@ pub(crate) const TAG: u8 = 90;
 /// What every node is asked to do with the arguments of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
-    /// Channels and messages alternate.
+    /// [`publish`](super::publish) has its arguments.
     Publish = 0,
     CountSubscribers = 1,
     ListChannels = 2,

@@ -7,6 +7,7 @@
 //! - A peer without a link, or with a silent one, is reached through another.
 
 pub(crate) mod frame;
+pub(crate) mod publish;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -100,10 +100,16 @@ fn released_input(input: WorkerInput, refusals: &mut Vec<WorkerEffect>) -> Optio
             refusals.push(WorkerEffect::RegisterReply(ticket, Err(error)));
             return None;
         }
+        WorkerInput::Reserve(ticket, _) => {
+            refusals.push(WorkerEffect::Reserved(ticket, Vec::new()));
+            return None;
+        }
         // These expect no answer.
         WorkerInput::Connected(_)
         | WorkerInput::DiskFull(_)
         | WorkerInput::Ran(..)
+        | WorkerInput::Release(_)
+        | WorkerInput::Published(_)
         | WorkerInput::Activity(_)
         | WorkerInput::RegistersInUse
         | WorkerInput::SlowNodes(_) => return None,
@@ -151,6 +157,8 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
         // A released driver has no registers, queries or allowances, and does not look for slow nodes.
         WorkerEffect::RegisterReply(..)
         | WorkerEffect::Run(..)
+        | WorkerEffect::Reserved(..)
+        | WorkerEffect::Publish(_)
         | WorkerEffect::ScanRange(..)
         | WorkerEffect::Oversized(..)
         | WorkerEffect::Activity(_)

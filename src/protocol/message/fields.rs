@@ -3,6 +3,7 @@
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::expiry::TimeRange;
 use crate::protocol::record::Sealed;
+use crate::protocol::register::RegisterKey;
 use crate::types::{Key, NodeId, Wall};
 
 pub(super) fn encode_sealed(record: &Sealed, out: &mut impl Write) {
@@ -15,6 +16,10 @@ pub(super) fn decode_sealed(r: &mut Reader) -> Result<Sealed, DecodeError> {
 
 pub(super) fn decode_key(r: &mut Reader) -> Result<Key, DecodeError> {
     Key::new(r.bytes()?).map_err(|_| DecodeError::Malformed("key"))
+}
+
+pub(super) fn decode_register_key(r: &mut Reader) -> Result<RegisterKey, DecodeError> {
+    RegisterKey::from_stored(decode_key(r)?).ok_or(DecodeError::Malformed("register key"))
 }
 
 pub(super) fn option<T>(

@@ -28,6 +28,7 @@ mod fields;
 mod heartbeat;
 mod packet;
 mod peer;
+mod places;
 mod register;
 mod relay;
 mod round;

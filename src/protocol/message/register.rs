@@ -10,8 +10,11 @@
 //! ```
 
 use super::fields::{
-    decode_key, decode_sealed, decode_time, encode_sealed, encode_time, list, option,
+    decode_register_key, decode_sealed, decode_time, encode_sealed, encode_time, list, option,
     tag_with_time, time_if,
+};
+use super::places::{
+    decode_claim, decode_place, decode_reservation, encode_claim, encode_place, encode_reservation,
 };
 use super::{CallId, PlacementTag, Session};
 use crate::protocol::allowance::{Allowance, Oversized};
@@ -19,8 +22,8 @@ use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::expiry::TimeRange;
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    self, Answer, Ballot, Condition, Operation, Program, Refusal, RegisterError, RegisterKey,
-    RegisterResult, Request, Status,
+    self, Answer, Ballot, Claim, Condition, Extras, Operation, PlaceId, Program, Refusal,
+    RegisterError, RegisterKey, RegisterResult, Request, Reservation, Status,
 };
 use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Boot, Mono, NodeId, RoundNumber, Stamp};
@@ -32,8 +35,14 @@ const LIMITED_FORWARD: u8 = 17;
 const OVERSIZED: u8 = 18;
 const CONFIRMING_FORWARD: u8 = 19;
 const IN_USE: u8 = 20;
-/// This is sent from feature level 5.
+/// These are sent from feature level 5.
 const SESSION: u8 = 21;
+const RESERVE: u8 = 22;
+const RESERVED: u8 = 23;
+const RELEASE: u8 = 24;
+const PUBLISHED: u8 = 25;
+/// This precedes the operation of a request that fills a place, and is no operation's tag.
+const PLACE: u8 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterMessage {
@@ -51,6 +60,15 @@ pub enum RegisterMessage {
     InUse {
         wants_echo: bool,
     },
+    /// Claims for keys of the worker that receives them.
+    Reserve(CallId, Vec<Claim>),
+    /// The answers in their order. The sender has this many workers.
+    Reserved {
+        call: CallId,
+        workers: u8,
+        answers: Vec<Reservation>,
+    },
+    Release(PlaceId),
 }
 
 /// A request for the receiver to run at most once.
@@ -146,7 +164,7 @@ const STATUSES: [Status; 3] = [Status::Unchanged, Status::Changed, Status::Condi
 /// A forward's `may_relay` and `min_zones`. The last two are sent from feature level 4.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
-const ERRORS: [RegisterError; 14] = [
+const ERRORS: [RegisterError; 15] = [
     RegisterError::Unknown,
     RegisterError::NotAnInteger,
     RegisterError::Overflow,
@@ -161,6 +179,7 @@ const ERRORS: [RegisterError; 14] = [
     RegisterError::NotStarted(Refusal::ShuttingDown),
     RegisterError::NotStarted(Refusal::Zones(ZoneShortage::Unreachable)),
     RegisterError::NotStarted(Refusal::UncertainClock),
+    RegisterError::NotStarted(Refusal::PlaceLost),
 ];
 
 impl RegisterMessage {
@@ -191,10 +210,21 @@ impl RegisterMessage {
                 }
                 encode_listed(&MODES, (forward.may_relay, forward.request.min_zones), out);
                 out.bytes(forward.request.key.stored().bytes());
+                if let Some(place) = &forward.request.place {
+                    out.put_u8(PLACE);
+                    encode_place(place, out);
+                }
                 encode_operation(&forward.request.operation, out);
             }
             Self::Reply(call, Ok(answer)) => {
-                begin(1, call);
+                match answer.extras.as_ref().map(|it| &it.receivers).filter(|it| !it.is_empty()) {
+                    Some(receivers) => {
+                        begin(PUBLISHED, call);
+                        out.varint(receivers.len() as u64);
+                        receivers.iter().for_each(|count| out.varint(*count as u64));
+                    }
+                    None => begin(1, call),
+                }
                 encode_listed(&STATUSES, answer.status, out);
                 out.put_u64_le(answer.version);
                 out.bytes(&answer.value);
@@ -227,6 +257,21 @@ impl RegisterMessage {
                 [it.boot.0, it.nonce, it.now.0].into_iter().for_each(|it| out.put_u64_le(it));
                 encode_time(*time, out);
             }
+            Self::Reserve(call, claims) => {
+                begin(RESERVE, call);
+                out.varint(claims.len() as u64);
+                claims.iter().for_each(|it| encode_claim(it, out));
+            }
+            Self::Reserved { call, workers, answers } => {
+                begin(RESERVED, call);
+                out.put_u8(*workers);
+                out.varint(answers.len() as u64);
+                answers.iter().for_each(|it| encode_reservation(it, out));
+            }
+            Self::Release(id) => {
+                out.put_u8(FIRST_TAG + RELEASE);
+                out.put_u64_le(id.0);
+            }
             Self::SessionClosed => out.put_u8(FIRST_TAG + 5),
             Self::UnknownSession(call, uptime) => {
                 begin(6, call);
@@ -253,11 +298,20 @@ impl RegisterMessage {
             ),
             IN_USE => Self::InUse { wants_echo: r.bool()? },
             OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
-            1 => {
-                let (call, status) = (call(r)?, decode_listed(&STATUSES, r)?);
-                let (version, value, ttl_ms) = (r.u64()?, r.bytes()?, decode_ttl(r)?);
-                Self::Reply(call, Ok(Answer { status, version, value, ttl_ms }))
+            RESERVE => Self::Reserve(call(r)?, list(r, 2, decode_claim)?),
+            RESERVED => Self::Reserved {
+                call: call(r)?,
+                workers: r.u8()?,
+                answers: list(r, 1, decode_reservation)?,
+            },
+            RELEASE => Self::Release(PlaceId(r.u64()?)),
+            PUBLISHED => {
+                let count = |r: &mut Reader| Ok(usize::try_from(r.varint()?).unwrap_or(usize::MAX));
+                let (call, receivers) = (call(r)?, list(r, 1, count)?);
+                let extras = Some(Box::new(Extras { receivers, ..Extras::default() }));
+                Self::Reply(call, Ok(Answer { extras, ..decode_answer(r)? }))
             }
+            1 => Self::Reply(call(r)?, Ok(decode_answer(r)?)),
             2 => Self::Reply(call(r)?, Err(decode_listed(&ERRORS, r)?)),
             3 => Self::Ask(call(r)?, Ballot(r.u32()?), Question::decode(r)?),
             4 => Self::Vote(call(r)?, decode_listed(&DISKS, r)?, Vote::decode(r)?),
@@ -369,6 +423,11 @@ impl Vote {
     }
 }
 
+fn decode_answer(r: &mut Reader) -> Result<Answer, DecodeError> {
+    let (status, version) = (decode_listed(&STATUSES, r)?, r.u64()?);
+    Ok(Answer { status, version, value: r.bytes()?, ttl_ms: decode_ttl(r)?, extras: None })
+}
+
 fn decode_forward(
     call: CallId,
     allowance: Allowance,
@@ -377,6 +436,11 @@ fn decode_forward(
     let (session, sequence) = (r.u64()?, r.varint()?);
     let (start_by, timeout) = (Mono(r.varint()?), r.varint()?);
     let (may_relay, min_zones) = decode_listed(&MODES, r)?;
+    let key = decode_register_key(r)?;
+    let (place, tag) = match r.u8()? {
+        PLACE => (Some(Box::new(decode_place(r)?)), r.u8()?),
+        tag => (None, tag),
+    };
     Ok(Forward {
         call,
         session,
@@ -384,12 +448,7 @@ fn decode_forward(
         start_by,
         timeout,
         may_relay,
-        request: Request {
-            key: decode_register_key(r)?,
-            operation: decode_operation(r)?,
-            allowance,
-            min_zones,
-        },
+        request: Request { key, operation: decode_operation(tag, r)?, allowance, min_zones, place },
         confirmation: None,
     })
 }
@@ -449,8 +508,8 @@ fn encode_operation(operation: &Operation, out: &mut impl Write) {
     }
 }
 
-fn decode_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
-    let write = match r.u8()? {
+fn decode_operation(tag: u8, r: &mut Reader) -> Result<Operation, DecodeError> {
+    let write = match tag {
         0 => return Ok(Operation::Get),
         1 => return Ok(Operation::Watch { version: r.u64()?, micros: r.varint()? }),
         2 => register::Write::Set {
@@ -485,10 +544,6 @@ fn decode_ttl(r: &mut Reader) -> Result<Option<u64>, DecodeError> {
     option(r, Reader::varint)
 }
 
-fn decode_register_key(r: &mut Reader) -> Result<RegisterKey, DecodeError> {
-    RegisterKey::from_stored(decode_key(r)?).ok_or(DecodeError::Malformed("register key"))
-}
-
 fn encode_listed<T: PartialEq>(table: &[T], value: T, out: &mut impl Write) {
     out.varint(table.iter().position(|it| *it == value).expect("every value is listed") as u64);
 }
@@ -502,7 +557,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::types::Wall;
+    use crate::protocol::register::{Access, Place};
+    use crate::types::{Partition, Wall};
 
     fn samples() -> Vec<RegisterMessage> {
         let (call, key) = (CallId(7), RegisterKey::new(b"k").unwrap());
@@ -520,10 +576,13 @@ mod tests {
             Operation::Write(register::Write::Expire { ttl_ms: Some(1) }, None),
         ];
         let placement = PlacementTag { number: 2, hash: 3 };
+        let place = Place { proposer: NodeId(1), partition: Partition(2), id: PlaceId(3) };
         let forward = |operation: Operation| {
             let confirmation = (operation == Operation::Get)
                 .then(|| Box::new(Confirmation { promise: Ballot(4), placement }));
-            let (start_by, request) = (Mono(3), Request::new(key.clone(), operation));
+            let place = matches!(operation, Operation::Run(_)).then(|| Box::new(place));
+            let (start_by, request) =
+                (Mono(3), Request { place, ..Request::new(key.clone(), operation) });
             let (session, sequence, timeout, may_relay) = (1, 2, 4, true);
             Forward { call, session, sequence, start_by, timeout, may_relay, request, confirmation }
         };
@@ -549,7 +608,19 @@ mod tests {
             Vote::Deferred(NodeId(3)),
             Vote::Root(6),
         ];
-        let answer = |status| Ok(Answer { status, version: 5, value: "v".into(), ttl_ms: Some(1) });
+        let answer = |status| {
+            let extras = Box::new(Extras { receivers: vec![0, 300], ..Extras::default() });
+            let extras = (status == Status::Changed).then_some(extras);
+            Ok(Answer { status, version: 5, value: "v".into(), ttl_ms: Some(1), extras })
+        };
+        let claims = [Access::Read, Access::Write, Access::Replace]
+            .map(|access| Claim { key: key.clone(), access });
+        let answers = vec![
+            Reservation::Granted(place),
+            Reservation::Busy,
+            Reservation::TakingOver,
+            Reservation::NoProposer,
+        ];
         let results = STATUSES.map(answer).into_iter().chain(ERRORS.map(Err));
         (operations.map(forward).map(RegisterMessage::Forward).into_iter())
             .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
@@ -559,6 +630,11 @@ mod tests {
                 Session { boot: Boot(1), nonce: 2, now: Mono(3) },
                 TimeRange { earliest: Wall(4), latest: Wall(4) },
             )])
+            .chain([
+                RegisterMessage::Reserve(call, claims.into()),
+                RegisterMessage::Release(place.id),
+            ])
+            .chain([RegisterMessage::Reserved { call, workers: 2, answers }])
             .chain([RegisterMessage::InUse { wants_echo: true }])
             .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])
             .collect()

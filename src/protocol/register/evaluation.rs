@@ -6,8 +6,9 @@
 use smallvec::SmallVec;
 
 use super::key::RegisterKey;
-use super::operation::{Operation, Refusal, RegisterError, RegisterResult, Status};
-use super::program::{Effort, Interpreter, Program, Step, Time};
+use super::operation::{Answer, Operation, Refusal, RegisterError, RegisterResult, Status};
+use super::place::PlaceId;
+use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::state::{Ballot, State, Value};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::zones::MinZones;
@@ -31,6 +32,7 @@ pub struct Queued {
     pub trace: Option<TraceContext>,
     /// The ballot that a quorum has confirmed since this read arrived, if any.
     pub confirmed: Option<Ballot>,
+    pub place: Option<PlaceId>,
 }
 
 /// Hands out the stamps of a ballot.
@@ -55,6 +57,10 @@ pub(crate) struct Evaluation {
     pub(crate) is_time_unknown: bool,
     /// Whether an operation has set the expiry that `state` has, as a TTL.
     pub(crate) has_new_expiry: bool,
+    /// Whether the first state may be newer than the key's places, so that they are void.
+    pub(crate) voids_places: bool,
+    /// Whether the last request has kept its place, so that the others must wait.
+    pub(crate) is_closed: bool,
 }
 
 /// An evaluation that continues outside the worker.
@@ -76,6 +82,16 @@ impl Queued {
         let is_exempt = self.operation.is_blind()
             || matches!(self.operation, Operation::Watch { .. } | Operation::Fence(_));
         if is_exempt { Ok(()) } else { Ok(self.allowance.check(stored_bytes)?) }
+    }
+
+    /// The place that stays after this result, for another attempt, for the rest of a program, or until
+    /// the coordinator has published its messages.
+    pub(crate) fn kept_place(&self, result: &RegisterResult) -> Option<PlaceId> {
+        self.place.filter(|_| match result {
+            Ok(answer) => answer.extras.is_some(),
+            Err(RegisterError::NotStarted(refusal)) => *refusal != Refusal::PlaceLost,
+            Err(_) => false,
+        })
     }
 }
 
@@ -104,6 +120,8 @@ impl Evaluation {
             refuses_ttls: false,
             is_time_unknown: false,
             has_new_expiry: false,
+            voids_places: false,
+            is_closed: false,
         }
     }
 
@@ -120,6 +138,9 @@ impl Evaluation {
         // Late reads are safe, but their scripts would keep a backlog from clearing.
         let may_be_late = operation.is_watch() || !operation.is_write() && effort == Effort::Inline;
         let mut run = || {
+            if self.voids_places && request.place.is_some() {
+                return Err(RegisterError::NotStarted(Refusal::PlaceLost));
+            }
             if now >= request.start_by && !may_be_late {
                 return Err(RegisterError::NotStarted(Refusal::Stale));
             }
@@ -132,7 +153,7 @@ impl Evaluation {
             }
             request.admit(size(self.state.value.as_ref()))?;
             let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;
-            let Some((step, output)) = evaluated else { return Ok(None) };
+            let Some(Output { step, bytes, extras }) = evaluated else { return Ok(None) };
             let is_relative = matches!(step, Step::Store(_));
             let (status, changed) = match step {
                 Step::Keep => (Status::Unchanged, None),
@@ -151,7 +172,8 @@ impl Evaluation {
                 }
             };
             let after = changed.as_ref().unwrap_or(&self.state);
-            let answer = operation.answer(status, output, after, self.time.latest);
+            let answer =
+                Answer { extras, ..operation.answer(status, bytes, after, self.time.latest) };
             request.allowance.check(answer.value.len())?;
             if let Some(changed) = changed {
                 if changed.expiry() != self.state.expiry() {
@@ -162,8 +184,14 @@ impl Evaluation {
             Ok(Some(answer))
         };
         let Some(result) = run().transpose() else { return false };
+        self.is_closed = request.kept_place(&result).is_some();
         self.results.push(result);
         true
+    }
+
+    /// Whether it takes no more of so many requests.
+    pub(crate) fn is_over(&self, requests: usize) -> bool {
+        self.is_closed || self.results.len() == requests
     }
 }
 
@@ -180,6 +208,7 @@ impl Job {
             hold_until: start_by,
             trace: None,
             confirmed: None,
+            place: None,
         };
         let evaluation = Evaluation::new(State::default(), time, true);
         Self { key: None, evaluation, requests: vec![request], stamps: Stamps::default() }
@@ -194,8 +223,10 @@ impl Job {
     ) -> bool {
         let mut now = clock();
         let end = now.after_micros(QUANTUM);
-        while let Some(next) =
-            self.requests.get(self.evaluation.results.len()).filter(|_| now < end)
+        while let Some(next) = self
+            .requests
+            .get(self.evaluation.results.len())
+            .filter(|_| now < end && !self.evaluation.is_closed)
         {
             if !self.evaluation.apply(next, &mut self.stamps, interpreter, effort, now) {
                 return false;

@@ -6,9 +6,11 @@ mod collection;
 mod evaluation;
 mod key;
 mod operation;
+mod place;
 mod program;
 mod score;
 mod state;
+pub(crate) mod window;
 
 pub(crate) use self::collection::{Kind, element_bytes, encode_elements};
 pub(crate) use self::evaluation::{Evaluation, Job, Queued, Stamps};
@@ -17,6 +19,7 @@ pub(crate) use self::operation::{
     Answer, Condition, Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult,
     Request, Status, Write, integer,
 };
-pub(crate) use self::program::{Effort, Interpreter, Program, Step, Time};
+pub(crate) use self::place::{Access, Claim, Place, PlaceId, Reservation};
+pub(crate) use self::program::{Effort, Extras, Interpreter, Output, Program, Step, Time};
 pub(crate) use self::score::Score;
 pub(crate) use self::state::{Ballot, Purpose, State, Value, is_register};

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::key::RegisterKey;
-use super::program::{Effort, Interpreter, Output, Program, Step, Time};
+use super::place::Place;
+use super::program::{Effort, Extras, Interpreter, Output, Program, Step, Time};
 use super::state::{Ballot, State, Value};
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::zones::{MinZones, ZoneShortage};
@@ -20,6 +21,8 @@ pub struct Request {
     pub(crate) allowance: Allowance,
     /// Set by the first router, for writes only and from feature level 4.
     pub(crate) min_zones: MinZones,
+    /// The place that it fills. Sent from feature level 5.
+    pub(crate) place: Option<Box<Place>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +79,7 @@ pub struct Answer {
     /// empty after a watch that saw no change. For a program, it is the output.
     pub(crate) value: Bytes,
     pub(crate) ttl_ms: Option<u64>,
+    pub(crate) extras: Option<Box<Extras>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +105,8 @@ pub enum RegisterError {
 /// Why an operation was not started. Of several reasons, the greatest is the one to report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refusal {
+    /// The proposer no longer has the place that the request was to fill.
+    PlaceLost,
     /// The receiver does not know the forwarding session, or the start deadline has passed.
     Stale,
     /// The receiver is not the proposer, and cannot become it now.
@@ -124,7 +130,8 @@ pub enum Refusal {
 impl Request {
     /// A request with an unlimited allowance.
     pub(crate) fn new(key: RegisterKey, operation: Operation) -> Self {
-        Self { key, operation, allowance: Allowance::UNLIMITED, min_zones: MinZones::One }
+        let (allowance, min_zones) = (Allowance::UNLIMITED, MinZones::One);
+        Self { key, operation, allowance, min_zones, place: None }
     }
 }
 
@@ -185,7 +192,7 @@ impl Operation {
             Self::Write(write, condition) => write.evaluate(condition.as_ref(), state, time)?,
             Self::Run(program) => return Ok(program.run(interpreter, state, time, effort)),
         };
-        Ok(Some((step, Bytes::new())))
+        Ok(Some(Output::new(step, Bytes::new())))
     }
 
     /// The answer of this operation, which has left `state` at the time `now`.
@@ -193,7 +200,8 @@ impl Operation {
         let plain = plain(state).ok().flatten();
         let is_omitted = match self {
             Self::Run(_) => {
-                return Answer { status, version: state.changed.0, value: output, ttl_ms: None };
+                let version = state.changed.0;
+                return Answer { status, version, value: output, ttl_ms: None, extras: None };
             }
             Self::Write(Write::Set { .. } | Write::Expire { .. }, _) => status == Status::Changed,
             Self::Watch { version, .. } => {
@@ -208,6 +216,7 @@ impl Operation {
             version: state.version(),
             value: plain.filter(|_| !is_omitted).cloned().unwrap_or_default(),
             ttl_ms: expiry.map(|expiry| expiry.0.saturating_sub(now.0).max(1)),
+            extras: None,
         }
     }
 }
@@ -343,10 +352,12 @@ mod tests {
 
     #[test]
     fn a_program_that_may_be_resent_stores_nothing() {
-        let deletes = Interpreter(|code, _, _, _| Some((Step::Store(None), code.clone())));
+        let deletes =
+            Interpreter(|code, _, _, _| Some(Output::new(Step::Store(None), code.clone())));
         let run = |writes| {
             let operation = Operation::Run(Program { code: "code".into(), writes });
-            operation.evaluate(&holding("1"), TIME, deletes, Effort::Inline).unwrap().unwrap()
+            let output = operation.evaluate(&holding("1"), TIME, deletes, Effort::Inline);
+            output.unwrap().map(|it| (it.step, it.bytes)).unwrap()
         };
         assert_eq!(run(true), (Step::Store(None), "code".into()));
         assert_eq!(run(false), (Step::Keep, "code".into()));
@@ -358,7 +369,7 @@ mod tests {
         state.value.as_mut().unwrap().kind = 1;
         let wrong = Err(RegisterError::WrongType);
         let read = Operation::Get.evaluate(&state, TIME, Interpreter::default(), Effort::Inline);
-        assert_eq!(read.map(|output| output.unwrap().0), wrong);
+        assert_eq!(read.map(|output| output.unwrap().step), wrong);
         assert_eq!(run(Write::Increment { delta: 1, ttl_ms: None }, None, &state), wrong);
         assert_eq!(run(Write::Delete, Some(Condition::Value("1".into())), &state), wrong);
         assert_eq!(run(Write::Delete, None, &state), Ok(Step::Store(None)));

@@ -22,7 +22,23 @@ pub struct Program {
 pub(crate) struct Interpreter(pub(crate) fn(&Bytes, &State, Time, Effort) -> Option<Output>);
 
 /// What a program does to the state, and what it returns.
-pub(crate) type Output = (Step, Bytes);
+pub(crate) struct Output {
+    pub(crate) step: Step,
+    pub(crate) bytes: Bytes,
+    pub(crate) extras: Option<Box<Extras>>,
+}
+
+/// What the core must know of a program's output. Most programs have none of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extras {
+    /// Whether it has stopped early. The coordinator then sends the rest.
+    pub(crate) is_partial: bool,
+    /// The channels and payloads that must be published in the order of the register's commits.
+    pub(crate) messages: Vec<(Bytes, Bytes)>,
+    /// How many subscriptions each has reached, if the proposer has published them and most nodes have
+    /// confirmed that. Only this is sent to the coordinator.
+    pub(crate) receivers: Vec<usize>,
+}
 
 /// How much CPU time a program may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +70,12 @@ pub(crate) enum Step {
     StoreUntil(Option<Value>),
 }
 
+impl Output {
+    pub(crate) fn new(step: Step, bytes: Bytes) -> Self {
+        Self { step, bytes, extras: None }
+    }
+}
+
 impl Effort {
     /// A script for a lock or a rate limit takes a few percent of this.
     pub(crate) const SLICE: Duration = Duration::from_millis(1);
@@ -62,7 +84,7 @@ impl Effort {
 impl Default for Interpreter {
     /// Runs nothing, and has no output.
     fn default() -> Self {
-        Self(|_, _, _, _| Some((Step::Keep, Bytes::new())))
+        Self(|_, _, _, _| Some(Output::new(Step::Keep, Bytes::new())))
     }
 }
 
@@ -74,7 +96,7 @@ impl Program {
         time: Time,
         effort: Effort,
     ) -> Option<Output> {
-        let (step, output) = interpreter.0(&self.code, state, time, effort)?;
-        Some((if self.writes { step } else { Step::Keep }, output))
+        let output = interpreter.0(&self.code, state, time, effort)?;
+        Some(if self.writes { output } else { Output { step: Step::Keep, ..output } })
     }
 }

@@ -15,13 +15,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::continuation::OpId;
 use crate::protocol::allowance::{Allowance, Oversized};
+use crate::protocol::broadcast::publish::Message;
 use crate::protocol::message::{CallId, PeerMessage, PlacementTag};
 use crate::protocol::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progress;
 use crate::protocol::query::RangeQuery;
-use crate::protocol::register::{Job, RegisterResult, Request};
+use crate::protocol::register::{Answer, Claim, Job, Place, RegisterResult, Request, Reservation};
 use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
@@ -55,6 +57,15 @@ pub struct Activity {
 #[derive(Clone, Copy, Debug)]
 pub struct JobId(pub Partition, pub CallId);
 
+/// The answer of a committed program, which is held back until these messages are published.
+#[derive(Clone, Debug)]
+pub struct Publication {
+    pub(crate) partition: Partition,
+    pub(super) op: OpId,
+    pub(crate) answer: Answer,
+    pub(crate) messages: Vec<Message>,
+}
+
 /// What a worker is told.
 #[derive(Clone, Debug)]
 pub enum WorkerInput {
@@ -69,6 +80,10 @@ pub enum WorkerInput {
     },
     /// An operation on a register.
     Register { ticket: Ticket, request: Request, deadline: Mono, trace: Option<TraceContext> },
+    /// Claims for places in the queues of this worker's registers.
+    Reserve(Ticket, Vec<Claim>),
+    /// A place is not needed any longer. This gets no reply.
+    Release(Place),
     /// A request for a page of a partition, merged from R replicas.
     ScanPage { ticket: Ticket, query: ScanQuery, deadline: Mono },
     /// The same for a page of a range. Below feature level 5, a backward one is refused.
@@ -99,6 +114,8 @@ pub enum WorkerInput {
     // Scripts.
     /// The answer to [`WorkerEffect::Run`].
     Ran(JobId, Box<Job>),
+    /// The answer to [`WorkerEffect::Publish`].
+    Published(Box<Publication>),
 
     // The node.
     /// The current membership and placement.
@@ -129,6 +146,8 @@ pub enum WorkerEffect {
     Oversized(Ticket, Oversized),
     /// Answer [`WorkerInput::Register`].
     RegisterReply(Ticket, RegisterResult),
+    /// Answer [`WorkerInput::Reserve`], in the order of the claims.
+    Reserved(Ticket, Vec<Reservation>),
     /// Answer [`WorkerInput::ScanPage`] or [`WorkerInput::RangePage`].
     ScanReply(Ticket, Result<MergedPage, Failure>),
     /// Answer a partial scan with a page that fewer than R replicas contributed to.
@@ -157,6 +176,8 @@ pub enum WorkerEffect {
     // Scripts.
     /// [Run](Job::run) a job outside the worker's lock. Its key waits until it is returned.
     Run(JobId, Box<Job>),
+    /// Publish messages after those of all earlier publications, and add their receivers to the answer.
+    Publish(Box<Publication>),
 
     // The node.
     /// Report progress in a ring change. Every worker does so at least once after its first view.

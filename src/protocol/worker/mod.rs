@@ -41,7 +41,7 @@ mod tombstone_gc;
 
 pub(crate) use self::anti_entropy::RegisterLag;
 pub use self::dispatch::Worker;
-pub(crate) use self::interface::{JobId, WorkerEffect, WorkerEvent, WorkerInput};
+pub(crate) use self::interface::{JobId, Publication, WorkerEffect, WorkerEvent, WorkerInput};
 pub(crate) use self::registers::RegisterStats;
 pub(crate) use self::services::{
     LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender, WorkerOptions,

@@ -319,6 +319,8 @@ impl Cluster {
             WorkerEffect::Oversized(_, size) => self.oversized.push(size),
             WorkerEffect::RegisterReply(..)
             | WorkerEffect::Run(..)
+            | WorkerEffect::Reserved(..)
+            | WorkerEffect::Publish(_)
             | WorkerEffect::ZoneFailure(..) => {
                 unreachable!("the simulator tests registers and zones")
             }

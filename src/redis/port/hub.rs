@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::metrics::Limit;
+use crate::protocol::broadcast::publish::{Commit, LastCommits};
 use crate::redis::glob::Glob;
 use crate::redis::reply::Error;
 use crate::sync::lock;
@@ -44,6 +45,7 @@ pub(super) struct Registry {
     subscription_bytes: usize,
     /// The text of a message counts once, however many wait for it.
     queued_bytes: usize,
+    commits: LastCommits,
 }
 
 struct Topic {
@@ -158,14 +160,33 @@ impl Registry {
         self.topics[Kind::Channel as usize].get(channel).map_or(0, |it| it.subscribers.len())
     }
 
+    /// Like [`Self::publish`]. If a later commit's message has overtaken it, its subscribers are removed
+    /// instead, because they would take it for the newest.
+    pub(super) fn publish_in_order(
+        &mut self,
+        channel: &[u8],
+        payload: &[u8],
+        commit: Option<Commit>,
+    ) -> usize {
+        if !self.subscribers.is_empty() && commit.is_some_and(|it| self.commits.is_overtaken(it)) {
+            let ids = matching(&self.topics, channel).flat_map(|it| &it.1.subscribers);
+            let ids: BTreeSet<u64> = ids.copied().collect();
+            ids.iter().for_each(|id| self.remove(*id));
+            if !ids.is_empty() {
+                tracing::warn!(
+                    subscribers = ids.len(),
+                    "disconnected Redis subscribers: a message came out of order"
+                );
+            }
+        }
+        self.publish(channel, payload)
+    }
+
     /// Queues a message, and returns for how many subscriptions.
-    pub(super) fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
-        let [channels, patterns] = &self.topics;
-        let matching =
-            patterns.iter().filter(|it| it.1.glob.as_ref().is_some_and(|it| it.matches(channel)));
+    fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
         let (size, mut message, mut count) = (channel.len() + payload.len(), None, 0);
         let mut slow = BTreeSet::new();
-        for (name, topic) in channels.get_key_value(channel).into_iter().chain(matching) {
+        for (name, topic) in matching(&self.topics, channel) {
             // A slice would keep its whole read buffer alive.
             let copy = || Arc::new([channel, payload].map(Bytes::copy_from_slice));
             let message: &Arc<Message> = message.get_or_insert_with(copy);
@@ -215,6 +236,16 @@ impl Registry {
     }
 }
 
+/// The channel and the patterns that receive a message.
+fn matching<'a>(
+    [channels, patterns]: &'a [BTreeMap<Bytes, Topic>; 2],
+    channel: &[u8],
+) -> impl Iterator<Item = (&'a Bytes, &'a Topic)> {
+    let patterns =
+        patterns.iter().filter(move |it| it.1.glob.as_ref().is_some_and(|it| it.matches(channel)));
+    channels.get_key_value(channel).into_iter().chain(patterns)
+}
+
 /// The memory of a subscription, if its name is compiled as a pattern.
 fn cost(name: &Bytes) -> usize {
     let token = |byte: &u8| if matches!(byte, b'?' | b'[') { 272 } else { 16 };
@@ -224,6 +255,19 @@ fn cost(name: &Bytes) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_that_was_overtaken_removes_only_its_subscribers() {
+        let mut hub = Registry { bytes_max: 9000, ..Registry::default() };
+        let (affected, other) = (hub.join().0, hub.join().0);
+        hub.subscribe(affected, Kind::Pattern, b"n*");
+        hub.subscribe(other, Kind::Channel, b"sport");
+        let key = crate::protocol::register::RegisterKey::new(b"k").unwrap();
+        let receivers =
+            [7, 9, 8].map(|version| hub.publish_in_order(b"news", b"", Commit::of(&key, version)));
+        assert_eq!(receivers, [1, 1, 0]);
+        assert!(hub.take(affected, 0).is_none() && hub.take(other, 0).is_some());
+    }
 
     #[test]
     fn a_full_hub_drops_only_its_slowest_subscriber_and_gets_all_memory_back() {

@@ -81,6 +81,8 @@ pub(super) enum Cause {
     /// It would move this many bytes, and has not had its turn yet. A pipeline sends it again.
     Oversized(usize),
     Unavailable,
+    /// Its place in the key's queue was dropped. A pipeline sends it again if the order allows that.
+    PlaceLost,
     /// This node does not reach a majority, so that other requests will fail too.
     CutOff,
     /// The command may have taken effect.
@@ -158,14 +160,15 @@ impl<B: NodeApi> Node<B> {
         command: &'static Command,
         client: &Arc<Usage>,
     ) -> Result<Answer, Failure> {
-        let mut results = self.run_all(vec![(request, command)], client).await;
+        let mut results = self.run_all(vec![(request, command)], None, client).await;
         results.pop().unwrap_or_else(|| Err(unreadable()))
     }
 
     /// Runs up to `in_flight_max` requests together, and returns their results in order.
-    pub(super) async fn run_all(
-        &self,
+    pub(super) async fn run_all<'a>(
+        &'a self,
         requests: Vec<(Request, &'static Command)>,
+        mut admission: Option<SemaphorePermit<'a>>,
         client: &Arc<Usage>,
     ) -> Vec<Result<Answer, Failure>> {
         let mut spans = SmallVec::<[Traced; 1]>::new();
@@ -177,8 +180,11 @@ impl<B: NodeApi> Node<B> {
             (request, context)
         };
         let requests: Vec<_> = requests.into_iter().map(begin).collect();
-        let results = match self.enter(requests.len()).await {
-            Some(_places) => self.backend.registers(requests, self.timeout).await,
+        if admission.is_none() {
+            admission = self.enter(requests.len()).await;
+        }
+        let results = match admission {
+            Some(_admission) => self.backend.registers(requests, self.timeout).await,
             None => vec![Err(RegisterError::NotStarted(Refusal::Overloaded)); requests.len()],
         };
         let end = |(result, traced): (RegisterResult, Traced)| match result {
@@ -238,7 +244,7 @@ impl<B: NodeApi> Node<B> {
     }
 
     /// Waits until so many requests may start, but no longer than the request timeout.
-    async fn enter(&self, requests: usize) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn enter(&self, requests: usize) -> Option<SemaphorePermit<'_>> {
         let places = u32::try_from(requests).unwrap_or(u32::MAX);
         if let Ok(places) = self.in_flight.try_acquire_many(places) {
             return Some(places);
@@ -257,6 +263,7 @@ impl<B: NodeApi> Node<B> {
             RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
             RegisterError::NotStarted(Refusal::Overloaded) => Cause::Overloaded,
             RegisterError::NotStarted(Refusal::Oversized(size)) => Cause::Oversized(size.bytes()),
+            RegisterError::NotStarted(Refusal::PlaceLost) => Cause::PlaceLost,
             RegisterError::NotStarted(_) if self.is_cut_off() => Cause::CutOff,
             RegisterError::NotStarted(_) => Cause::Unavailable,
         };
@@ -275,9 +282,11 @@ impl Failure {
             Cause::CutOff => ErrorKind::ReadOnly,
             Cause::Client | Cause::WrongType | Cause::Unknown => ErrorKind::Generic,
             // phpredis would return `ERR` as `false`, like an absent key.
-            Cause::DiskFull | Cause::Overloaded | Cause::Oversized(_) | Cause::Unavailable => {
-                ErrorKind::Unavailable
-            }
+            Cause::DiskFull
+            | Cause::Overloaded
+            | Cause::Oversized(_)
+            | Cause::Unavailable
+            | Cause::PlaceLost => ErrorKind::Unavailable,
         };
         let reason = match cause {
             Cause::DiskFull => Some(Reason::DiskFull),
@@ -296,9 +305,11 @@ impl Failure {
         match self.cause {
             Cause::Client | Cause::WrongType => RequestResult::ClientError,
             Cause::Overloaded | Cause::Oversized(_) => RequestResult::Overloaded,
-            Cause::DiskFull | Cause::Unavailable | Cause::CutOff | Cause::Unknown => {
-                RequestResult::Unavailable
-            }
+            Cause::DiskFull
+            | Cause::Unavailable
+            | Cause::PlaceLost
+            | Cause::CutOff
+            | Cause::Unknown => RequestResult::Unavailable,
         }
     }
 
@@ -321,6 +332,10 @@ pub(super) fn unreadable() -> Failure {
     let error =
         Error::fixed("outcome unknown: a replica sent an answer that this node cannot read");
     Failure { error, cause: Cause::Unknown }
+}
+
+pub(super) fn unconfirmed() -> Failure {
+    Failure::new(Cause::Unknown, "outcome unknown: most nodes did not confirm the message")
 }
 
 /// How the console counts a command.

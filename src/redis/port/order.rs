@@ -1,8 +1,9 @@
-//! Decides which commands of a pipeline may share a round.
+//! Decides which commands of a pipeline may share a round without reservations.
 //!
-//! A round has one command or transaction, consecutive commands on one key, or part of a *run*:
+//! Such a round has one command or transaction, consecutive commands on one key, or part of a *run*:
 //! consecutive commands of one [`Class`]. A run's first key is read before the others, and its last key
 //! is written after them. A flag that is read first or set last therefore keeps its place.
+//! From feature level 5, only reads form runs.
 
 use bytes::Bytes;
 
@@ -14,7 +15,9 @@ use crate::redis::reply::is;
 use crate::redis::table::Run;
 
 pub(super) struct Order {
-    setting: PipelineOrder,
+    pub(super) setting: PipelineOrder,
+    /// Whether the cluster is known to have feature level 5.
+    pub(super) can_reserve: bool,
     /// The number of the latest run.
     run: u64,
     /// What may join that run. `None` once it has ended.
@@ -43,7 +46,7 @@ enum Class {
 
 impl Order {
     pub(super) fn new(setting: PipelineOrder) -> Self {
-        Self { setting, run: 0, class: None, key: None }
+        Self { setting, can_reserve: false, run: 0, class: None, key: None }
     }
 
     /// Adds the next plan to the latest run, or starts a new run with it.
@@ -81,7 +84,8 @@ impl Order {
         let Some((first, mut previous, start)) = open.next() else { return 0 };
         let mut is_one_run = match self.setting {
             PipelineOrder::Strict => false,
-            PipelineOrder::Runs => !(start.is_read && start.is_first),
+            PipelineOrder::Runs if start.is_read => !start.is_first,
+            PipelineOrder::Runs => !self.can_reserve,
             PipelineOrder::Concurrent => return usize::MAX,
         };
         let (mut end, mut is_one_key) = (first + 1, true);

@@ -1,19 +1,24 @@
 //! The commands of a connection that have no reply yet. It does no I/O.
 //!
-//! They run in *rounds*, whose commands [`Order`] selects. A round has one request for each of a few keys,
-//! with that key's tasks in order. Replies and published messages leave in the order of their commands.
+//! They run in *rounds*. A round has one request for each of a few keys, with that key's tasks in order.
+//! Reservations select its commands, or else [`Order`] does. Replies and published messages leave in the
+//! order of their commands.
+
+mod reserved;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use super::node::{Cause, Failure, unreadable};
+use self::reserved::Reserved;
+use super::node::{Cause, Failure, unconfirmed, unreadable};
 use super::order::{Order, Position};
-use super::plan::{Message, Plan, Task};
+use super::plan::{Outgoing, Plan, Task};
 use crate::config::PipelineOrder;
 use crate::metrics::RequestResult;
-use crate::protocol::register::{Operation, Program, RegisterKey, Value, Write};
+use crate::protocol::broadcast::publish::{Commit, Message};
+use crate::protocol::register::{Answer, Operation, Place, Program, RegisterKey, Value, Write};
 use crate::redis::commands::strings::as_blind_write;
 use crate::redis::program::{self, Block, Limits};
 use crate::redis::reply::{Error, ErrorKind, OK, Reply, is};
@@ -40,7 +45,8 @@ pub(super) struct Pipeline {
     bytes: usize,
     width: usize,
     width_max: usize,
-    order: Order,
+    pub(super) order: Order,
+    reserved: Reserved,
 }
 
 struct Queued {
@@ -52,7 +58,9 @@ struct Queued {
     bytes: usize,
     position: Position,
     /// What it still has to publish. Empty until it has run.
-    messages: Vec<Message>,
+    messages: Vec<Outgoing>,
+    /// Whether its tasks run in the places of their keys.
+    has_places: bool,
 }
 
 type Round = SmallVec<[Request; 1]>;
@@ -61,6 +69,10 @@ type Round = SmallVec<[Request; 1]>;
 pub(super) struct Request {
     pub(super) key: Option<RegisterKey>,
     pub(super) command: &'static Command,
+    pub(super) place: Option<Box<Place>>,
+    /// Whether its messages keep the order of the key's commits. The proposer publishes them, unless the
+    /// request has a place, which then stays until this connection has done so.
+    pub(super) orders_messages: bool,
     /// The position of each in the queue and in its plan.
     tasks: SmallVec<[(usize, usize); 1]>,
     size: usize,
@@ -73,6 +85,8 @@ pub(super) enum Returned {
     /// What a plain Get has found.
     Value(Option<Bytes>),
     Output(Bytes),
+    /// The answer of a program that orders its messages.
+    Ordered(Box<Answer>),
     Failed(Failure),
 }
 
@@ -89,8 +103,8 @@ impl Queued {
 impl Pipeline {
     /// A round has at most `width_max` keys.
     pub(super) fn new(width_max: usize, order: PipelineOrder) -> Self {
-        let order = Order::new(order);
-        Self { queue: VecDeque::new(), bytes: 0, width: WIDTH_FIRST, width_max, order }
+        let (order, reserved) = (Order::new(order), Reserved::default());
+        Self { queue: VecDeque::new(), bytes: 0, width: WIDTH_FIRST, width_max, order, reserved }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -116,13 +130,14 @@ impl Pipeline {
             bytes,
             position,
             messages,
+            has_places: false,
         });
     }
 
-    /// The channels and payloads to publish before the next round.
-    pub(super) fn due_messages(&self) -> Vec<(Bytes, Bytes)> {
+    /// The messages to publish before the next round.
+    pub(super) fn due_messages(&self) -> Vec<Message> {
         let due = self.queue.iter().take_while(|it| it.has_run()).flat_map(|it| &it.messages);
-        due.map(|it| (it.channel.clone(), it.payload.clone())).collect()
+        due.map(|it| it.message.clone()).collect()
     }
 
     /// Takes the number of receivers of each due message.
@@ -161,13 +176,16 @@ impl Pipeline {
         }
     }
 
-    pub(super) fn next_round(&self) -> Round {
+    /// With `end`, the round has the commands before that index. Otherwise it has those that still have
+    /// places, or those that the order allows.
+    pub(super) fn next_round(&self, end: Option<usize>) -> Round {
         // Replies that wait for an earlier one must not pile up.
         let is_ahead =
             self.queue.iter().skip(1).map(|it| it.reply_bytes).sum::<usize>() > ROUND_BYTES;
-        let width = if is_ahead { 1 } else { self.width.min(self.width_max) };
+        let width = if is_ahead && end.is_none() { 1 } else { self.width.min(self.width_max) };
         let (mut round, mut positions) = (Round::new(), BTreeMap::new());
-        for (place, task) in self.runnable() {
+        for (index, task) in self.runnable(end) {
+            let has_place = self.queue[index.0].has_places;
             let at = match round.first() {
                 Some(first) if first.key != task.key => {
                     *positions.entry(&task.key).or_insert(round.len())
@@ -175,18 +193,36 @@ impl Pipeline {
                 Some(_) | None => 0,
             };
             let is_script = matches!(task.command.run, Run::Script);
-            if at == width || is_script && at >= SCRIPTS_WIDTH_MAX {
+            if at == width && has_place {
+                // A place takes one request, which must have all tasks of its key.
+                continue;
+            } else if at == width || is_script && at >= SCRIPTS_WIDTH_MAX && !has_place {
                 break;
             } else if at == round.len() {
                 let (key, command) = (task.key.clone(), task.command);
-                round.push(Request { key, command, tasks: SmallVec::new(), size: 0 });
+                let place =
+                    key.as_ref().filter(|_| has_place).and_then(|it| self.reserved.place(it));
+                let (tasks, size, orders_messages) = (SmallVec::new(), 0, false);
+                round.push(Request { key, command, place, orders_messages, tasks, size });
             }
-            if round[at].size < REQUEST_BYTES {
-                round[at].tasks.push(place);
+            if round[at].size < REQUEST_BYTES || has_place {
+                round[at].tasks.push(index);
                 round[at].size += task.size;
+                round[at].orders_messages |= self.queue[index.0].plan.commits_messages();
             }
         }
+        let is_alone = round.len() == 1;
+        for request in round.iter_mut().filter(|it| it.orders_messages) {
+            request.orders_messages = self.order.can_reserve
+                && (request.place.is_some() || is_alone && self.is_first_to_publish(request));
+        }
         round
+    }
+
+    /// Whether this node has no message to send before those of the request.
+    fn is_first_to_publish(&self, request: &Request) -> bool {
+        let mut earlier = self.queue.iter().take(request.tasks.last().map_or(0, |it| it.0));
+        earlier.all(|it| it.is_done() || !it.plan.publishes && it.messages.is_empty())
     }
 
     /// The operation that runs a request of the current round.
@@ -203,13 +239,19 @@ impl Pipeline {
                 return Operation::Write(set, None);
             }
         }
-        let code = program::encode(limits, tasks().map(|task| &task.block));
+        let blocks = request.tasks.iter().map(|&(plan, task)| {
+            let plan = &self.queue[plan].plan;
+            let is_ordered = request.orders_messages && plan.commits_messages();
+            (&plan.tasks[task].block, is_ordered.then(|| plan.publishes()))
+        });
+        let code = program::encode_ordered(limits, blocks);
         Operation::Run(Program { code, writes: tasks().any(|task| task.writes) })
     }
 
     pub(super) fn end_round(&mut self, round: Round, returned: Vec<Returned>) {
         let size = |it: &Returned| match it {
             Returned::Output(bytes) | Returned::Value(Some(bytes)) => bytes.len(),
+            Returned::Ordered(answer) => answer.value.len(),
             Returned::Failed(Failure { cause: Cause::Oversized(bytes), .. }) => *bytes,
             Returned::Stored | Returned::Value(None) | Returned::Failed(_) => 0,
         };
@@ -222,10 +264,16 @@ impl Pipeline {
         };
         let cut_off =
             returned.iter().map(cut_off).collect::<Option<Vec<_>>>().and_then(|mut it| it.pop());
-        round
-            .iter()
-            .zip(returned)
-            .for_each(|(request, returned)| self.end_request(request, returned));
+        let mut ordered = Vec::new();
+        for (request, returned) in round.iter().zip(returned) {
+            let has_failed = matches!(returned, Returned::Failed(_));
+            if let Returned::Ordered(answer) = &returned {
+                ordered.push((request, answer.clone()));
+            }
+            self.end_request(request, returned);
+            self.reserved.on_result(request, has_failed, &self.queue);
+        }
+        self.reserved.repeat_lost(&mut self.queue);
         for queued in self.queue.iter_mut().filter(|it| !it.has_run()) {
             // Each further round would wait for the whole timeout too.
             let failure =
@@ -241,8 +289,26 @@ impl Pipeline {
                 queued.messages = queued.plan.messages();
             }
         }
+        ordered.into_iter().for_each(|(request, answer)| self.end_ordered(request, *answer));
+        self.reserved.end_round(&self.queue);
         if self.queue.iter().all(Queued::has_run) {
             self.order.end_run();
+        }
+    }
+
+    /// Ends the messages that the proposer has published, or marks those that this node will publish.
+    fn end_ordered(&mut self, request: &Request, answer: Answer) {
+        let commit = request.key.as_ref().and_then(|key| Commit::of(key, answer.version));
+        let mut receivers = answer.extras.into_iter().flat_map(|it| it.receivers);
+        for &(at, _) in &request.tasks {
+            let Queued { plan, messages, .. } = &mut self.queue[at];
+            if request.place.is_some() {
+                messages.iter_mut().for_each(|it| it.message.commit = commit);
+            } else if plan.commits_messages() {
+                for message in messages.drain(..) {
+                    plan.end_message(&message, receivers.next().ok_or_else(unconfirmed));
+                }
+            }
         }
     }
 
@@ -259,6 +325,9 @@ impl Pipeline {
             }
             Returned::Failed(Failure { cause: Cause::Oversized(_), .. }) => return,
             Returned::Output(output) => program::decode_output(output).ok_or_else(unreadable),
+            Returned::Ordered(answer) => {
+                program::decode_output(answer.value).ok_or_else(unreadable)
+            }
             Returned::Failed(failure) => Err(failure),
         };
         match all {
@@ -296,10 +365,12 @@ impl Pipeline {
         queued.plan.tasks[task].result = Some(Ok(Some(vec![reply])));
     }
 
-    /// The tasks that the order allows in the next round.
-    fn runnable(&self) -> impl Iterator<Item = ((usize, usize), &Task)> {
+    /// The tasks of the next round, with the indexes of their plans and their own.
+    fn runnable(&self, end: Option<usize>) -> impl Iterator<Item = ((usize, usize), &Task)> {
         let open = self.queue.iter().enumerate().filter(|(_, it)| !it.is_done());
-        let end = self.order.round_end(open.map(|(at, it)| (at, &it.plan, it.position)));
+        let end = end.or_else(|| self.reserved.end(&self.queue)).unwrap_or_else(|| {
+            self.order.round_end(open.map(|(at, it)| (at, &it.plan, it.position)))
+        });
         let all = self.queue.iter().take(end).enumerate().flat_map(|(plan, queued)| {
             let tasks = queued.plan.tasks.iter().enumerate().skip(queued.finished);
             tasks.map(move |(at, task)| ((plan, at), task))

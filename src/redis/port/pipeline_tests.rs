@@ -6,7 +6,9 @@ use super::super::plan::Shape;
 use super::*;
 use crate::config::PipelineOrder::{Concurrent, Runs, Strict};
 use crate::protocol::codec::Write as _;
+use crate::protocol::register::{Extras, PlaceId, Reservation, Status};
 use crate::redis::reply::Protocol;
+use crate::types::{NodeId, Partition};
 
 const LIMITS: Limits = Limits { value_bytes: 100, script_time: Duration::ZERO };
 
@@ -45,7 +47,7 @@ fn failed(cause: Cause) -> Returned {
 /// Runs a round, which must have this many tasks for each key. Returns the replies that are ready.
 #[track_caller]
 fn round(pipeline: &mut Pipeline, tasks: &[usize], returned: Vec<Returned>) -> String {
-    let (round, mut out) = (pipeline.next_round(), BytesMut::new());
+    let (round, mut out) = (pipeline.next_round(None), BytesMut::new());
     assert_eq!(round.iter().map(|request| request.tasks.len()).collect::<Vec<_>>(), tasks);
     pipeline.end_round(round, returned);
     pipeline.take_replies(&mut out, |_, _| {});
@@ -87,7 +89,7 @@ fn only_the_commands_of_one_key_or_one_run_share_a_round() {
         for expected in rounds.split('|') {
             let due = it.due_messages().len();
             if due == 0 {
-                let round = it.next_round();
+                let round = it.next_round(None);
                 let returned = round.iter().map(|_| failed(Cause::Unavailable)).collect();
                 it.end_round(round, returned);
             } else {
@@ -156,14 +158,14 @@ fn scripts_run_one_at_a_time_after_one_was_stopped() {
     round(&mut it, &[1; WIDTH_FIRST], stopped(WIDTH_FIRST));
     round(&mut it, &[1], stopped(1));
     round(&mut it, &[1], vec![output(&[":1"])]);
-    assert_eq!(it.next_round().len(), 2);
+    assert_eq!(it.next_round(None).len(), 2);
 }
 
 #[test]
 fn only_a_lone_set_that_cannot_fail_skips_the_read() {
     let is_blind = |commands: &[&str]| {
         let it = pipeline(Concurrent, commands);
-        it.operation(&it.next_round()[0], LIMITS).is_blind()
+        it.operation(&it.next_round(None)[0], LIMITS).is_blind()
     };
     assert!(is_blind(&["SET a 1"]) && is_blind(&["set a 1 px 5"]) && is_blind(&["SETEX a 5 1"]));
     assert!(!is_blind(&["SET a 1", "GET a"]));
@@ -186,4 +188,81 @@ fn oversized_commands_run_again_in_narrower_rounds() {
     let oversized = || failed(Cause::Oversized(ROUND_BYTES));
     assert_eq!(round(&mut it, &[1; 3], vec![output(&[":1"]), oversized(), oversized()]), ":1 ");
     assert_eq!(round(&mut it, &[1], vec![output(&[":0"])]), ":0 ");
+}
+
+/// Grants every claim, and returns the round with the keys that have a place.
+fn reserved_round(pipeline: &mut Pipeline) -> (Round, Vec<bool>) {
+    pipeline.order.can_reserve = true;
+    let end = pipeline.candidates().and_then(|candidates| {
+        let place = |at| Place { proposer: NodeId(1), partition: Partition(0), id: PlaceId(at) };
+        let answers: Vec<_> =
+            (0..).map(place).map(Reservation::Granted).take(candidates.claims.len()).collect();
+        pipeline.assign(&candidates, &answers)
+    });
+    let round = pipeline.next_round(end);
+    let places = round.iter().map(|it| it.place.is_some()).collect();
+    (round, places)
+}
+
+/// Runs such a round. Returns the replies that are ready, and the number of released places.
+#[track_caller]
+fn reserved(pipeline: &mut Pipeline, places: &[bool], returned: Vec<Returned>) -> (String, usize) {
+    let ((round, found), mut out) = (reserved_round(pipeline), BytesMut::new());
+    assert_eq!(found, places);
+    pipeline.end_round(round, returned);
+    let released = pipeline.take_spare_places().len();
+    pipeline.take_replies(&mut out, |_, _| {});
+    (String::from_utf8_lossy(&out).replace("\r\n", " "), released)
+}
+
+#[test]
+fn with_reservations_only_reads_form_runs() {
+    for (commands, places) in [
+        (&["GET a", "SET b 1", "INCR c"][..], &[true, true, false][..]),
+        (&["SET a 1", "SET b 1", "PUBLISH c m", "SET d 1"], &[true, false]),
+        (&["GET a", "GET b", "GET c"], &[false]),
+    ] {
+        assert_eq!(reserved_round(&mut pipeline(Runs, commands)).1, places, "{commands:?}");
+    }
+    assert_eq!(reserved_round(&mut pipeline(Strict, &["GET a", "GET b"])).1, [true, false]);
+    let mut denied = pipeline(Runs, &["SET a 1", "SET b 1", "SET c 1"]);
+    denied.order.can_reserve = true;
+    let candidates = denied.candidates().unwrap();
+    assert_eq!(denied.assign(&candidates, &[Reservation::Busy; 2]), None);
+    assert_eq!(denied.next_round(None).len(), 1);
+}
+
+#[test]
+fn the_rest_of_a_program_runs_in_its_place_before_any_other_command() {
+    let mut it = pipeline(Runs, &["INCR a", "INCR a", "INCR b", "INCR b"]);
+    let partial = vec![output(&[":1"]), output(&[":5"])];
+    assert_eq!(reserved(&mut it, &[true, false], partial), (":1 ".into(), 0));
+    assert_eq!(reserved(&mut it, &[true], vec![output(&[":2"])]), (":2 :5 ".into(), 0));
+    assert_eq!(reserved(&mut it, &[false], vec![output(&[":6"])]), (":6 ".into(), 0));
+}
+
+#[test]
+fn a_lost_command_is_repeated_unless_a_later_write_has_run() {
+    let mut it = pipeline(Runs, &["INCR a", "INCR b", "INCR c", "STRLEN d"]);
+    let lost = || failed(Cause::PlaceLost);
+    let returned = vec![lost(), output(&[":1"]), lost(), output(&[":0"])];
+    assert_eq!(reserved(&mut it, &[true, true, true, false], returned), ("-ERR no :1 ".into(), 2));
+    assert_eq!(reserved(&mut it, &[false], vec![output(&[":7"])]), (":7 ".into(), 0));
+    assert_eq!(reserved(&mut it, &[false], vec![output(&[":3"])]), (":3 ".into(), 0));
+}
+
+#[test]
+fn the_proposer_publishes_for_a_lone_transaction_and_reports_its_receivers() {
+    for (receivers, expected) in [(vec![5], "*2 :5 :1 "), (vec![], "*2 -ERR outcome unknown")] {
+        let (mut it, mut plan) = (pipeline(Runs, &[]), Plan::new(Protocol::Resp2));
+        plan.shape =
+            Shape::Transaction(vec![add(&mut plan, "PUBLISH c m"), add(&mut plan, "INCR a")]);
+        it.push(plan);
+        assert!(reserved_round(&mut it).0[0].orders_messages);
+        let Returned::Output(value) = output(&[":1"]) else { unreachable!() };
+        let extras = Some(Extras { receivers, ..Extras::default() }.into());
+        let answer = Answer { status: Status::Changed, version: 1, value, ttl_ms: None, extras };
+        let (replies, _) = reserved(&mut it, &[false], vec![Returned::Ordered(answer.into())]);
+        assert!(replies.starts_with(expected) && it.due_messages().is_empty(), "{replies}");
+    }
 }

@@ -8,8 +8,9 @@ use smallvec::SmallVec;
 
 use super::node::{Cause, Failure, unreadable};
 use crate::metrics::RequestResult;
+use crate::protocol::broadcast::publish::Message;
 use crate::protocol::register::{RegisterKey, integer};
-use crate::redis::program::{self, Block, Replies};
+use crate::redis::program::{self, Block, Publishes, Replies};
 use crate::redis::reply::{Error, OK, Protocol, Reply, header};
 use crate::redis::table::{Command, Keys};
 use crate::redis::{error_wire, parser};
@@ -64,9 +65,8 @@ pub(super) enum Shape {
 }
 
 /// A message that is sent once the tasks of its plan have ended.
-pub(super) struct Message {
-    pub(super) channel: Bytes,
-    pub(super) payload: Bytes,
+pub(super) struct Outgoing {
+    pub(super) message: Message,
     /// The position of its PUBLISH in the plan. `None` if a script has published it.
     command: Option<usize>,
 }
@@ -136,10 +136,35 @@ impl Plan {
         Shape::Message(channel, payload)
     }
 
+    pub(super) fn may_publish(&self) -> bool {
+        self.publishes || self.channels.is_some()
+    }
+
+    /// Whether its messages, if it has any, belong to a commit of one key.
+    pub(super) fn commits_messages(&self) -> bool {
+        self.may_publish() && matches!(&self.tasks[..], [task] if task.writes && task.key.is_some())
+    }
+
+    /// The PUBLISH commands of a plan with one task.
+    pub(super) fn publishes(&self) -> Publishes {
+        let Shape::Transaction(shapes) = &self.shape else { return Vec::new() };
+        let (mut publishes, mut before) = (Vec::new(), 0);
+        for shape in shapes {
+            match shape {
+                Shape::One(part) => before = part.command + 1,
+                Shape::Message(channel, payload) => {
+                    publishes.push((before, channel.clone(), payload.clone()))
+                }
+                _ => {}
+            }
+        }
+        publishes
+    }
+
     /// The messages to send, in the order of their commands. Every task must have its result.
-    pub(super) fn messages(&self) -> Vec<Message> {
+    pub(super) fn messages(&self) -> Vec<Outgoing> {
         let mut messages = Vec::new();
-        if !self.publishes && self.channels.is_none() {
+        if !self.may_publish() {
             return messages;
         }
         let of_scripts = self.tasks.iter().map(|task| match &task.result {
@@ -156,12 +181,12 @@ impl Plan {
             match shape {
                 Shape::Message(channel, payload) if has_committed => {
                     let (channel, payload) = (channel.clone(), payload.clone());
-                    messages.push(Message { channel, payload, command: Some(at) });
+                    messages.push(Outgoing::new(channel, payload, Some(at)));
                 }
                 Shape::One(part) => {
                     let Some(own) = &mut of_scripts[part.task] else { continue };
                     while let Some((_, channel, payload)) = own.next_if(|it| it.0 == part.command) {
-                        messages.push(Message { channel, payload, command: None });
+                        messages.push(Outgoing::new(channel, payload, None));
                     }
                 }
                 _ => {}
@@ -171,7 +196,7 @@ impl Plan {
     }
 
     /// Makes the number of receivers the reply of the message's PUBLISH.
-    pub(super) fn end_message(&mut self, message: &Message, receivers: Result<usize, Failure>) {
+    pub(super) fn end_message(&mut self, message: &Outgoing, receivers: Result<usize, Failure>) {
         let Some(at) = message.command else { return };
         let reply = receivers.map(|count| Reply::count(count).encoded(self.protocol));
         let reply = reply.map_or_else(Shape::Failed, Shape::Encoded);
@@ -320,6 +345,12 @@ impl Plan {
             let is_partial = parts.len() > 1 && parts.iter().any(may_have_written);
             if is_partial { failure.after_changes() } else { failure }
         })
+    }
+}
+
+impl Outgoing {
+    fn new(channel: Bytes, payload: Bytes, command: Option<usize>) -> Self {
+        Self { message: Message { channel, payload, commit: None }, command }
     }
 }
 

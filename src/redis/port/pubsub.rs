@@ -10,12 +10,13 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::hub::{Delivery, Kind};
-use super::node::{Cause, Failure, Node};
+use super::node::{Cause, Failure, Node, unconfirmed};
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::metrics::Reason;
 use crate::peers::bus::Listener;
 use crate::protocol::broadcast::frame::{Counts, Verb};
+use crate::protocol::broadcast::publish::{self, Message, sum};
 use crate::protocol::feature::FeatureLevel;
 use crate::redis::channels::{check_channel, check_name, is_sentinel_channel, is_sentinel_event};
 use crate::redis::commands::check_size;
@@ -25,7 +26,7 @@ use crate::redis::table::Command;
 use crate::sync::lock;
 use crate::types::NodeId;
 
-/// Messages go to the bus, and to a connection's output, in batches of this size.
+/// Messages go to a connection's output in batches of this size.
 const BATCH_BYTES: usize = 64 << 10;
 /// The names that one node lists. They share a stream with replication.
 const LIST_BYTES_MAX: usize = 4 << 20;
@@ -73,23 +74,17 @@ pub(super) fn check_publish<B: NodeApi>(
 /// Sends messages in order, and returns how many subscriptions each has reached.
 pub(super) async fn publish<B: NodeApi>(
     node: &Node<B>,
-    messages: Vec<(Bytes, Bytes)>,
+    messages: Vec<Message>,
 ) -> Vec<Result<usize, Failure>> {
-    let (total, mut results, mut args, mut bytes) = (messages.len(), Vec::new(), Vec::new(), 0);
-    for (channel, payload) in messages {
-        bytes += channel.len() + payload.len();
-        args.extend([channel, payload]);
-        let count = args.len() / 2;
-        if bytes >= BATCH_BYTES || results.len() + count == total {
-            match call(node, Verb::Publish, std::mem::take(&mut args)).await {
-                Ok(answers) => {
-                    // Redis Cluster counts only this node's subscribers, whose answer is the last.
-                    let own = node.routes.as_ref().map(|_| answers.len().saturating_sub(1));
-                    results.extend((0..count).map(|at| Ok(sum(&answers[own.unwrap_or(0)..], at))));
-                }
-                Err(failure) => results.extend(vec![Err(failure); count]),
+    let mut results = Vec::new();
+    for (count, args) in publish::calls(&messages) {
+        match call(node, Verb::Publish, args).await {
+            Ok(answers) => {
+                // Redis Cluster counts only this node's subscribers, whose answer is the last.
+                let own = node.routes.as_ref().map(|_| answers.len().saturating_sub(1));
+                results.extend((0..count).map(|at| Ok(sum(&answers[own.unwrap_or(0)..], at))));
             }
-            bytes = 0;
+            Err(failure) => results.extend(vec![Err(failure); count]),
         }
     }
     results
@@ -260,8 +255,8 @@ fn serve<B>(node: &Node<B>, verb: Verb, args: &[Bytes]) -> Counts {
     let (hub, mut counts) = (&node.hub, Counts::new());
     match (verb, args.first()) {
         (Verb::Publish, _) => {
-            for [channel, payload] in args.as_chunks::<2>().0 {
-                let count = hub.lock().publish(channel, payload);
+            for (channel, payload, commit) in publish::messages(args) {
+                let count = hub.lock().publish_in_order(channel, payload, commit);
                 counts.push((Bytes::new(), count));
             }
         }
@@ -357,7 +352,7 @@ async fn call<B: NodeApi>(
         }
     }
     Err(if publishes {
-        Failure::new(Cause::Unknown, "outcome unknown: most nodes did not confirm the message")
+        unconfirmed()
     } else {
         Failure::unchanged(Cause::Unavailable, "most nodes did not answer")
     })
@@ -373,8 +368,4 @@ async fn list<B: NodeApi>(
     let names: Option<BTreeSet<Bytes>> =
         all.map(|(name, count)| (count > 0).then_some(name)).collect();
     names.ok_or_else(|| Error::refusal("a node has too many subscriptions to list them").into())
-}
-
-fn sum(answers: &[Counts], at: usize) -> usize {
-    answers.iter().filter_map(|it| it.get(at)).fold(0, |sum, it| it.1.saturating_add(sum))
 }

@@ -3,17 +3,47 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use tokio::sync::SemaphorePermit;
 
 use super::node::Node;
 use super::pipeline::{Pipeline, Request, Returned};
+use super::pubsub;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::register::window::Candidates;
 use crate::protocol::register::{self, Answer, Operation, Time};
 
 pub(super) async fn run<B: NodeApi>(node: &Node<B>, client: &Arc<Usage>, pipeline: &mut Pipeline) {
-    let round = pipeline.next_round();
-    let returned = send(node, client, pipeline, &round).await;
+    if !pipeline.order.can_reserve {
+        pipeline.order.can_reserve = node.has_level(FeatureLevel::SCALE);
+    }
+    let (end, admission) = match pipeline.candidates() {
+        Some(candidates) => Box::pin(reserve(node, pipeline, candidates)).await,
+        None => (None, None),
+    };
+    let round = pipeline.next_round(end);
+    let returned = send(node, client, pipeline, &round, admission).await;
     pipeline.end_round(round, returned);
+    if pipeline.has_spare_places() {
+        // The keys that have published stay blocked until this ends.
+        let results = Box::pin(pubsub::publish(node, pipeline.due_messages())).await;
+        pipeline.end_messages(results);
+        node.backend.release(pipeline.take_spare_places());
+    }
+}
+
+/// Returns the end of the round. Its requests are admitted first, so that they can fill their places at once.
+async fn reserve<'a, B: NodeApi>(
+    node: &'a Node<B>,
+    pipeline: &mut Pipeline,
+    candidates: Candidates,
+) -> (Option<usize>, Option<SemaphorePermit<'a>>) {
+    let requests = (candidates.claims.len() + 1).min(node.in_flight_max);
+    let Some(admission) = node.enter(requests).await else { return (None, None) };
+    let end = pipeline.assign(&candidates, &node.backend.reserve(&candidates.claims).await);
+    node.backend.release(pipeline.take_spare_places());
+    (end, end.map(|_| admission))
 }
 
 /// Hands the requests of a round to the node together. Scripts without a key run here.
@@ -22,10 +52,11 @@ async fn send<B: NodeApi>(
     client: &Arc<Usage>,
     pipeline: &Pipeline,
     round: &[Request],
+    admission: Option<SemaphorePermit<'_>>,
 ) -> Vec<Returned> {
     let (mut requests, mut keyless) = (Vec::with_capacity(round.len()), None);
     let mut readers = SmallVec::<[fn(Answer) -> Returned; 4]>::new();
-    for request @ Request { key, command, .. } in round {
+    for request @ Request { key, command, place, .. } in round {
         let operation = pipeline.operation(request, node.limits);
         match (key.clone(), operation) {
             (None, Operation::Run(program)) => {
@@ -35,17 +66,21 @@ async fn send<B: NodeApi>(
             (None, _) => unreachable!("only a script has no key"),
             (Some(key), operation) => {
                 readers.push(match operation {
+                    Operation::Run(_) if request.orders_messages => {
+                        |answer| Returned::Ordered(answer.into())
+                    }
                     Operation::Run(_) => |answer| Returned::Output(answer.value),
                     Operation::Write(..) => |_| Returned::Stored,
                     Operation::Get | Operation::Watch { .. } | Operation::Fence(_) => {
                         |answer| Returned::Value((answer.version != 0).then_some(answer.value))
                     }
                 });
-                requests.push((register::Request::new(key, operation), *command));
+                let (request, place) = (register::Request::new(key, operation), place.clone());
+                requests.push((register::Request { place, ..request }, *command));
             }
         }
     }
-    let results = node.run_all(requests, client).await.into_iter().zip(readers);
+    let results = node.run_all(requests, admission, client).await.into_iter().zip(readers);
     let mut returned: Vec<Returned> =
         results.map(|(result, read)| result.map_or_else(Returned::Failed, read)).collect();
     if let Some((at, keyless)) = round.iter().position(|it| it.key.is_none()).zip(keyless) {

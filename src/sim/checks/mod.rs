@@ -2,6 +2,7 @@
 
 mod bounds;
 mod catch_up;
+mod pipelines;
 mod reads;
 mod register;
 pub(super) mod registers;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::pipelines;
 use crate::linearizability::{self, Call, Change, Condition, Input, Output, Verdict};
 use crate::protocol::register::{
     self, Answer, Operation, RegisterError, RegisterKey, Status, Write,
@@ -30,7 +31,9 @@ impl World {
     pub(crate) fn judge_registers(&self, guarantees: Guarantees) -> Histories {
         let mut by_key: BTreeMap<&RegisterKey, (Vec<usize>, Vec<Call>)> = BTreeMap::new();
         for (number, record) in self.history.registers.iter().enumerate() {
-            if let Some(call) = self.observed(record, guarantees) {
+            if let Some(call) =
+                self.observed(record, guarantees).filter(|_| record.pipeline.is_none())
+            {
                 let (numbers, calls) = by_key.entry(&record.request.key).or_default();
                 numbers.push(number);
                 calls.push(call);
@@ -51,6 +54,7 @@ impl World {
                 }
             }
         }
+        histories.violations.extend(pipelines::judge(&self.history.pipelines));
         histories
     }
 

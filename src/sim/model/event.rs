@@ -8,7 +8,7 @@ use crate::protocol::control::ConnId;
 use crate::protocol::op::Outcome;
 use crate::protocol::register::{Job, RegisterResult};
 use crate::protocol::step::{Conditions, Page, Reach, ReadFailed, Space, Token};
-use crate::protocol::worker::JobId;
+use crate::protocol::worker::{JobId, WorkerInput};
 use crate::types::NodeId;
 
 /// Something that is going to happen.
@@ -42,6 +42,10 @@ pub(crate) enum Event {
     RegisterRequest { call: usize },
     /// Its result arrives at the client; none: the connection broke.
     RegisterResult { call: usize, result: Option<RegisterResult> },
+    /// A worker gets an input from a pipeline or from the bus.
+    Input { node: usize, boot: u64, worker: usize, input: Box<WorkerInput> },
+    /// A pipeline goes on, if its claims are answered.
+    Reserved { pipeline: usize },
     /// A process hears of the cluster.
     News { node: usize, boot: u64, news: News },
     /// A datagram arrives.

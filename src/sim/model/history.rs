@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::clock::Time;
+use super::pipeline::Pipeline;
 use crate::protocol::op::{Failure, Op, ReadOutcome, Receipt};
 use crate::protocol::query::Query;
 use crate::protocol::quorum::Consistency;
@@ -82,6 +83,8 @@ pub(crate) struct QueryRecord {
 pub(crate) struct RegisterCall {
     pub(crate) node: usize,
     pub(crate) request: Request,
+    /// The pipeline that has sent it, if any.
+    pub(crate) pipeline: Option<usize>,
     /// In the nodes' time.
     pub(crate) timeout: Time,
     pub(crate) begin: Time,
@@ -98,6 +101,7 @@ pub(crate) struct History {
     pub(crate) attempts: Vec<Attempt>,
     pub(crate) scans: Vec<ScanRecord>,
     pub(crate) registers: Vec<RegisterCall>,
+    pub(crate) pipelines: Vec<Pipeline>,
     /// How many requests the clients of all workloads have wanted to send.
     pub(crate) wanted: usize,
     /// The ones that a shrunk run sends.

@@ -9,6 +9,7 @@ pub(super) mod event;
 pub(super) mod history;
 pub(super) mod network;
 pub(super) mod node;
+pub(super) mod pipeline;
 pub(super) mod place;
 pub(super) mod program;
 pub(super) mod ring;

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod fairness;
+mod places;
 mod reads;
 mod scenarios;
 pub(super) mod schedules;

@@ -56,6 +56,8 @@ pub(super) enum Kind {
     View,
     /// The return of a job with scripts.
     Job,
+    /// The arrival of a request that fills a place.
+    Fill,
 }
 
 /// Selects events by sender, receiver and kind.
@@ -366,6 +368,10 @@ impl Script {
         match event {
             Event::Envelope { to, from, bytes, .. } => Some((*from, *to, message_kind(bytes)?)),
             Event::Ran { node, .. } => Some((*node, *node, Kind::Job)),
+            Event::RegisterRequest { call } => {
+                let call = &self.world.history.registers[*call];
+                call.request.place.as_ref().map(|_| (call.node, call.node, Kind::Fill))
+            }
             Event::Disk { node, .. } => Some((*node, *node, Kind::Commit)),
             Event::ReadDone { at, key, .. } if *key == self.place().stored_key() => {
                 Some((at.node, at.node, Kind::Load))

@@ -101,6 +101,8 @@ fn count_register_calls(world: &World, counts: &mut Counters) {
     for name in ["histories", "undecided", "answered", "not_started", "unknown"] {
         counts.entry(name).or_default();
     }
+    let filled = world.history.registers.iter().filter(|it| it.request.place.is_some());
+    counts.extend([("places", filled.count() as u64)]);
     for call in &world.history.registers {
         let name = match call.end.as_ref().and_then(|(_, result)| result.as_ref()) {
             Some(Err(RegisterError::NotStarted(_))) => "not_started",

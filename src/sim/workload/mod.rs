@@ -1,6 +1,7 @@
 //! Simulated clients.
 
 pub(super) mod mixed;
+mod pipelines;
 pub(super) mod registers;
 pub(super) mod sequential;
 pub(super) mod ttls;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+use super::pipelines::Pipelines;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::register::{Condition, Operation, RegisterKey, Request, Write};
 use crate::sim::faults::inject::Fault;
@@ -28,6 +29,7 @@ pub(crate) struct Registers {
     span: Span,
     rng: ChaCha8Rng,
     mix: Vec<u8>,
+    pipelines: Pipelines,
     /// Each register, with the last version and value that a client has seen of it.
     seen: Vec<(RegisterKey, u64, Bytes)>,
     /// The registers that have not been read since the healing.
@@ -45,11 +47,19 @@ impl Registers {
         };
         let seen: Vec<_> = (0..rng.random_range(1..=6)).map(register).collect();
         let mix = (0..6).map(|_| rng.random_range(0..KINDS)).chain([0, 1]).collect();
-        Self { span, rng, mix, unread: seen.iter().map(|it| it.0.clone()).collect(), seen }
+        Self {
+            span,
+            rng,
+            mix,
+            pipelines: Pipelines::new(seed),
+            unread: seen.iter().map(|it| it.0.clone()).collect(),
+            seen,
+        }
     }
 
     pub(crate) fn turn(&mut self, world: &mut World) {
         self.call(world, None);
+        self.pipelines.turn(world);
         // Most calls follow closely on another, so that they share batches and meet faults together.
         let mean = (self.span.heal - self.span.begin) / CALLS;
         let most = if self.rng.random_ratio(3, 4) { mean / 8 } else { 8 * mean };
@@ -60,7 +70,10 @@ impl Registers {
     pub(crate) fn on_fault(&mut self, world: &mut World, fault: &Fault) {
         match *fault {
             Fault::Overload(node, calls) => (0..calls).for_each(|_| self.call(world, Some(node))),
-            _ if world.time >= self.span.begin => self.call(world, None),
+            _ if world.time >= self.span.begin => {
+                self.call(world, None);
+                self.pipelines.send(world);
+            }
             _ => {}
         }
     }

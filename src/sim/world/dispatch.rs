@@ -40,6 +40,10 @@ impl World {
             Event::ReadDone { at, space, key, answer } => self.read_done(at, space, &key, answer),
             Event::Scanned { at, page } => self.scanned(at, page),
             Event::Ran { node, boot, id, job } => self.job_ends(node, boot, id, job),
+            Event::Input { node, boot, worker, input } => {
+                self.input_arrives(node, boot, worker, *input)
+            }
+            Event::Reserved { pipeline } => self.advance_pipeline(pipeline),
             Event::News { node, boot, news } => self.news(node, boot, news),
             Event::Request { attempt } => self.request_arrives(attempt),
             Event::Answer { attempt, outcome } => return self.answer_arrives(attempt, outcome),
@@ -69,6 +73,7 @@ impl World {
             | Event::Disk { node, .. }
             | Event::Reported { node, .. }
             | Event::Ran { node, .. }
+            | Event::Input { node, .. }
             | Event::News { node, .. }
             | Event::Dial { node, .. }
             | Event::Broken { node, .. } => Some(*node),
@@ -80,6 +85,7 @@ impl World {
             Event::RegisterRequest { call } => Some(self.history.registers[*call].node),
             Event::Answer { .. }
             | Event::RegisterResult { .. }
+            | Event::Reserved { .. }
             | Event::Patience { .. }
             | Event::Retry { .. }
             | Event::Streams

@@ -5,6 +5,7 @@ mod clients;
 mod disks;
 mod dispatch;
 mod orders;
+mod pipelines;
 mod process;
 mod queries;
 mod registers;

@@ -297,6 +297,8 @@ impl World {
                 self.reply(at, ticket, Outcome::Failed(failure));
             }
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
+            WorkerEffect::Reserved(ticket, answers) => self.reserved(worker, ticket, answers),
+            WorkerEffect::Publish(publication) => self.publish(at, worker, publication),
             WorkerEffect::Run(id, job) => self.begin_job(at, id, job),
             WorkerEffect::Oversized(..) => unreachable!("ordinary keys have no allowance here"),
             WorkerEffect::IncompletePage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),

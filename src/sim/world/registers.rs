@@ -16,7 +16,7 @@ use crate::sim::model::history::RegisterCall;
 use crate::sim::model::program;
 
 /// How far a client is from a node, in microseconds.
-const WAY: Time = 150;
+pub(super) const WAY: Time = 150;
 /// The longest delays of a job in the nodes' time: quick, slow, and beyond a start deadline.
 const JOB_DELAYS: [Time; 4] = [1_000, 1_000, 100_000, 1_200_000];
 
@@ -24,7 +24,15 @@ impl World {
     /// A client sends a request to a node. `timeout` is in the nodes' time.
     pub(crate) fn call_register(&mut self, node: usize, request: Request, timeout: Time) -> usize {
         let (call, begin) = (self.history.registers.len(), self.time);
-        let record = RegisterCall { node, request, timeout, begin, is_running: false, end: None };
+        let record = RegisterCall {
+            node,
+            request,
+            pipeline: None,
+            timeout,
+            begin,
+            is_running: false,
+            end: None,
+        };
         self.history.registers.push(record);
         self.schedule(WAY, Event::RegisterRequest { call });
         call
@@ -93,6 +101,9 @@ impl World {
         result: Option<RegisterResult>,
     ) -> Notice {
         self.history.registers[call].end = Some((self.time, result));
+        if let Some(pipeline) = self.history.registers[call].pipeline {
+            self.advance_pipeline(pipeline);
+        }
         Notice::RegisterEnded(call)
     }
 

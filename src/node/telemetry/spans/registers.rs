@@ -96,6 +96,9 @@ fn part(message: &RegisterMessage) -> Part {
         RegisterMessage::UnknownSession(call, _) => Part::Answer(*call, false),
         RegisterMessage::Session(..)
         | RegisterMessage::SessionClosed
+        | RegisterMessage::Reserve(..)
+        | RegisterMessage::Reserved { .. }
+        | RegisterMessage::Release(_)
         | RegisterMessage::InUse { .. } => Part::Other,
     }
 }

@@ -3,6 +3,7 @@
 use super::ids::OpId;
 use crate::protocol::message::{CallId, Grant, Question};
 use crate::protocol::register::{Ballot, RegisterKey};
+use crate::protocol::step::Ticket;
 use crate::protocol::worker::interface::Sender;
 use crate::types::Partition;
 
@@ -11,6 +12,10 @@ pub enum RegisterTimer {
     /// Look for Accepts that a replica has left unanswered.
     Accepts,
     Warming,
+    /// Stop waiting for the answers to these claims.
+    Claims(Ticket),
+    /// Look for places that have been empty for long.
+    Places,
     Request(OpId),
     Round(Partition, CallId),
     /// A watch has waited long enough, or its register may have expired.

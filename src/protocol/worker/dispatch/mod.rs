@@ -174,6 +174,9 @@ impl Worker {
             WorkerInput::Message(sender, partition, message) => {
                 self.on_message(sender, partition, message);
             }
+            WorkerInput::Reserve(ticket, claims) => self.registers.on_claims(ticket, claims, cx),
+            WorkerInput::Release(place) => Registers::on_release(place, cx),
+            WorkerInput::Published(publication) => self.registers.on_published(*publication, cx),
             WorkerInput::Ran(id, job) => self.registers.on_ran(id, *job, cx),
             WorkerInput::Connected(node) => {
                 self.registers.on_connected(node);

@@ -11,7 +11,7 @@
 //! A base is final if it carries the current ballot, or if all replicas returned the same stamp or Merkle root.
 //! Otherwise some replica may hold a write of an earlier proposer, which a higher stamp must settle.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::disks::Disks;
@@ -31,20 +31,22 @@ use crate::protocol::worker::services::{Context, Env, RecordId, Route, zones};
 use crate::protocol::zones::MinZones;
 use crate::types::{NodeId, Now, RoundNumber, Stamp, TraceContext, Wall};
 
-/// Requests in order of arrival.
-pub type Requests = BTreeMap<OpId, Queued>;
+/// Requests in the order in which they run.
+pub type Requests = VecDeque<(OpId, Queued)>;
 
 #[derive(Debug)]
 pub struct Batch {
     key: RegisterKey,
     pub round: Round,
-    /// Those that have no result yet. A job may leave some to the next batch.
+    /// Those that have no result yet. A job or a kept place may leave some to the next batch.
     pub requests: Requests,
     pub results: Vec<(OpId, Queued, RegisterResult)>,
     /// The lowest GC round that its state derives from.
     pub gc_round: RoundNumber,
     /// The version after the last operation, once they are applied.
     pub version: Option<u64>,
+    /// Whether its base may be newer than the key's places.
+    pub voids_places: bool,
     /// Set while a job applies the operations. Its Read round is then over.
     job: Option<Box<AwaitedJob>>,
     /// The clock by which its operations set, or may still set, an expiry.
@@ -66,6 +68,8 @@ pub struct Proposing<'a> {
     pub is_in_doubt: bool,
     /// Whether the proposer's copy of every key is final.
     pub is_settled: bool,
+    /// The replicas that had promised the ballot when the term began, if it has granted places.
+    pub electors: Option<&'a [NodeId]>,
 }
 
 /// The state that a batch starts from.
@@ -102,16 +106,16 @@ impl Batch {
         cx: &mut Context,
     ) -> Self {
         let (ballot, gc_round) = (term.stamps.ballot, cx.gc.own_round(route.partition));
-        let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
+        let trace = requests.iter().find_map(|it| it.1.trace.filter(TraceContext::is_sampled));
         let is_blind =
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
-        if requests.values().next().is_some_and(is_blind)
+        if requests.front().is_some_and(|it| is_blind(&it.1))
             && !cx.env.refuses_ttls(&route)
             && term.expects_success(&route, cx)
         {
             let base = Base { state: State::default(), is_final: false, is_confirmed: false };
-            let evaluation = evaluate(&requests, &base, &route, term, cx);
-            if evaluation.results.len() == requests.len() {
+            let evaluation = evaluate(&requests, &base, false, &route, term, cx);
+            if evaluation.is_over(requests.len()) {
                 let ttl_clock = evaluation.has_new_expiry.then(|| ttl_clock(&cx.env));
                 let Applied { results, state, question } =
                     conclude(&key, &mut requests, &base, evaluation, gc_round, &route, term);
@@ -125,6 +129,7 @@ impl Batch {
                     results,
                     gc_round,
                     version,
+                    voids_places: false,
                     job: None,
                     ttl_clock,
                 };
@@ -132,7 +137,17 @@ impl Batch {
         }
         let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
         let (results, version, job, ttl_clock) = (Vec::new(), None, None, None);
-        Self { key, round, requests, results, gc_round, version, job, ttl_clock }
+        Self {
+            key,
+            round,
+            requests,
+            results,
+            gc_round,
+            version,
+            voids_places: false,
+            job,
+            ttl_clock,
+        }
     }
 
     pub fn awaits_job(&self) -> bool {
@@ -206,17 +221,18 @@ impl Batch {
             Ok(base) => base,
             Err(tally) => return tally,
         };
-        let evaluation = evaluate(&self.requests, &base, self.round.route(), term, cx);
+        let evaluation =
+            evaluate(&self.requests, &base, self.voids_places, self.round.route(), term, cx);
         self.ttl_clock = Some(ClockBase::of(Now { wall: evaluation.time.latest, ..cx.env.now }));
-        if evaluation.results.len() == self.requests.len() {
+        if evaluation.is_over(self.requests.len()) {
             return self.propose(&base, evaluation, term, cx);
         }
-        let requests = self.requests.values().cloned().collect();
+        let requests = self.requests.iter().map(|it| it.1.clone()).collect();
         let stamps = term.stamps.reserve(self.requests.len());
         let job = Job { key: Some(self.key.clone()), evaluation, requests, stamps };
         let id = JobId(self.round.route().partition, self.round.call());
         cx.env.emit(WorkerEffect::Run(id, job.into()));
-        let due = self.requests.values().map(|it| it.ran_by).min().unwrap_or_default();
+        let due = self.requests.iter().map(|it| it.1.ran_by).min().unwrap_or_default();
         self.round.set_timer(due, &mut cx.env);
         self.job = Some(AwaitedJob { base, result: None }.into());
         Tally::Pending
@@ -227,7 +243,7 @@ impl Batch {
     fn refuse_oversized(&mut self) -> bool {
         let own = self.round.own_grant().and_then(|own| own.state.as_ref());
         let bytes = own.map_or(0, |own| own.stored().len());
-        if self.requests.is_empty() || self.requests.values().any(|it| it.admit(bytes).is_ok()) {
+        if self.requests.is_empty() || self.requests.iter().any(|it| it.1.admit(bytes).is_ok()) {
             return false;
         }
         for (op, request) in std::mem::take(&mut self.requests) {
@@ -246,7 +262,7 @@ impl Batch {
     ) -> Tally {
         self.ttl_clock = self.ttl_clock.filter(|_| evaluation.has_new_expiry);
         let (route, requests) = (self.round.route().clone(), &mut self.requests);
-        let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
+        let trace = requests.iter().find_map(|it| it.1.trace.filter(TraceContext::is_sampled));
         let applied = conclude(&self.key, requests, base, evaluation, self.gc_round, &route, term);
         (self.results, self.version) = (applied.results, Some(applied.state.version()));
         let Some(question) = applied.question else { return Tally::Won };
@@ -288,7 +304,7 @@ impl Batch {
     ) -> Result<Base, Tally> {
         let has = |defect| cx.env.has(defect);
         let (ballot, round) = (term.stamps.ballot, &self.round);
-        let writes = self.requests.values().any(|it| it.operation.is_write());
+        let writes = self.requests.iter().any(|it| it.1.operation.is_write());
         if !round.is_open() {
             let own = round.own_grant().ok_or(Tally::Pending)?;
             let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
@@ -297,10 +313,9 @@ impl Batch {
             if (is_current || term.is_settled)
                 && (!writes || term.expects_success(round.route(), cx))
             {
-                let has_votes = |request: &Queued| request.confirmed == Some(ballot);
-                let is_confirmed = self.requests.values().all(has_votes)
-                    || has(SeededDefect::ConfirmationShared)
-                        && self.requests.values().any(has_votes)
+                let has_votes = |it: &(OpId, Queued)| it.1.confirmed == Some(ballot);
+                let is_confirmed = self.requests.iter().all(has_votes)
+                    || has(SeededDefect::ConfirmationShared) && self.requests.iter().any(has_votes)
                     || has(SeededDefect::ReadWithoutCheck);
                 return self.base(own, true, is_confirmed);
             }
@@ -319,9 +334,17 @@ impl Batch {
         }
         let is_current = Ballot::of(highest.stamp) == ballot;
         let are_equal = grants().all(|grant| grant.stamp == highest.stamp);
-        // The remaining votes can save a write, or tell of a disk that has room.
+        // A deposed proposer can still write to replicas that have not promised. Such a write may have begun
+        // after a place was granted, and the place's request must not see it.
+        let is_late = term.electors.is_some_and(|electors| {
+            let mut holders = round.grants().filter(|it| it.1.stamp == highest.stamp);
+            !is_current && !holders.any(|it| electors.contains(&it.0))
+        });
+        // The remaining votes can save a write or a place, or tell of a disk that has room.
         let lacks_room = writes && !term.disks.have_room(round.route(), cx);
-        if (are_equal && !is_current && !writes || lacks_room) && round.expects_more(1, cx) {
+        if (are_equal && !is_current && !writes || lacks_room || is_late)
+            && round.expects_more(1, cx)
+        {
             return Err(Tally::Pending);
         }
         let is_absent = highest.stamp == Stamp::default();
@@ -340,6 +363,7 @@ impl Batch {
             let id = RecordId::own(round.route().partition, self.key.stored());
             cx.store.cache.note_settled(&id, own.stored(), ballot);
         }
+        self.voids_places |= is_late && !cx.env.has(SeededDefect::LateWriteKeepsPlaces);
         Ok(base)
     }
 
@@ -369,6 +393,7 @@ fn read(key: &RegisterKey, known: Stamp) -> Question {
 fn evaluate(
     requests: &Requests,
     base: &Base,
+    voids_places: bool,
     route: &Route,
     term: &mut Proposing<'_>,
     cx: &Context,
@@ -384,10 +409,13 @@ fn evaluate(
         }
     }
     let mut evaluation = Evaluation::new(state, time, has_room);
+    evaluation.voids_places = voids_places;
     evaluation.refuses_ttls = env.refuses_ttls(route);
     evaluation.is_time_unknown = env.expiry_clock().is_unknown();
-    for request in requests.values() {
-        if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, env.now.mono) {
+    for (_, request) in requests {
+        if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, env.now.mono)
+            || evaluation.is_closed
+        {
             break;
         }
     }
@@ -407,7 +435,7 @@ fn conclude(
     let (&Base { is_final, is_confirmed, .. }, base_stamp) = (base, base.state.stamp);
     let Evaluation { mut state, results, .. } = evaluation;
     let with_request = |result| {
-        let (op, request) = requests.pop_first().expect("no request leaves during its evaluation");
+        let (op, request) = requests.pop_front().expect("no request leaves during its evaluation");
         (op, request, result)
     };
     let results: Vec<_> = results.into_iter().map(with_request).collect();

@@ -19,6 +19,8 @@ pub struct Inbound {
     /// The cluster time at the last check.
     clock: Option<ClockBase>,
     lost_micros: u64,
+    /// Set while a node that shuts down still takes the requests that fill its places.
+    pub is_closing: bool,
 }
 
 impl Inbound {
@@ -29,7 +31,7 @@ impl Inbound {
         open: OpenSession,
         env: &mut Env,
     ) -> Option<Session> {
-        (!env.conditions.draining).then(|| {
+        (!env.conditions.draining || self.is_closing).then(|| {
             let nonce = self.sessions.issue(link, open.boot, || env.random());
             Session { boot: open.boot, nonce, now: env.now.mono.after_micros(self.lost_micros) }
         })
@@ -40,7 +42,8 @@ impl Inbound {
     }
 
     /// Tells peers to forward nothing more. A write that arrives as this node exits would get no reply.
-    pub fn close_all(&self, env: &mut Env) {
+    pub fn close_all(&mut self, env: &mut Env) {
+        self.is_closing = false;
         for (node, lane) in self.sessions.links() {
             let partition = Partition(lane).registers();
             env.send_register(node, partition, None, RegisterMessage::SessionClosed);

@@ -13,10 +13,14 @@
 mod acceptor;
 mod accepts;
 mod batch;
+mod claims;
 mod contact;
 mod disks;
 mod inbound;
+mod line;
+mod places;
 mod proposer;
+mod queue;
 mod reads;
 mod round;
 mod routed;
@@ -32,12 +36,13 @@ use std::sync::Arc;
 
 use self::acceptor::Acceptor;
 use self::accepts::Accepts;
+use self::claims::Claims;
 use self::proposer::Proposer;
 use self::router::Router;
 pub use self::stats::RegisterStats;
 use self::warming::Warming;
 use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
-use super::interface::JobId;
+use super::interface::{JobId, Publication};
 use super::services::OutboundSessions;
 use super::services::{Context, RecordId, Sender};
 use crate::protocol::defect::SeededDefect;
@@ -46,7 +51,7 @@ use crate::protocol::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
 };
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Interpreter, Job, Request};
+use crate::protocol::register::{Ballot, Claim, Interpreter, Job, Place, Request};
 use crate::protocol::step::{Reach, Ticket};
 use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
@@ -58,6 +63,7 @@ pub struct Registers {
     acceptor: Acceptor,
     accepts: Accepts,
     warming: Warming,
+    claims: Claims,
 }
 
 impl Registers {
@@ -76,6 +82,19 @@ impl Registers {
         let Self { router, proposer, acceptor, warming, .. } = self;
         warming.on_request(&mut cx.env);
         router.on_request(ticket, request, deadline, trace, acceptor, proposer, cx);
+        self.settle(cx);
+    }
+
+    pub fn on_claims(&mut self, ticket: Ticket, claims: Vec<Claim>, cx: &mut Context) {
+        self.claims.on_request(ticket, claims, cx);
+    }
+
+    pub fn on_release(place: Place, cx: &mut Context) {
+        claims::release(place, &mut cx.env);
+    }
+
+    pub fn on_published(&mut self, publication: Publication, cx: &mut Context) {
+        self.proposer.on_published(publication, cx);
         self.settle(cx);
     }
 
@@ -115,6 +134,17 @@ impl Registers {
                     cx.env.send_register(sender.from, partition, None, echo);
                 }
             }
+            RegisterMessage::Reserve(call, claims) => {
+                let answers =
+                    claims.into_iter().map(|it| proposer.reserve(sender.from, it, cx)).collect();
+                let workers = u8::try_from(cx.env.config.workers).unwrap_or(u8::MAX);
+                let reply = RegisterMessage::Reserved { call, workers, answers };
+                cx.env.send_register(sender.from, partition, None, reply);
+            }
+            RegisterMessage::Reserved { call, workers, answers } => {
+                self.claims.on_reply(sender.from, call, workers, answers, &mut cx.env);
+            }
+            RegisterMessage::Release(id) => proposer.drop_place(partition, id, true, cx),
             RegisterMessage::Ask(call, ballot, question) => {
                 if matches!(question, Question::Accept { .. })
                     && cx.env.view().is_some_and(|view| view.me == sender.from)
@@ -214,6 +244,8 @@ impl Registers {
                 self.renew_sessions(cx);
                 self.warming.on_timer(&mut self.proposer, cx);
             }
+            RegisterTimer::Claims(ticket) => self.claims.finish(ticket, &mut cx.env),
+            RegisterTimer::Places => self.proposer.on_places_timer(cx),
             RegisterTimer::Request(op) => self.router.on_timer(op, &mut self.proposer, cx),
             RegisterTimer::Round(partition, call) => self.proposer.on_timer(partition, call, cx),
             RegisterTimer::Watch(partition, key, op) => self.proposer.wake(partition, &key, op, cx),
@@ -297,9 +329,7 @@ impl Registers {
 
     /// The node's conditions have changed. `drains` says that it has just begun to shut down.
     pub fn on_conditions(&mut self, drains: bool, cx: &mut Context) {
-        if drains {
-            self.router.inbound.close_all(&mut cx.env);
-        }
+        self.router.inbound.is_closing |= drains;
         self.proposer.review(cx);
         self.settle(cx);
     }
@@ -315,9 +345,9 @@ impl Registers {
         self.settle(cx);
     }
 
-    /// The requests that a shutdown must wait for. Watches are not among them.
+    /// The requests and places that a shutdown must wait for. Watches are not among them.
     pub fn in_flight(&self) -> usize {
-        self.router.in_flight()
+        self.router.in_flight() + self.proposer.empty_places()
     }
 
     /// Whether a running batch may store a state from before this GC round.
@@ -337,6 +367,9 @@ impl Registers {
 
     /// Passes the proposer's results to the router, which may submit some of the requests again.
     fn settle(&mut self, cx: &mut Context) {
+        if self.router.inbound.is_closing && !self.proposer.awaits_requests() {
+            self.router.inbound.close_all(&mut cx.env);
+        }
         while let Some(done) = self.proposer.next_done() {
             self.router.on_done(done, &mut self.proposer, cx);
         }

@@ -1,7 +1,7 @@
 //! The proposer: begins and ends this worker's terms.
 //!
 //! A takeover starts with a partition's first request, or to warm it. A term *yields* by finishing its
-//! running batches and refusing all other requests, so that a planned change leaves no outcome unknown. It
+//! running batches, serving its places and refusing all other requests, so that a planned change leaves no outcome unknown. It
 //! does so for a better replica, at shutdown and when its node leaves the ring. It ends at once if a round
 //! is lost, if the local copy has lost data, or if reads have moved to other replicas.
 
@@ -13,6 +13,7 @@ use rustc_hash::FxHashMap;
 use super::acceptor::is_stranded;
 use super::batch::Queued;
 use super::disks::Disks;
+use super::places::{Overdue, Places};
 use super::round::is_quorum;
 use super::settlement::can_settle;
 use super::shared::{Results, Shared};
@@ -23,9 +24,11 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
 use crate::protocol::register::{
-    Ballot, Interpreter, Job, Operation, Refusal, RegisterError, RegisterKey, RegisterResult,
+    Access, Ballot, Claim, Interpreter, Job, Operation, Place, PlaceId, Refusal, RegisterError,
+    RegisterKey, RegisterResult, Reservation,
 };
 use crate::protocol::worker::continuation::OpId;
+use crate::protocol::worker::interface::Publication;
 use crate::protocol::worker::services::{Context, Env, Route, Sender};
 use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
@@ -40,6 +43,7 @@ pub struct Proposer {
     pub disks: Disks,
     pub interpreter: Interpreter,
     terms: FxHashMap<Partition, Term>,
+    places: Places,
     /// The takeovers of the terms that have no ballot yet.
     takeovers: BTreeMap<Partition, Takeover>,
     pauses: BTreeMap<Partition, Pause>,
@@ -81,6 +85,80 @@ impl Proposer {
         self.stats.confirmed_reads += u64::from(request.confirmed.is_some());
         self.with_term(partition, cx, |term, shared, cx| {
             term.submit(key, op, request, shared, cx);
+            Ok(())
+        });
+    }
+
+    /// Answers a claim of the node `from`. The best replica takes over a partition that it lacks.
+    pub fn reserve(&mut self, from: NodeId, claim: Claim, cx: &mut Context) -> Reservation {
+        let partition = cx.env.view().map(|view| claim.key.partition(view.partitions()));
+        let route = partition.filter(|it| cx.env.owns(*it)).and_then(|it| cx.env.route(it));
+        // A replica that a ring change removes may have to end its term at once.
+        let Some(route) = route.filter(|it| stays(it) && reaches_quorum(it, cx)) else {
+            return Reservation::NoProposer;
+        };
+        let (partition, me) = (route.partition, route.view.me);
+        if !is_eligible(partition, cx) {
+            return Reservation::NoProposer;
+        }
+        let Some(term) = self.terms.get_mut(&partition) else {
+            let rank =
+                |node: &NodeId| rank(*node, self.disks.of_replica(*node, &route, cx), &route, cx);
+            let best = route.replicas().filter(|it| cx.rpc.peers.should_ask(*it)).min_by_key(rank);
+            if best != Some(me) || self.pause(partition, &cx.env).is_some() {
+                return Reservation::NoProposer;
+            }
+            self.take_over(route, None, cx);
+            return Reservation::TakingOver;
+        };
+        let lacks_room = self.places.count() >= cx.env.config.tuning.in_flight_max
+            || claim.access != Access::Read
+                && (cx.store.is_backlogged(&cx.env) || !self.disks.have_room(&route, cx));
+        if term.is_yielding() {
+            Reservation::NoProposer
+        } else if term.ballot().is_none() {
+            Reservation::TakingOver
+        } else if lacks_room || term.is_exhausted() || cx.rpc.peers.should_avoid(from) {
+            Reservation::Busy
+        } else {
+            let id = term.reserve(claim, &mut self.places, cx);
+            id.map_or(Reservation::Busy, |id| {
+                Reservation::Granted(Place { proposer: me, partition, id })
+            })
+        }
+    }
+
+    /// Drops an empty place. Without `force`, it stays unless somebody waits for it.
+    pub fn drop_place(&mut self, partition: Partition, id: PlaceId, force: bool, cx: &mut Context) {
+        self.with_term(partition, cx, |term, shared, cx| {
+            term.drop_place(id, force, shared, cx);
+            Ok(())
+        });
+    }
+
+    pub fn on_places_timer(&mut self, cx: &mut Context) {
+        for Overdue { partition, id, is_abandoned } in self.places.on_timer(&mut cx.env) {
+            self.drop_place(partition, id, is_abandoned, cx);
+        }
+    }
+
+    pub fn empty_places(&self) -> usize {
+        self.places.count()
+    }
+
+    /// Whether a request may still come to fill a place.
+    pub fn awaits_requests(&self) -> bool {
+        self.terms.values().any(Term::is_closing)
+    }
+
+    pub fn on_published(
+        &mut self,
+        Publication { partition, op, answer, .. }: Publication,
+        cx: &mut Context,
+    ) {
+        self.results.push_back((op, Ok(answer)));
+        self.with_term(partition, cx, |term, _, _| {
+            term.on_published();
             Ok(())
         });
     }
@@ -232,7 +310,10 @@ impl Proposer {
         let own = preparing.or_else(|| self.terms.get(&partition)?.ballot());
         if own.is_some_and(|own| own != Ballot::default() && own < ballot) {
             self.back_off(partition, &mut cx.env);
-            self.give_way(partition, cx);
+            self.with_term(partition, cx, |term, shared, cx| {
+                term.start_yielding(shared, &mut cx.env);
+                Ok(())
+            });
         }
     }
 
@@ -347,6 +428,10 @@ impl Proposer {
         }
         let route = cx.env.route(partition).ok_or(Refusal::NotProposer)?;
         let term = self.terms.get(&partition);
+        if request.place.is_some() {
+            // The term checks the place, and was not overloaded when it granted it.
+            return if term.is_some() { Ok(route) } else { Err(Refusal::PlaceLost) };
+        }
         let may_propose = is_eligible(partition, cx)
             && term
                 .map_or_else(|| self.pause(partition, &cx.env).is_none(), |it| !it.is_yielding());
@@ -366,9 +451,12 @@ impl Proposer {
             Progress::Pending => {}
             Progress::Won(ballot) => {
                 self.stats.takeovers += 1;
-                self.takeovers.remove(&partition).inspect(|it| it.round.cancel(&mut cx.env));
+                let Some(Takeover { round, .. }) = self.takeovers.remove(&partition) else {
+                    return;
+                };
+                round.cancel(&mut cx.env);
                 self.with_term(partition, cx, |term, shared, cx| {
-                    term.begin(ballot, shared, cx);
+                    term.begin(ballot, &round, shared, cx);
                     Ok(())
                 });
             }
@@ -392,12 +480,12 @@ impl Proposer {
         cx: &mut Context,
         step: impl FnOnce(&mut Term, &mut Shared<'_>, &mut Context) -> Result<(), Lost>,
     ) {
-        let Self { terms, disks, results, stats, interpreter, .. } = self;
+        let Self { terms, places, disks, results, stats, interpreter, .. } = self;
         let Some(term) = terms.get_mut(&partition) else { return };
         let (batches, interpreter) = (&mut stats.batches, *interpreter);
-        if step(term, &mut Shared { disks, results, batches, interpreter }, cx).is_err() {
+        if step(term, &mut Shared { disks, results, places, batches, interpreter }, cx).is_err() {
             self.fail(partition, cx);
-        } else if term.is_yielding() && !term.is_busy() {
+        } else if term.is_over(places) {
             self.resign(partition, cx);
         }
     }
@@ -412,13 +500,14 @@ impl Proposer {
 
     fn give_way(&mut self, partition: Partition, cx: &mut Context) {
         self.with_term(partition, cx, |term, shared, cx| {
-            term.start_yielding(Refusal::NotProposer, shared.results, &mut cx.env);
+            term.give_way(shared, &mut cx.env);
             Ok(())
         });
     }
 
     fn end(&mut self, partition: Partition, refusal: Refusal, cx: &mut Context) {
         self.leaving.remove(&partition);
+        self.places.remove_all(partition);
         if let Some(takeover) = self.takeovers.remove(&partition) {
             takeover.round.cancel(&mut cx.env);
         }
@@ -454,6 +543,12 @@ pub fn is_eligible(partition: Partition, cx: &mut Context) -> bool {
         && !is_leaving(&route, &cx.env)
         && cx.env.conditions.confirmed
         && !cx.env.conditions.draining
+}
+
+/// Whether this node is a replica in the newest placement version.
+fn stays(route: &Route) -> bool {
+    let newest = route.view.live().len() - 1;
+    route.own_target.is_some_and(|at| route.targets[at].versions.contains(newest))
 }
 
 fn reaches_quorum(route: &Route, cx: &Context) -> bool {

@@ -16,7 +16,8 @@ use super::shared::{Results, Shared};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Question};
 use crate::protocol::register::{
-    Ballot, Effort, Interpreter, Refusal, RegisterError, RegisterKey, RegisterResult, State, Status,
+    Answer, Ballot, Effort, Interpreter, Output, Refusal, RegisterError, RegisterKey,
+    RegisterResult, State, Status,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, RecordId, Route};
@@ -57,8 +58,9 @@ pub fn read_cached(
     }
     let operation = &request.operation;
     let evaluated = operation.evaluate(&state, time, interpreter, Effort::Inline).transpose()?;
-    Some(evaluated.and_then(|(_, output)| {
-        let answer = operation.answer(Status::Unchanged, output, &state, time.latest);
+    Some(evaluated.and_then(|Output { bytes, extras, .. }| {
+        let answer =
+            Answer { extras, ..operation.answer(Status::Unchanged, bytes, &state, time.latest) };
         request.allowance.check(answer.value.len())?;
         Ok(answer)
     }))

@@ -96,6 +96,18 @@ impl Routed {
         })
     }
 
+    /// The final refusal of a request with a place, after its proposer has refused it or was not reached.
+    /// `None` if it has no place, or if its coordinator may try again.
+    pub fn refusal_of_place(&self) -> Option<Refusal> {
+        self.request.place.as_ref()?;
+        match self.refusal {
+            Refusal::PlaceLost | Refusal::NotProposer | Refusal::NoQuorum => {
+                Some(Refusal::PlaceLost)
+            }
+            refusal => matches!(self.origin, Origin::Peer { .. }).then_some(refusal),
+        }
+    }
+
     /// Whether to stop waiting for the reply to a forward.
     pub fn is_hopeless(&self, sent: Sent, cx: &Context) -> bool {
         let (now, peers) = (cx.env.now.mono, &cx.rpc.peers);

@@ -4,6 +4,8 @@
 //! that has stood back for another relays the request to it, once. If all refuse, the coordinator starts
 //! over after a pause, until the deadline or until it knows that there is no quorum.
 //!
+//! A request that fills a place goes only to the proposer that has granted it.
+//!
 //! Each attempt has a *start deadline*, after which it is refused. Invariants:
 //! - A write is sent again only on proof that it was not started.
 //! - An unknown outcome is reported only after the write has started, or after its start deadline. It
@@ -139,7 +141,9 @@ impl Router {
                 return cx.env.send_register(from, partition, trace, reply);
             }
             Delivery::First if now >= start_by => Refusal::Stale,
-            Delivery::First if cx.env.conditions.draining => Refusal::NotProposer,
+            Delivery::First if cx.env.conditions.draining && request.place.is_none() => {
+                Refusal::NotProposer
+            }
             Delivery::First if !cx.env.key_belongs_to(partition, request.key.stored()) => {
                 Refusal::NotProposer
             }
@@ -189,7 +193,8 @@ impl Router {
         cx: &mut Context,
     ) {
         let Some(it) = self.requests.get_mut(&op) else { return };
-        let may_relay = !matches!(it.origin, Origin::Peer { may_relay: false, .. });
+        let may_relay = !matches!(it.origin, Origin::Peer { may_relay: false, .. })
+            && it.request.place.is_none();
         if let Some(node) = proposer.instead(it.partition, &cx.env).filter(|_| may_relay) {
             it.candidates.retain(|other| *other != node);
             it.candidates.push(node);
@@ -312,6 +317,10 @@ impl Router {
         let (now, lane) = (cx.env.now.mono, it.partition.lane());
         match it.attempt {
             Attempt::Paused => self.start_pass(op, proposer, cx),
+            // Withdrawing it would lose its place.
+            Attempt::Local if it.request.place.is_some() && now < it.deadline => {
+                it.arm(op, it.deadline, &mut cx.env);
+            }
             Attempt::Local if proposer.cancel(it.partition, &it.request.key, op, &mut cx.env) => {
                 self.on_result(op, Err(RegisterError::NotStarted(Refusal::NoQuorum)), proposer, cx);
             }
@@ -350,6 +359,7 @@ impl Router {
         self.watches += usize::from(request.operation.is_watch());
         let routed = Routed {
             hold_until: env.now.mono.after_micros(request.operation.hold()),
+            refusal: if request.place.is_some() { Refusal::PlaceLost } else { Refusal::Stale },
             origin,
             request,
             votes,
@@ -359,7 +369,6 @@ impl Router {
             last_start,
             candidates: SmallVec::new(),
             passes: 0,
-            refusal: Refusal::Stale,
             all_lack_quorum: false,
             zones_checked: None,
             attempt: Attempt::Paused,
@@ -371,7 +380,10 @@ impl Router {
 
     fn start_pass(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
         let Some(it) = self.requests.get_mut(&op) else { return };
-        if let Some(route) = cx.env.route(it.partition) {
+        if let Some(place) = &it.request.place {
+            it.candidates.push(place.proposer);
+            it.refusal = Refusal::PlaceLost;
+        } else if let Some(route) = cx.env.route(it.partition) {
             it.candidates.extend(route.replicas());
             let peers = &cx.rpc.peers;
             if it.passes < PASSES_WITHOUT_SLOW
@@ -407,6 +419,9 @@ impl Router {
             } else if cx.rpc.peers.should_ask(node) {
                 return self.forward(op, node, proposer, cx);
             }
+        }
+        if let Some(refusal) = it.refusal_of_place() {
+            return self.finish(op, Err(RegisterError::NotStarted(refusal)), &mut cx.env);
         }
         let pause = (PAUSE_MIN << it.passes.min(8)).min(cx.env.config.tuning.replica_timeout / 2);
         let resume = now.after_micros(pause / 2 + cx.env.random() % pause.max(1));
@@ -448,6 +463,7 @@ impl Router {
             hold_until: it.hold_until,
             trace: it.trace,
             confirmed: it.votes.confirmed,
+            place: it.request.place.as_ref().map(|it| it.id),
         };
         proposer.submit(it.partition, &it.request.key, op, queued, cx);
     }
@@ -588,8 +604,13 @@ mod tests {
             let request = Request::new(RegisterKey::new(b"r").unwrap(), delete);
             router.on_request(Ticket(1), request, Mono(9_000_000), None, &acceptor, proposer, cx);
             set_live(&live, &mut cx.env);
-            let answer =
-                Answer { status: Status::Changed, version: 0, value: Bytes::new(), ttl_ms: None };
+            let answer = Answer {
+                status: Status::Changed,
+                version: 0,
+                value: Bytes::new(),
+                ttl_ms: None,
+                extras: None,
+            };
             router.on_done((OpId(1), Ok(answer)), proposer, cx);
             let last = cx.env.take_effects().pop();
             let Some(WorkerEffect::RegisterReply(_, result)) = last else { panic!("{last:?}") };

@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 
 use super::batch::{Proposing, Stamps};
 use super::disks::Disks;
+use super::places::Places;
 use crate::protocol::register::{Interpreter, RegisterResult};
 use crate::protocol::worker::continuation::OpId;
+use crate::types::NodeId;
 
 /// The results that the router has yet to take.
 pub type Results = VecDeque<(OpId, RegisterResult)>;
@@ -14,6 +16,7 @@ pub type Results = VecDeque<(OpId, RegisterResult)>;
 pub struct Shared<'a> {
     pub disks: &'a mut Disks,
     pub results: &'a mut Results,
+    pub places: &'a mut Places,
     pub batches: &'a mut u64,
     pub interpreter: Interpreter,
 }
@@ -24,6 +27,7 @@ impl Shared<'_> {
         stamps: &'a mut Stamps,
         is_in_doubt: bool,
         is_settled: bool,
+        electors: Option<&'a [NodeId]>,
     ) -> Proposing<'a> {
         Proposing {
             stamps,
@@ -31,6 +35,7 @@ impl Shared<'_> {
             interpreter: self.interpreter,
             is_in_doubt,
             is_settled,
+            electors,
         }
     }
 }

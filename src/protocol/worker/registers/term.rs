@@ -9,9 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 
-use super::batch::{Batch, Queued, Requests, Stamps, time};
+use super::batch::{Batch, Queued, Stamps};
 use super::contact::Contact;
+use super::line::{EmptyPlace, Entered};
+use super::places::Places;
+use super::queue::KeyQueue;
 use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
 use super::settlement::Settlement;
@@ -19,10 +23,9 @@ use super::shared::{Results, Shared};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
-    Answer, Ballot, Job, Operation, Refusal, RegisterError, RegisterKey, Status, Time,
+    Access, Ballot, Claim, Job, PlaceId, Refusal, RegisterError, RegisterKey, Status,
 };
-use crate::protocol::timers::TimerKey;
-use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
+use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
 use crate::types::{NodeId, RoundNumber};
 
@@ -40,18 +43,24 @@ pub struct Term {
     rounds: FxHashMap<CallId, RegisterKey>,
     /// The check of the reads that were answered from the cache.
     check: Option<Box<Check>>,
-    /// Whether it only finishes its running batches.
-    is_yielding: bool,
+    phase: Phase,
+    /// The replicas that had promised its ballot when it began.
+    electors: SmallVec<[NodeId; 3]>,
+    /// The results whose messages are being published. The next proposer's must not overtake them.
+    publishing: usize,
     contact: Contact,
     pub settlement: Settlement,
 }
 
-#[derive(Debug, Default)]
-struct KeyQueue {
-    batch: Option<Batch>,
-    waiting: Requests,
-    /// Watches that have seen their version, and wait for the next change.
-    parked: BTreeMap<OpId, (Queued, TimerKey)>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    /// The same, after it has granted a place.
+    Reserving,
+    /// It takes only requests that fill a place, and finishes all that it has taken.
+    Closing,
+    /// It only finishes its running batches.
+    Yielding,
 }
 
 /// A round was lost, so the term must end.
@@ -61,7 +70,19 @@ impl Term {
     pub fn new(route: Arc<Route>) -> Self {
         let (keys, rounds, contact) = (BTreeMap::new(), FxHashMap::default(), Contact::default());
         let (stamps, check, settlement) = (None, None, Settlement::default());
-        Self { route, stamps, keys, rounds, check, is_yielding: false, contact, settlement }
+        let (phase, electors, publishing) = (Phase::Serving, SmallVec::new(), 0);
+        Self {
+            route,
+            stamps,
+            keys,
+            rounds,
+            check,
+            phase,
+            electors,
+            publishing,
+            contact,
+            settlement,
+        }
     }
 
     pub fn route(&self) -> &Arc<Route> {
@@ -77,7 +98,20 @@ impl Term {
     }
 
     pub fn is_yielding(&self) -> bool {
-        self.is_yielding
+        matches!(self.phase, Phase::Closing | Phase::Yielding)
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.phase == Phase::Closing
+    }
+
+    /// Whether it has finished yielding.
+    pub fn is_over(&self, places: &Places) -> bool {
+        self.is_yielding()
+            && !self.is_busy()
+            && self.publishing == 0
+            && self.check.is_none()
+            && !places.has_any(self.route.partition)
     }
 
     pub fn is_exhausted(&self) -> bool {
@@ -95,7 +129,14 @@ impl Term {
     }
 
     /// The takeover is won.
-    pub fn begin(&mut self, ballot: Ballot, shared: &mut Shared<'_>, cx: &mut Context) {
+    pub fn begin(
+        &mut self,
+        ballot: Ballot,
+        prepare: &Round,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) {
+        self.electors = prepare.grants().map(|it| it.0).collect();
         self.stamps = Some(Stamps { ballot, used: 0 });
         self.contact.on_win(&self.route, cx);
         self.try_to_settle(cx);
@@ -117,39 +158,85 @@ impl Term {
             return shared.results.push_back((op, Err(error)));
         }
         self.try_to_settle(cx);
-        let (partition, is_settled) = (self.route.partition, self.settlement.is_settled());
-        if let Some(ballot) = self.ballot().filter(|_| self.may_skip_batch(key, &request))
-            && let Some(result) =
-                read_cached(partition, key, &request, ballot, is_settled, shared.interpreter, cx)
-        {
-            let (answer, trace) = ((op, result), request.trace);
-            if request.confirmed == Some(ballot) || cx.env.has(SeededDefect::ReadWithoutCheck) {
-                self.contact.on_win(&self.route, cx);
-                shared.results.push_back(answer);
-            } else if let Some(check) = &mut self.check {
-                check.add(answer, trace, &cx.env);
-            } else {
-                *shared.batches += 1;
-                self.check =
-                    Some(Check::start(answer, trace, ballot, self.route.clone(), cx).into());
+        let (place, mut is_at_rest) = (request.place, true);
+        let entered = match self.keys.get_mut(key) {
+            Some(_) if place.is_none() && cx.env.has(SeededDefect::PlaceIgnored) => {
+                is_at_rest = false;
+                Entered::Ready(request)
             }
-            return;
+            Some(queue) => {
+                is_at_rest = queue.is_at_rest();
+                queue.line.enter(op, request)
+            }
+            None if place.is_some() => Entered::PlaceLost,
+            None => Entered::Ready(request),
+        };
+        match entered {
+            Entered::PlaceLost => {
+                let error = RegisterError::NotStarted(Refusal::PlaceLost);
+                return shared.results.push_back((op, Err(error)));
+            }
+            Entered::Held => {}
+            Entered::Ready(request) if is_at_rest && self.read(key, op, &request, shared, cx) => {}
+            Entered::Ready(request) => {
+                self.keys.entry(key.clone()).or_default().line.ready.push_back((op, request));
+            }
         }
-        self.keys.entry(key.clone()).or_default().waiting.insert(op, request);
+        place.into_iter().for_each(|id| shared.places.remove(self.route.partition, id));
         self.start_batch(key, shared, cx);
+    }
+
+    /// Appends an empty place to the key's line, unless the key is busy.
+    pub fn reserve(
+        &mut self,
+        claim: Claim,
+        places: &mut Places,
+        cx: &mut Context,
+    ) -> Option<PlaceId> {
+        let (Claim { key, access }, partition) = (claim, self.route.partition);
+        // A request for a large value may have to wait for room, and must not block the key meanwhile.
+        if access != Access::Replace && cx.store.cache.size_hint(partition, key.stored()) > 0 {
+            return None;
+        }
+        let place = EmptyPlace { id: places.issue(self.ballot()?), writes: access != Access::Read };
+        self.keys.entry(key.clone()).or_default().line.reserve(place).then(|| {
+            self.phase = Phase::Reserving;
+            places.insert(partition, place.id, key, &mut cx.env);
+            place.id
+        })
+    }
+
+    /// Drops an empty place. Without `force`, it stays unless somebody waits for it.
+    pub fn drop_place(
+        &mut self,
+        id: PlaceId,
+        force: bool,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) {
+        let (partition, force) = (self.route.partition, force || self.is_yielding());
+        let Some(key) = shared.places.key(partition, id) else { return };
+        if let Some(queue) =
+            self.keys.get_mut(&key).filter(|it| force || it.line.has_held_requests())
+        {
+            queue.line.drop_place(id);
+            shared.places.remove(partition, id);
+            self.start_batch(&key, shared, cx);
+        }
+    }
+
+    pub fn on_published(&mut self) {
+        self.publishing = self.publishing.saturating_sub(1);
     }
 
     /// Withdraws a request. Returns false if it has been applied, or is in a job.
     pub fn cancel(&mut self, key: &RegisterKey, op: OpId, env: &mut Env) -> bool {
         let Some(queue) = self.keys.get_mut(key) else { return false };
-        let batch = queue.batch.as_mut().filter(|batch| !batch.awaits_job());
-        let unapplied = batch.and_then(|batch| batch.requests.remove(&op));
-        let found =
-            unapplied.or_else(|| queue.waiting.remove(&op)).or_else(|| queue.unpark(op, env));
+        let is_found = queue.cancel(op, env);
         if queue.is_idle() {
             self.keys.remove(key);
         }
-        found.is_some()
+        is_found
     }
 
     /// Reads the register of a parked watch again.
@@ -233,9 +320,23 @@ impl Term {
         }
     }
 
-    /// Refuses the requests that are in no batch or in a job, and all later ones.
-    pub fn start_yielding(&mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
-        self.is_yielding = true;
+    /// Begins to yield to another replica. A term that has granted places serves them first, because their
+    /// requests cannot run anywhere else.
+    pub fn give_way(&mut self, shared: &mut Shared<'_>, env: &mut Env) {
+        match self.phase {
+            Phase::Reserving | Phase::Closing => self.phase = Phase::Closing,
+            Phase::Serving | Phase::Yielding => self.start_yielding(shared, env),
+        }
+    }
+
+    /// Drops its places, and refuses the requests that are in no batch or in a job, and all later ones.
+    pub fn start_yielding(&mut self, shared: &mut Shared<'_>, env: &mut Env) {
+        shared.places.remove_all(self.route.partition);
+        self.refuse_waiting(Refusal::NotProposer, shared.results, env);
+    }
+
+    fn refuse_waiting(&mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
+        self.phase = Phase::Yielding;
         if let Some(check) = self.check.take() {
             check.abandon(refusal, results, env);
         }
@@ -243,22 +344,20 @@ impl Term {
             if let Some(mut batch) = queue.batch.take_if(|batch| batch.awaits_job()) {
                 batch.round.cancel(env);
                 self.rounds.remove(&batch.round.call());
-                queue.waiting.append(&mut batch.requests);
+                queue.line.ready.append(&mut batch.requests);
             }
-            queue.unpark_all(env);
-            let waiting = std::mem::take(&mut queue.waiting).into_keys();
-            results.extend(waiting.map(|op| (op, Err(RegisterError::NotStarted(refusal)))));
+            queue.refuse_waiting(refusal, results, env);
             queue.batch.is_some()
         });
     }
 
     /// Ends the term. Only the writes that have changed a state have an unknown outcome.
     pub fn end(mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
-        self.start_yielding(refusal, results, env);
+        self.refuse_waiting(refusal, results, env);
         let not_started = RegisterError::NotStarted(refusal);
         for batch in self.keys.into_values().filter_map(|queue| queue.batch) {
             batch.round.cancel(env);
-            results.extend(batch.requests.into_keys().map(|op| (op, Err(not_started))));
+            results.extend(batch.requests.into_iter().map(|(op, _)| (op, Err(not_started))));
             results.extend(batch.results.into_iter().map(|(op, _, result)| {
                 let has_changed = result.is_ok_and(|answer| answer.status == Status::Changed);
                 (op, Err(if has_changed { RegisterError::Unknown } else { not_started }))
@@ -270,11 +369,34 @@ impl Term {
         self.keys.values().flat_map(|queue| &queue.batch).map(|batch| &batch.round)
     }
 
-    fn may_skip_batch(&self, key: &RegisterKey, request: &Queued) -> bool {
-        let is_at_rest = |queue: &KeyQueue| queue.batch.is_none() && queue.waiting.is_empty();
-        !request.operation.is_write()
-            && !request.operation.is_watch()
-            && self.keys.get(key).is_none_or(|queue| is_at_rest(queue))
+    /// Answers a read from the cache, if it needs no batch. No batch of its key may be running or due.
+    fn read(
+        &mut self,
+        key: &RegisterKey,
+        op: OpId,
+        request: &Queued,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) -> bool {
+        let is_read = !request.operation.is_write() && !request.operation.is_watch();
+        let Some(ballot) = self.ballot().filter(|_| is_read) else { return false };
+        let (partition, is_settled) = (self.route.partition, self.settlement.is_settled());
+        let result =
+            read_cached(partition, key, request, ballot, is_settled, shared.interpreter, cx);
+        let Some(result) = result.filter(|it| request.kept_place(it).is_none()) else {
+            return false;
+        };
+        let (answer, trace) = ((op, result), request.trace);
+        if request.confirmed == Some(ballot) || cx.env.has(SeededDefect::ReadWithoutCheck) {
+            self.contact.on_win(&self.route, cx);
+            shared.results.push_back(answer);
+        } else if let Some(check) = &mut self.check {
+            check.add(answer, trace, &cx.env);
+        } else {
+            *shared.batches += 1;
+            self.check = Some(Check::start(answer, trace, ballot, self.route.clone(), cx).into());
+        }
+        true
     }
 
     fn advance_check(&mut self, shared: &mut Shared<'_>, cx: &mut Context) -> Result<(), Lost> {
@@ -294,13 +416,15 @@ impl Term {
         let (Some(queue), Some(stamps)) = (self.keys.get_mut(key), &mut self.stamps) else {
             return;
         };
+        queue.line.advance();
         if queue.is_idle() {
             self.keys.remove(key);
-        } else if queue.batch.is_none() && !queue.waiting.is_empty() {
+        } else if queue.batch.is_none() && !queue.line.ready.is_empty() {
             *shared.batches += 1;
-            let (requests, route) = (std::mem::take(&mut queue.waiting), self.route.clone());
+            let (requests, route) = (std::mem::take(&mut queue.line.ready), self.route.clone());
             let is_in_doubt = self.contact.is_in_doubt(&route, cx);
-            let mut term = shared.proposing(stamps, is_in_doubt, self.settlement.is_settled());
+            let mut term =
+                shared.proposing(stamps, is_in_doubt, self.settlement.is_settled(), None);
             let batch = Batch::start(key.clone(), requests, route, &mut term, cx);
             self.rounds.insert(batch.round.call(), key.clone());
             queue.batch = Some(batch);
@@ -322,7 +446,8 @@ impl Term {
         update(batch, cx);
         let is_in_doubt = self.contact.is_in_doubt(&self.route, cx);
         let is_settled = self.settlement.is_settled();
-        match batch.advance(&mut shared.proposing(stamps, is_in_doubt, is_settled), cx) {
+        let electors = (self.phase != Phase::Serving).then_some(&self.electors[..]);
+        match batch.advance(&mut shared.proposing(stamps, is_in_doubt, is_settled, electors), cx) {
             Tally::Pending => _ = self.rounds.insert(batch.round.call(), key),
             Tally::Lost => {
                 if batch.round.lacks_own_vote() {
@@ -339,74 +464,11 @@ impl Term {
                 {
                     self.contact.on_win(&self.route, cx);
                 }
-                queue.finish(&key, !self.is_yielding, shared.results, &mut cx.env);
+                self.publishing +=
+                    queue.finish(&key, self.phase != Phase::Yielding, shared, &mut cx.env);
                 self.start_batch(&key, shared, cx);
             }
         }
         Ok(())
     }
-}
-
-impl KeyQueue {
-    fn is_idle(&self) -> bool {
-        self.batch.is_none() && self.waiting.is_empty() && self.parked.is_empty()
-    }
-
-    /// Reports the results of the batch. Watches that have seen no change are parked if they `may_wait`.
-    fn finish(&mut self, key: &RegisterKey, may_wait: bool, results: &mut Results, env: &mut Env) {
-        let Some(mut batch) = self.batch.take() else { return };
-        if may_wait {
-            self.waiting.append(&mut batch.requests);
-        }
-        let refused = RegisterError::NotStarted(Refusal::NotProposer);
-        results.extend(batch.requests.keys().map(|&op| (op, Err(refused))));
-        batch.round.cancel(env);
-        // All parked watches know the same version.
-        if let (Some((request, _)), Some(version)) = (self.parked.values().next(), batch.version)
-            && !watches(request, version)
-        {
-            self.unpark_all(env);
-        }
-        let (now, partition) = (env.now.mono, batch.round.route().partition);
-        for (op, request, result) in batch.results {
-            match result {
-                Ok(Answer { version, ttl_ms, .. })
-                    if may_wait && watches(&request, version) && now < request.hold_until =>
-                {
-                    if Some(version) != batch.version {
-                        // A later operation of the batch has changed the register.
-                        self.waiting.insert(op, request);
-                        continue;
-                    }
-                    // A TTL counts from the latest time, but only the earliest expires the value.
-                    let Time { earliest, latest } = time(env);
-                    let due = now.after_millis(ttl_ms.unwrap_or(u64::MAX));
-                    let due = due
-                        .after_millis(latest.0.saturating_sub(earliest.0))
-                        .min(request.hold_until);
-                    let timer = Timer::Register(RegisterTimer::Watch(partition, key.clone(), op));
-                    self.parked.insert(op, (request, env.timers.set(due, timer)));
-                }
-                result => results.push_back((op, result)),
-            }
-        }
-    }
-
-    fn unpark(&mut self, op: OpId, env: &mut Env) -> Option<Queued> {
-        let (request, timer) = self.parked.remove(&op)?;
-        env.timers.cancel(timer);
-        Some(request)
-    }
-
-    fn unpark_all(&mut self, env: &mut Env) {
-        for (op, (request, timer)) in std::mem::take(&mut self.parked) {
-            env.timers.cancel(timer);
-            self.waiting.insert(op, request);
-        }
-    }
-}
-
-/// Whether the request is a watch that waits while the register has this version.
-fn watches(request: &Queued, version: u64) -> bool {
-    matches!(request.operation, Operation::Watch { version: known, .. } if known == version)
 }

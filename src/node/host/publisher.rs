@@ -1,0 +1,49 @@
+//! Publishes the messages of committed programs, in the order of their commits.
+//!
+//! One call to the bus runs at a time, and takes all messages that have arrived since the last one.
+
+use std::sync::Mutex;
+
+use tokio::sync::Notify;
+
+use crate::peers::bus::Bus;
+use crate::protocol::broadcast::frame::Verb;
+use crate::protocol::broadcast::publish::{self, Message};
+use crate::protocol::register::Extras;
+use crate::protocol::worker::Publication;
+use crate::sync::lock;
+
+/// The queue needs no bound of its own, because each publication belongs to an admitted request.
+#[derive(Default)]
+pub(super) struct Publisher {
+    queue: Mutex<Vec<Publication>>,
+    queued: Notify,
+}
+
+impl Publisher {
+    pub(super) fn push(&self, publication: Publication) {
+        lock(&self.queue).push(publication);
+        self.queued.notify_one();
+    }
+
+    /// Waits for publications, sends their messages, and returns them. Their answers get the numbers of
+    /// receivers if half of the `members` have confirmed them.
+    pub(super) async fn next(&self, bus: &Bus, members: impl Fn() -> usize) -> Vec<Publication> {
+        self.queued.notified().await;
+        let mut all = std::mem::take(&mut *lock(&self.queue));
+        let messages: Vec<Message> = all.iter().flat_map(|it| it.messages.clone()).collect();
+        let mut receivers = Vec::with_capacity(messages.len());
+        for (count, args) in publish::calls(&messages) {
+            let answers = bus.call(Verb::Publish, args).await.unwrap_or_default();
+            let is_confirmed = answers.len() >= members().div_ceil(2);
+            receivers.extend((0..count).map(|at| is_confirmed.then(|| publish::sum(&answers, at))));
+        }
+        let mut rest = &receivers[..];
+        for publication in &mut all {
+            let own = rest.split_off(..publication.messages.len()).unwrap_or_default();
+            let receivers = own.iter().copied().collect::<Option<_>>().unwrap_or_default();
+            publication.answer.extras = Some(Box::new(Extras { receivers, ..Extras::default() }));
+        }
+        all
+    }
+}
