@@ -1,4 +1,5 @@
-//! What repairs and changes of the ring cost, on real processes: the figures of `docs/performance.md`.
+//! What repairs and changes of the ring cost, on real processes: the figures of `docs/performance.md` and
+//! `docs/internals/measurements.md`.
 //!
 //! ```text
 //!   cargo bench --bench operations                   all but groups, nodes, sets and soak
@@ -81,7 +82,7 @@ struct Args {
     /// Another build of coterie to compare the pipelines and the sets with
     #[arg(long, value_name = "BINARY", required_if_eq("parts", "sets"))]
     baseline: Option<PathBuf>,
-    /// The build that background, groups, nodes, sets and soak measure
+    /// The build that background, groups, nodes, pipelines, sets and soak measure
     #[arg(long, value_name = "BINARY", default_value = process::PROGRAM)]
     program: PathBuf,
     #[command(flatten)]
@@ -103,7 +104,7 @@ enum Part {
     Ring,
     /// Compare backup with export and restore with import, with 100,000 and a million records
     Backup,
-    /// Send uniform and mixed Redis pipelines on one connection
+    /// Send uniform and mixed Redis pipelines, also to valkey-server if it is installed
     Pipelines,
     /// Count the bytes that restarts, catch-up and GC read at two data sizes, and time a throttled rebuild
     Background,
@@ -130,7 +131,7 @@ async fn main() -> ExitCode {
             Part::Hints => repair::hints(&mut goals).await,
             Part::Failover => failover::pause_kill_and_stop(args.rate, &mut goals).await,
             Part::Backup => backup::backup_and_restore(args.value_bytes, &mut goals).await,
-            Part::Pipelines => pipelines::compare(args.baseline.as_deref(), &mut goals).await,
+            Part::Pipelines => pipelines::compare(&program, baseline.as_deref(), &mut goals).await,
             Part::Background => background::measure(&program, &mut goals).await,
             Part::Groups => {
                 let items = Records { count: args.items, value_bytes: args.value_bytes };
