@@ -4,25 +4,25 @@
 //! Reservations select its commands, or else [`Order`] does. Replies and published messages leave in the
 //! order of their commands.
 
-mod reserved;
-
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use self::reserved::Reserved;
 use super::node::{Cause, Failure, unconfirmed, unreadable};
-use super::order::{Order, Position};
-use super::plan::{Outgoing, Plan, Task};
+use super::order::Order;
+use super::plan::{Plan, Task};
+use super::queued::{Queued, ROUND_BYTES, Request, SCRIPTS_WIDTH_MAX};
+use super::reserved::Reserved;
 use crate::config::PipelineOrder;
 use crate::metrics::RequestResult;
 use crate::protocol::broadcast::publish::{Commit, Message};
-use crate::protocol::register::{Answer, Operation, Place, Program, RegisterKey, Value, Write};
+use crate::protocol::register::window::Candidates;
+use crate::protocol::register::{Answer, Operation, Place, Program, Reservation, Value, Write};
 use crate::redis::commands::strings::as_blind_write;
 use crate::redis::program::{self, Block, Limits};
 use crate::redis::reply::{Error, ErrorKind, OK, Reply, is};
-use crate::redis::table::{Command, Run};
+use crate::redis::table::Run;
 
 /// Further commands stay in the socket while so many, or so many bytes of them, wait.
 const DEPTH_MAX: usize = 1024;
@@ -30,10 +30,6 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 /// The keys of a round. It starts narrow, because the sizes of the values are not known.
 const WIDTH_FIRST: usize = 4;
 const WIDTH_MAX: usize = 256;
-/// Scripts run only among this many keys of a round, because each can take milliseconds.
-const SCRIPTS_WIDTH_MAX: usize = 32;
-/// The width follows the size of the replies and of oversized values, so that a round moves about this much.
-const ROUND_BYTES: usize = 2 << 20;
 /// A request takes no further task once it has this many bytes.
 const REQUEST_BYTES: usize = 256 << 10;
 /// The most that the reply to one command or transaction may have, over all its keys.
@@ -49,34 +45,7 @@ pub(super) struct Pipeline {
     reserved: Reserved,
 }
 
-struct Queued {
-    plan: Plan,
-    /// The tasks before this one have their results.
-    finished: usize,
-    reply_bytes: usize,
-    /// The size of the plan when it was queued.
-    bytes: usize,
-    position: Position,
-    /// What it still has to publish. Empty until it has run.
-    messages: Vec<Outgoing>,
-    /// Whether its tasks run in the places of their keys.
-    has_places: bool,
-}
-
 type Round = SmallVec<[Request; 1]>;
-
-/// The tasks of one key in a round.
-pub(super) struct Request {
-    pub(super) key: Option<RegisterKey>,
-    pub(super) command: &'static Command,
-    pub(super) place: Option<Box<Place>>,
-    /// Whether its messages keep the order of the key's commits. The proposer publishes them, unless the
-    /// request has a place, which then stays until this connection has done so.
-    pub(super) orders_messages: bool,
-    /// The position of each in the queue and in its plan.
-    tasks: SmallVec<[(usize, usize); 1]>,
-    size: usize,
-}
 
 /// What a request has returned.
 pub(super) enum Returned {
@@ -88,16 +57,6 @@ pub(super) enum Returned {
     /// The answer of a program that orders its messages.
     Ordered(Box<Answer>),
     Failed(Failure),
-}
-
-impl Queued {
-    fn has_run(&self) -> bool {
-        self.finished == self.plan.tasks.len()
-    }
-
-    fn is_done(&self) -> bool {
-        self.has_run() && self.messages.is_empty()
-    }
 }
 
 impl Pipeline {
@@ -174,6 +133,38 @@ impl Pipeline {
             self.bytes -= bytes;
             count(&plan, plan.finish(out));
         }
+    }
+
+    /// The commands for which to claim places now, if that can widen the next round.
+    pub(super) fn candidates(&mut self) -> Option<Candidates> {
+        let Order { setting, can_reserve, .. } = self.order;
+        if self.queue.len() < 2 || !can_reserve || setting == PipelineOrder::Concurrent {
+            return None;
+        }
+        self.reserved.select(
+            &self.queue,
+            self.width.min(self.width_max),
+            setting == PipelineOrder::Runs,
+        )
+    }
+
+    /// Takes the answers to the claims. Returns the end of the round, unless nothing was gained.
+    pub(super) fn assign(
+        &mut self,
+        candidates: &Candidates,
+        answers: &[Reservation],
+    ) -> Option<usize> {
+        self.reserved.assign(candidates, answers, &mut self.queue)
+    }
+
+    pub(super) fn has_spare_places(&self) -> bool {
+        !self.reserved.spare.is_empty()
+    }
+
+    /// The places to release. They stay while there are messages to publish.
+    pub(super) fn take_spare_places(&mut self) -> Vec<Place> {
+        let must_wait = self.queue.iter().any(|it| it.has_places && !it.messages.is_empty());
+        if must_wait { Vec::new() } else { std::mem::take(&mut self.reserved.spare) }
     }
 
     /// With `end`, the round has the commands before that index. Otherwise it has those that still have

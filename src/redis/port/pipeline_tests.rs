@@ -8,6 +8,7 @@ use crate::config::PipelineOrder::{Concurrent, Runs, Strict};
 use crate::protocol::codec::Write as _;
 use crate::protocol::register::{Extras, PlaceId, Reservation, Status};
 use crate::redis::reply::Protocol;
+use crate::redis::table::Command;
 use crate::types::{NodeId, Partition};
 
 const LIMITS: Limits = Limits { value_bytes: 100, script_time: Duration::ZERO };

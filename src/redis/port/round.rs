@@ -6,8 +6,9 @@ use smallvec::SmallVec;
 use tokio::sync::SemaphorePermit;
 
 use super::node::Node;
-use super::pipeline::{Pipeline, Request, Returned};
+use super::pipeline::{Pipeline, Returned};
 use super::pubsub;
+use super::queued::Request;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::protocol::feature::FeatureLevel;

@@ -6,12 +6,11 @@ use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
 
-use super::{Pipeline, Queued, ROUND_BYTES, Request, SCRIPTS_WIDTH_MAX};
-use crate::config::PipelineOrder;
+use super::node::Cause;
+use super::plan::Task;
+use super::queued::{Queued, ROUND_BYTES, Request, SCRIPTS_WIDTH_MAX};
 use crate::protocol::register::window::{Assignment, Candidates, Fate, Step, Window, repeat_from};
 use crate::protocol::register::{Access, Place, RegisterKey, Reservation};
-use crate::redis::port::node::Cause;
-use crate::redis::port::plan::Task;
 use crate::redis::program;
 use crate::redis::table::Run;
 
@@ -21,66 +20,46 @@ pub(super) struct Reserved {
     /// The places that tasks have yet to fill.
     places: FxHashMap<RegisterKey, Place>,
     /// Those that the proposers may still hold, and that no task needs.
-    spare: Vec<Place>,
+    pub(super) spare: Vec<Place>,
     has_lost: bool,
 }
 
-impl Pipeline {
-    /// The commands for which to claim places now, if that can widen the next round.
-    pub(in crate::redis::port) fn candidates(&mut self) -> Option<Candidates> {
-        let Self { queue, order, reserved, .. } = self;
-        if queue.len() < 2
-            || !order.can_reserve
-            || order.setting == PipelineOrder::Concurrent
-            || !reserved.places.is_empty()
-        {
+impl Reserved {
+    /// A claim costs nearly as much as a read. With `has_runs`, reads alone therefore claim nothing.
+    pub(super) fn select(
+        &mut self,
+        queue: &VecDeque<Queued>,
+        width: usize,
+        has_runs: bool,
+    ) -> Option<Candidates> {
+        let is_run = || steps(queue, width).take(width).all(|it| it.access == Access::Read);
+        if !self.places.is_empty() || has_runs && is_run() {
             return None;
         }
-        let width = self.width.min(self.width_max);
-        // A claim costs nearly as much as a read.
-        let mut first = steps(queue, width).take(width);
-        if order.setting == PipelineOrder::Runs && first.all(|it| it.access == Access::Read) {
-            return None;
-        }
-        reserved.window.select(steps(queue, width))
+        self.window.select(steps(queue, width))
     }
 
-    /// Takes the answers to the claims. Returns the end of the round, unless nothing was gained.
-    pub(in crate::redis::port) fn assign(
+    /// Gives the commands their places, and returns the end of the round.
+    pub(super) fn assign(
         &mut self,
         candidates: &Candidates,
         answers: &[Reservation],
+        queue: &mut VecDeque<Queued>,
     ) -> Option<usize> {
-        let Assignment { places, unused } = self.reserved.window.assign(candidates, answers);
-        self.reserved.spare.extend(unused);
+        let Assignment { places, unused } = self.window.assign(candidates, answers);
+        self.spare.extend(unused);
         let (mut prefix, mut end) = (0, None);
-        for (step, place) in steps(&self.queue, 0).zip(places) {
+        for (step, place) in steps(queue, 0).zip(places) {
             end = Some(step.command + 1);
             if let Some(place) = place {
                 prefix = step.command + 1;
-                self.reserved.places.entry(step.key.clone()).or_insert(place);
+                self.places.entry(step.key.clone()).or_insert(place);
             }
         }
-        self.queue.iter_mut().take(prefix).for_each(|it| it.has_places = true);
+        queue.iter_mut().take(prefix).for_each(|it| it.has_places = true);
         end
     }
 
-    pub(in crate::redis::port) fn has_spare_places(&self) -> bool {
-        !self.reserved.spare.is_empty()
-    }
-
-    /// The places to release. They stay while there are messages to publish.
-    pub(in crate::redis::port) fn take_spare_places(&mut self) -> Vec<Place> {
-        let must_wait = |it: &Queued| it.has_places && !it.messages.is_empty();
-        if self.queue.iter().any(must_wait) {
-            Vec::new()
-        } else {
-            std::mem::take(&mut self.reserved.spare)
-        }
-    }
-}
-
-impl Reserved {
     pub(super) fn place(&self, key: &RegisterKey) -> Option<Box<Place>> {
         self.places.get(key).copied().map(Box::new)
     }
