@@ -10,15 +10,16 @@ use crate::sync::lock;
 
 const RECENT: Duration = Duration::from_secs(3600);
 /// The list travels in response metadata, which has room for a few kilobytes.
-const LISTED_MAX: usize = 8;
+pub(crate) const LISTED_MAX: usize = 8;
 
 /// The refusals of one command for one reason. The other fields describe the latest.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Refusal {
     pub(crate) reason: String,
+    /// Empty if the request was not parsed, or its name may be data.
     pub(crate) command: String,
-    /// Since each node that has a recent one started.
+    /// Each node restarts its count after an hour without such a refusal.
     pub(crate) count: u64,
     pub(crate) age_ms: u64,
     pub(crate) message: String,
@@ -28,7 +29,7 @@ pub(crate) struct Refusal {
     pub(crate) name: String,
     pub(crate) library: String,
     pub(crate) user: String,
-    /// Whether libraries provoke it routinely. It then displaces no other from a list.
+    /// Whether libraries provoke it routinely. It then displaces no other, and only JSON shows it.
     pub(crate) is_probe: bool,
 }
 
@@ -37,11 +38,13 @@ pub(crate) struct Refusal {
 pub(crate) struct RecentRefusals(Mutex<BTreeMap<(String, String), (Instant, Refusal)>>);
 
 impl RecentRefusals {
-    /// Returns whether it is the first with its reason and command.
+    /// Returns whether it starts a count.
     pub(crate) fn add(&self, refusal: Refusal) -> bool {
         let (key, mut all) = ((refusal.reason.clone(), refusal.command.clone()), lock(&self.0));
-        let count = all.get(&key).map_or(0, |it| it.1.count) + 1;
-        all.insert(key, (Instant::now(), Refusal { count, ..refusal })).is_none()
+        let count =
+            all.get(&key).filter(|it| it.0.elapsed() < RECENT).map_or(0, |it| it.1.count) + 1;
+        all.insert(key, (Instant::now(), Refusal { count, ..refusal }));
+        count == 1
     }
 
     pub(crate) fn list(&self) -> Vec<Refusal> {

@@ -92,8 +92,8 @@ impl CommandMeters {
         quiet.allow()
     }
 
-    /// Counts an unsupported command, and returns its label.
-    pub(crate) fn unsupported(&self, name: &[u8]) -> String {
+    /// Counts an unsupported command, and returns its label if it has one of its own.
+    pub(crate) fn unsupported(&self, name: &[u8]) -> Option<String> {
         let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.iter().all(|byte| byte.is_ascii_alphabetic() || b"._-| ".contains(byte));
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -102,7 +102,7 @@ impl CommandMeters {
         let command = if is_name { name.as_str() } else { OTHER };
         let label = if has_room { command } else { OTHER };
         *counts.entry(label.to_owned()).or_default() += 1;
-        label.to_owned()
+        (label != OTHER).then(|| label.to_owned())
     }
 
     pub(crate) fn lookup(&self, is_hit: bool) {

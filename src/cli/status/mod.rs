@@ -13,7 +13,7 @@ use super::cluster_view;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use crate::client::Client;
-use crate::health::refusals::Refusal;
+use crate::health::refusals::{LISTED_MAX, Refusal};
 use crate::health::{Build, Grade, Health, Row, is_present, skew_label};
 use crate::proto::{GaveWay, MemberStatus, StatusResponse};
 use crate::term::{self, Output, coarse, table, yes_no};
@@ -235,8 +235,12 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
 }
 
 fn print_refusals(refusals: &[Refusal]) -> anyhow::Result<()> {
+    let refusals: Vec<&Refusal> = refusals.iter().filter(|it| !it.is_probe).collect();
+    let is_full = refusals.len() >= LISTED_MAX;
     if !refusals.is_empty() {
-        term::line("\nRedis commands refused in the last hour:")?;
+        term::line(
+            "\nRecently refused Redis commands (a count restarts after an hour without a refusal):",
+        )?;
     }
     for Refusal {
         reason,
@@ -256,13 +260,23 @@ fn print_refusals(refusals: &[Refusal]) -> anyhow::Result<()> {
         let known = known.iter().filter(|it| !it.1.is_empty());
         let who: Vec<String> = known.map(|(what, text)| format!(", {what} {text}")).collect();
         let advice = setting.as_ref().filter(|it| !message.contains(it.as_str()));
+        let what = match (command.as_str(), count) {
+            ("", 1) => "request".to_owned(),
+            ("", _) => "requests".to_owned(),
+            _ => command.to_uppercase(),
+        };
         term::line(format_args!(
-            "  {} {} ({reason}), last {} ago from {client}{}\n    {message}{}",
+            "  {} {what} ({reason}), last {} ago from {client}{}\n    {message}{}",
             term::grouped(*count),
-            if command.is_empty() { "unread".to_owned() } else { command.to_uppercase() },
             coarse(*age_ms),
             who.concat(),
             advice.map(|it| format!(" (see {it})")).unwrap_or_default(),
+        ))?;
+    }
+    if is_full {
+        term::line(format_args!(
+            "  Only {LISTED_MAX} kinds are listed. For any others, see the nodes' logs and the metric \
+             coterie_redis_refusals_total."
         ))?;
     }
     Ok(())

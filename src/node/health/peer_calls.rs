@@ -11,7 +11,7 @@
 //! stream belongs to one node ID, so a reused address cannot answer for a peer.
 //!
 //! Every frame also has the sender's Redis [`Announcement`], so a new stream delivers it. A change is
-//! sent once, in an empty frame.
+//! sent in an empty frame.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -218,6 +218,16 @@ impl PeerCalls {
         if std::mem::replace(&mut *lock(&self.announcement), announcement.clone()) != announcement {
             let peers: Vec<NodeId> = lock(&self.state).support.keys().copied().collect();
             peers.into_iter().for_each(|peer| self.send(outlet, peer, Frame::default()));
+        }
+    }
+
+    /// Tells every peer again, and probes it for its own announcement. The sender of a lost one may
+    /// see no disagreement.
+    pub(crate) fn repeat_announcements(&self, outlet: &impl Outlet) {
+        let peers: Vec<NodeId> = lock(&self.state).support.keys().copied().collect();
+        for peer in peers {
+            self.send(outlet, peer, Frame::default());
+            outlet.send(peer, self.probe.clone());
         }
     }
 

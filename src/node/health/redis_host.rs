@@ -22,6 +22,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> Host for NodeHandle<W, K> {
         self.collector().calls.announce(self.outlet(), announcement);
     }
 
+    fn repeat_announcements(&self) {
+        self.collector().calls.repeat_announcements(self.outlet());
+    }
+
     fn announcements(&self) -> BTreeMap<NodeId, Announcement> {
         self.collector().calls.announcements()
     }

@@ -31,7 +31,7 @@ pub(super) fn command<B: NodeApi>(
         node.require_level("CLUSTER commands on listen.redis_cluster", FeatureLevel::SCALE)?;
     } else if client.detects_cluster_mode() {
         return Err(Error::fixed("This instance has cluster support disabled"));
-    } else if ["slots", "shards", "nodes"].iter().any(|it| is(&args[1], it))
+    } else if asks_for_map(args)
         && let Some(suppressed) = POINTER.allow()
     {
         tracing::info!(
@@ -55,6 +55,10 @@ pub(super) fn command<B: NodeApi>(
         }
         _ => return Err(Error::subcommand(args)),
     })
+}
+
+pub(super) fn asks_for_map(args: &[Bytes]) -> bool {
+    ["slots", "shards", "nodes"].iter().any(|it| is(&args[1], it))
 }
 
 /// `None` if this node is cut off, so that the client asks another. A node that has left still

@@ -131,6 +131,9 @@ impl<B: NodeApi> Connection<'_, B> {
             if !is_open && !writes {
                 return;
             }
+            if !writes && input.held_bytes() == 0 {
+                session.unpin_if_idle();
+            }
             let has_room = !is_blocked || session.is_known() && node.requests.is_half_free();
             let can_stall = writes && (is_blocked || !is_open);
             tokio::select! {
@@ -207,7 +210,9 @@ impl<B: NodeApi> Connection<'_, B> {
                     let Some(chunk) = input.backlog.pop_front() else { return true };
                     input.buffer.extend_from_slice(&chunk);
                 }
-                Ok(Some(Parsed::Command(args))) => session.admit(args, has_memory),
+                Ok(Some(Parsed::Command(args))) => {
+                    session.admit(args, has_memory, input.held_bytes() == 0);
+                }
                 Ok(Some(Parsed::TooLarge)) if !is_known => {
                     session.refuse(Error::of(ErrorKind::NoAuth, "Authentication required."));
                 }

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use super::keyspace::{self, Scope, Walk};
 use super::node::{Cause, Failure, Node, unreadable};
-use super::routing::Shard;
+use super::routing::{Router, Shard};
 use super::transaction::Watch;
 use super::{info, pubsub};
 use crate::api::admission::access::Grant;
@@ -21,7 +21,7 @@ use crate::protocol::register::{
     Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
 };
 use crate::redis::program::{self, Block};
-use crate::redis::reply::{Error, OK, Reply, SYNTAX, is};
+use crate::redis::reply::{Error, OK, Reply, SYNTAX, integer, is};
 use crate::redis::table::{Access, Command, ExclusiveCommand};
 
 /// How often RENAME copies a source that keeps changing.
@@ -51,13 +51,18 @@ impl Exclusive {
         node: &Node<B>,
         client: &Arc<Usage>,
         watch: &mut Watch,
+        router: Option<&mut Router<'_>>,
     ) -> Result<Reply, Failure> {
         let covers_keyspace = matches!(self.command.access, Access::Scan | Access::Erase);
-        let Some(routes) = node.routes.as_ref().filter(|_| covers_keyspace) else {
+        let (Some(routes), Some(router), true) = (&node.routes, router, covers_keyspace) else {
             return self.run_within(node, client, watch, None).await;
         };
         node.require_level("commands over a master's slots", FeatureLevel::SCALE)?;
         let shard = routes.agreed_shard(node.timeout).await?;
+        // Any cursor but 0 has a tag of its own.
+        if self.which != ExclusiveCommand::Scan || integer(&self.args[1]) == Ok(0) {
+            router.check_known(&shard)?;
+        }
         let reply = self.run_within(node, client, watch, Some(&shard)).await?;
         match routes.check_unchanged(&shard).map_err(Failure::from) {
             Ok(()) => Ok(reply),

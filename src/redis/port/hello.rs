@@ -22,6 +22,8 @@ pub(super) struct Client {
     name: Option<Bytes>,
     /// From CLIENT SETINFO.
     library: Vec<u8>,
+    /// The library's major version, or 0 if it is unknown.
+    library_major: i64,
     pub(super) protocol: Protocol,
 }
 
@@ -31,6 +33,7 @@ impl Client {
             id: LAST_ID.fetch_add(1, Ordering::Relaxed) + 1,
             name: None,
             library: Vec::new(),
+            library_major: 0,
             protocol: Protocol::Resp2,
         }
     }
@@ -51,7 +54,7 @@ impl Client {
 
     /// Whether its library refreshes its slot map only after MOVED, and not after a lost connection.
     pub(super) fn needs_moved(&self) -> bool {
-        self.uses("node-redis")
+        self.uses("node-redis") && self.library_major < 6
     }
 
     /// Whether its library turns to cluster mode unasked if CLUSTER works. The application would then
@@ -126,7 +129,11 @@ impl Client {
                 self.library = name[..name.len().min(NAME_BYTES_MAX)].to_vec();
                 Ok(OK)
             }
-            [set, option, _] if is(set, "setinfo") && is(option, "lib-ver") => Ok(OK),
+            [set, option, version] if is(set, "setinfo") && is(option, "lib-ver") => {
+                let major = version.split(|byte| *byte == b'.').next().unwrap_or_default();
+                self.library_major = integer(major).unwrap_or(0);
+                Ok(OK)
+            }
             _ => Err(Error::subcommand(args)),
         }
     }

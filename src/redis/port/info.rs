@@ -100,10 +100,12 @@ pub(super) fn count_lookups(meters: &CommandMeters, plan: &Plan) {
     }
 }
 
-/// `None` on the cluster-mode listener while it has no slot map.
+/// `None` on the cluster-mode listener while it has no slot map, or the nodes disagree on it.
 fn census<B>(node: &Node<B>) -> Option<Arc<Census>> {
     match &node.routes {
-        Some(routes) => routes.shard().map(|shard| shard.census.clone()),
+        Some(routes) => {
+            routes.current().filter(|it| !it.is_disputed).map(|it| it.shard.census.clone())
+        }
         None => Some(node.census.clone()),
     }
 }

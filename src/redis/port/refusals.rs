@@ -29,18 +29,22 @@ pub(super) fn report<B>(
     let found = of_tasks.find_map(with_reason).or_else(|| first_in(&plan.shape));
     let Some((error, reason)) = found else { return };
     // The text of an unknown command may be data, so only its metric label is shown.
-    let (command, message) = match error.unsupported() {
-        Some(name) => {
-            (node.meters.unsupported(name.as_bytes()), "Coterie does not support this command")
-        }
-        None => (plan.counted.map_or("", |it| it.0.name).to_owned(), error.why()),
+    let (command, message) = if let Some(name) = error.unsupported() {
+        let label = node.meters.unsupported(name.as_bytes());
+        let shown = label.as_ref().map(|it| it.to_uppercase().replace('|', " "));
+        let shown = shown.as_deref().unwrap_or("this command, whose name is not recorded");
+        (label.unwrap_or_default(), format!("Coterie does not support {shown}"))
+    } else {
+        (plan.counted.map_or("", |it| it.0.name).to_owned(), error.why().to_owned())
     };
+    // The message names the setting if it holds the level back. Otherwise old builds do.
+    let setting = reason.setting().filter(|it| reason != Reason::Upgrade || message.contains(it));
     let [name, library] = client.names().map(|it| printable(it, NAME_BYTES_MAX));
     let refusal = Refusal {
         reason: reason.label().to_owned(),
         command,
         message: printable(message.as_bytes(), MESSAGE_BYTES_MAX),
-        setting: reason.setting().map(str::to_owned),
+        setting: setting.map(str::to_owned),
         client: from.to_string(),
         name,
         library,
@@ -52,8 +56,8 @@ pub(super) fn report<B>(
     if let Some(suppressed) = node.meters.refused(reason).or(is_new.then_some(0)) {
         let Refusal { reason, command, message, setting, client, name, library, user, .. } =
             refusal;
-        let [name, library, user] =
-            [name, library, user].map(|it| Some(it).filter(|it| !it.is_empty()));
+        let [command, name, library, user] =
+            [command, name, library, user].map(|it| Some(it).filter(|it| !it.is_empty()));
         tracing::warn!(
             target: LOG_TARGET,
             reason,

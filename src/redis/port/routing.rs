@@ -24,8 +24,10 @@ const DISPUTED: Error = Error::of(
     "the nodes do not agree on the slot map; if this lasts, check that all reach each other, and \
      that each has its own advertise.redis_cluster",
 );
-const CHANGED: Error =
-    Error::of(ErrorKind::ClusterDown, "the slot map has changed during the command");
+const CHANGED: Error = Error::of(
+    ErrorKind::ClusterDown,
+    "the slot map has changed; refresh it, and send the command to every master again",
+);
 
 /// The slot map, and what the other nodes say about it.
 pub(super) struct Routing {
@@ -56,11 +58,13 @@ pub(super) struct Routes(pub(super) watch::Receiver<Option<Arc<Routing>>>);
 /// Routes the commands of one connection.
 pub(super) struct Router<'a> {
     routes: &'a Routes,
-    /// Kept until its MOVED has been sent. Otherwise a later command of the same pipeline could be
-    /// served here, and overtake the redirected one.
+    /// Kept from a MOVED until the connection is at rest. Otherwise a later command of the same
+    /// pipeline could be served here, and overtake the redirected one.
     pinned: Option<Arc<Routing>>,
     /// The departures before the connection was opened, or before its last MOVED was sent.
     departures: u64,
+    /// The shard's tag when the connection was opened, asked for the map, or was told of a change.
+    known_tag: Option<u64>,
 }
 
 impl Routes {
@@ -92,7 +96,19 @@ impl Routes {
 
 impl<'a> Router<'a> {
     pub(super) fn new(routes: &'a Routes) -> Self {
-        Self { routes, pinned: None, departures: routes.current().map_or(0, |it| it.departures) }
+        let departures = routes.current().map_or(0, |it| it.departures);
+        Self { routes, pinned: None, departures, known_tag: routes.shard().map(|it| it.tag) }
+    }
+
+    /// Notes that the client is about to get the current map.
+    pub(super) fn note_refresh(&mut self) {
+        self.known_tag = self.routes.shard().map(|it| it.tag);
+    }
+
+    /// Fails once after the map has changed. With the older map, the client could skip a master.
+    pub(super) fn check_known(&mut self, shard: &Shard) -> Result<(), Error> {
+        let is_known = self.known_tag.replace(shard.tag).is_none_or(|it| it == shard.tag);
+        if is_known { Ok(()) } else { Err(CHANGED.because(Reason::SlotsChanged)) }
     }
 
     /// Fails unless this node should serve a command on these keys.

@@ -55,6 +55,8 @@ pub(super) struct Session<'a, B> {
 
 impl<'a, B: NodeApi> Session<'a, B> {
     pub(super) fn new(node: &'a Node<B>, usage: Arc<Usage>) -> Self {
+        let mut pipeline = Pipeline::new(node.in_flight_max, node.settings.pipeline_order());
+        pipeline.order.can_reserve = node.has_level(FeatureLevel::SCALE);
         Self {
             node,
             login: Login::new(node.backend.security(), usage.remote()),
@@ -67,7 +69,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             transaction: None,
             replay: None,
             unshared: Vec::new(),
-            pipeline: Pipeline::new(node.in_flight_max, node.settings.pipeline_order()),
+            pipeline,
             exclusive: None,
             is_closing: false,
         }
@@ -97,8 +99,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
         self.pipeline.held_bytes() + self.transaction.as_ref().map_or(0, Transaction::held_bytes)
     }
 
-    /// Without `has_memory`, a transaction takes no further command.
-    pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool) {
+    /// Without `has_memory`, a transaction takes no further command. `is_last` if no input follows.
+    pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool, is_last: bool) {
         let mut plan = Plan::new(self.client.protocol);
         // No slot is ever being imported, so ASKING has as little effect as READONLY.
         let asking = || {
@@ -113,7 +115,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             transaction.is_pipelined |= !self.pipeline.is_empty();
         }
         plan.counted = named.map(|command| (command, Instant::now()));
-        plan.shape = match self.dispatch(named, args, has_memory, &mut plan) {
+        plan.shape = match self.dispatch(named, args, has_memory, is_last, &mut plan) {
             Ok(Some(shape)) => shape,
             Ok(None) => return,
             Err(error) => Shape::Failed(self.note_refusal(run, &watched, error).into()),
@@ -124,7 +126,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
     /// Admits the next command of a transaction that runs like a pipeline, if there is one.
     pub(super) fn replay_next(&mut self) -> bool {
         let next = self.replay.as_mut().and_then(VecDeque::pop_front);
-        next.map(|args| self.admit(args, true)).is_some()
+        next.map(|args| self.admit(args, true, false)).is_some()
     }
 
     /// Answers a request that could not be parsed.
@@ -163,11 +165,17 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 );
             }
         });
-        if let Some(router) = &mut self.router {
-            router.unpin();
-        }
         if self.is_idle() {
             self.replay.take_if(|rest| rest.is_empty());
+        }
+    }
+
+    /// Routes by the current map again. No input or output may be buffered.
+    pub(super) fn unpin_if_idle(&mut self) {
+        if self.is_idle()
+            && let Some(router) = &mut self.router
+        {
+            router.unpin();
         }
     }
 
@@ -203,7 +211,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 let replies = self.subscriptions.change(command, args, grant, self.client.protocol);
                 replies.map_or_else(|error| Shape::Failed(error.into()), Shape::Encoded)
             } else {
-                let reply = Box::pin(exclusive.run(self.node, &self.usage, &mut self.watch)).await;
+                let (watch, router) = (&mut self.watch, self.router.as_mut());
+                let reply = Box::pin(exclusive.run(self.node, &self.usage, watch, router)).await;
                 reply.map_or_else(Shape::Failed, |reply| self.encoded(&reply))
             };
             self.pipeline.push(plan);
@@ -231,17 +240,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
         named: Option<&'static Command>,
         args: Vec<Bytes>,
         has_memory: bool,
+        is_last: bool,
         plan: &mut Plan,
     ) -> Result<Option<Shape>, Error> {
         let command = Command::called(named, &args)?;
         let grant = self.check(command, &args)?;
-        // A transaction that has begun to run is not redirected halfway.
-        if let (Some(router), None) = (&mut self.router, &self.replay) {
-            let keys = command.keys_in(&args);
-            let queued =
-                keys.clone().next().and(self.transaction.as_ref()).and_then(Transaction::first_key);
-            router.check(keys.chain(queued), self.client.needs_moved())?;
-        }
+        self.route(command, &args, is_last)?;
         let is_info = matches!(command.run, Run::Connection(ConnectionCommand::Info));
         let run = if is_info { Run::Exclusive(ExclusiveCommand::Info) } else { command.run };
         let reply = match (run, &mut self.transaction) {
@@ -282,6 +286,19 @@ impl<'a, B: NodeApi> Session<'a, B> {
             }
         };
         Ok(Some(self.encoded(&reply)))
+    }
+
+    /// Fails if the cluster-mode listener should not serve the command.
+    fn route(&mut self, command: &Command, args: &[Bytes], is_last: bool) -> Result<(), Error> {
+        let is_alone = is_last && self.is_idle() && self.transaction.is_none();
+        // A transaction that has begun to run is not redirected halfway.
+        let (Some(router), None) = (&mut self.router, &self.replay) else { return Ok(()) };
+        let keys = command.keys_in(args);
+        let queued =
+            keys.clone().next().and(self.transaction.as_ref()).and_then(Transaction::first_key);
+        // The client resends a redirected command after later ones, or repeats its whole pipeline.
+        let is_lone_read = is_alone && !command.writes() && command.name != "watch";
+        router.check(keys.chain(queued), is_lone_read && self.client.needs_moved())
     }
 
     /// The checks that apply before a command is queued or run.
@@ -461,6 +478,9 @@ impl<'a, B: NodeApi> Session<'a, B> {
             },
             ConnectionCommand::Client => self.client.command(args)?,
             ConnectionCommand::Cluster => {
+                if let Some(router) = self.router.as_mut().filter(|_| cluster::asks_for_map(args)) {
+                    router.note_refresh();
+                }
                 cluster::command(self.node, &self.client, self.usage.remote().address(), args)?
             }
             ConnectionCommand::Command => hello::commands(args)?,
@@ -472,12 +492,15 @@ impl<'a, B: NodeApi> Session<'a, B> {
             ConnectionCommand::Role => sentinel::role(),
             ConnectionCommand::Script => self.script(command, args)?,
             ConnectionCommand::Select if self.router.is_some() && integer(&args[1])? != 0 => {
-                return Err(Error::fixed("SELECT is not allowed in cluster mode"));
+                let error = Error::fixed("SELECT is not allowed in cluster mode");
+                return Err(error.because(Reason::Unsupported));
             }
             ConnectionCommand::Select => {
                 let database =
                     u8::try_from(integer(&args[1])?).ok().filter(|it| *it < RegisterKey::DATABASES);
-                self.database = database.ok_or(Error::fixed("DB index is out of range"))?;
+                self.database = database.ok_or_else(|| {
+                    Error::fixed("DB index is out of range").because(Reason::Other)
+                })?;
                 OK
             }
             ConnectionCommand::Sentinel if self.router.is_some() => {

@@ -2,11 +2,11 @@
 //!
 //! The map depends only on what all nodes come to share: the newest placement, the members that gossip
 //! has not found dead, and their announced addresses. A decommissioned node thus loses its slots when
-//! its handoff starts, and a slow node keeps them. Nothing is sent while the map stays the same.
+//! its handoff starts, and a slow node keeps them. Nothing is sent while the nodes agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,8 @@ use crate::types::NodeId;
 
 /// A check lists the members. The map is computed only if they have changed.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// A full queue drops an announcement, so they are repeated while the maps differ.
+const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
 /// The node that the port runs on.
 pub(crate) trait Host: NodeApi {
@@ -32,6 +34,8 @@ pub(crate) trait Host: NodeApi {
     fn members(&self) -> Vec<MemberStatus>;
     /// `None` if clients should not use this node.
     fn announce(&self, announcement: Option<Announcement>);
+    /// Sends this node's announcement again, and asks for those of its peers.
+    fn repeat_announcements(&self);
     /// The last one of each peer, which may be dead.
     fn announcements(&self) -> BTreeMap<NodeId, Announcement>;
     fn refusals(&self) -> Arc<RecentRefusals>;
@@ -64,6 +68,9 @@ struct Topology<B> {
     layout: Option<Layout>,
     was_member: bool,
     departures: u64,
+    /// When the maps last agreed, or the announcements were last repeated.
+    exchanged: Instant,
+    had_shared_address: bool,
 }
 
 /// Runs until all routes are dropped. After `withdrawn`, this node's slots go to others.
@@ -74,7 +81,15 @@ pub(super) fn start(
 ) -> Routes {
     let (sender, routes) = watch::channel(None);
     let own = Announcement { host, port: port.into(), digest: 0 };
-    let mut topology = Topology { backend, own, layout: None, was_member: false, departures: 0 };
+    let mut topology = Topology {
+        backend,
+        own,
+        layout: None,
+        was_member: false,
+        departures: 0,
+        exchanged: Instant::now(),
+        had_shared_address: false,
+    };
     tokio::spawn(async move {
         while !sender.is_closed() {
             let is_withdrawn = withdrawn.is_cancelled();
@@ -122,8 +137,23 @@ impl<B: Host> Topology<B> {
         self.backend.announce(serves.then(|| self.own.clone()));
         let Layout { map, shard, digest, .. } = self.layout.as_ref()?;
         // A redirect to a shared address, such as a load balancer's, could come back here.
-        let addresses: BTreeSet<_> = map.servers.iter().map(|it| (&it.host, it.port)).collect();
-        let are_distinct = addresses.len() == map.servers.len();
+        let mut addresses = BTreeSet::new();
+        let shared = map.servers.iter().find(|it| !addresses.insert((&it.host, it.port)));
+        if let Some(Server { host, port, .. }) = shared.filter(|_| !self.had_shared_address) {
+            tracing::warn!(
+                "several nodes advertise {host}:{port} to Redis Cluster clients, so scans fail and \
+                 no client is redirected; give each node its own advertise.redis_cluster"
+            );
+        }
+        self.had_shared_address = shared.is_some();
+        let are_distinct = shared.is_none();
+        let maps_differ = digests.iter().flatten().any(|it| it != digest);
+        if !maps_differ {
+            self.exchanged = Instant::now();
+        } else if self.exchanged.elapsed() >= REPEAT_EVERY {
+            self.exchanged = Instant::now();
+            self.backend.repeat_announcements();
+        }
         // A node that has left hears from no master and can serve nothing. None redirects to it.
         let has_left = is_leaving && (!serves || digests.iter().all(Option::is_none));
         let is_target = |(at, it): (usize, &Option<u64>)| {
@@ -133,7 +163,7 @@ impl<B: Host> Topology<B> {
             map: map.clone(),
             shard: shard.clone(),
             targets: digests.iter().enumerate().map(is_target).collect(),
-            is_disputed: !are_distinct || digests.iter().flatten().any(|it| it != digest),
+            is_disputed: !are_distinct || maps_differ,
             is_leaving,
             departures: self.departures,
         })

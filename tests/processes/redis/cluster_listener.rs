@@ -104,6 +104,7 @@ async fn each_master_serves_and_counts_its_own_slots() {
         EXEC => -EXECABORT
         SUBSCRIBE news => [subscribe news 1]";
     masters[own].play(steps).await;
+    until_logged(cluster.place(own), &["SELECT is not allowed in cluster mode"]).await;
     let mut subscriber = masters.remove(own);
     masters[0].play("PUBSUB NUMSUB news => [news 0]\nPUBLISH news m => 0").await;
     assert_eq!(subscriber.reply().await, "[message news m]");
@@ -126,18 +127,49 @@ async fn the_slots_of_a_dead_master_move_and_a_scan_notices() {
         format!("SCAN {} => -REFUSED invalid cursor", page[1..].split(' ').next().unwrap());
     masters[1].play(&resume).await;
     let mut node_redis = Redis::connect(address(&cluster, 0)).await;
-    node_redis.play("CLIENT SETINFO LIB-NAME node-redis => OK").await;
-    let get = format!("GET {}", &masters[0].call("KEYS *").await[1..4]);
+    let mut node_redis_6 = Redis::connect(address(&cluster, 0)).await;
+    for (client, version) in [(&mut node_redis, "5.12.1"), (&mut node_redis_6, "6.0.0")] {
+        client.play("CLIENT SETINFO LIB-NAME node-redis => OK").await;
+        client.play(&format!("CLIENT SETINFO LIB-VER {version} => OK")).await;
+    }
+    let key = masters[0].call("KEYS *").await[1..4].to_owned();
+    let get = format!("GET {key}");
     cluster.kill(2);
     until_agreed(&mut masters[..2]).await;
-    // It must be made to refresh its map, although this slot has not moved.
+    node_redis_6.play(&format!("{get} => v")).await;
+    // Version 5 must be made to refresh its map, although this slot has not moved. Only a lone read
+    // is safe to redirect.
+    for step in [
+        &format!("SET {key} v => OK"),
+        &format!("{get} => v\n{get} => v"),
+        &format!("WATCH {key} => OK"),
+        "MULTI => OK",
+        &format!("{get} => QUEUED"),
+        "DISCARD => OK",
+    ] {
+        node_redis.play(step).await;
+    }
     node_redis.play(&format!("{get} => -MOVED")).await;
     node_redis.play(&format!("{get} => v")).await;
     masters[0].play(&resume).await;
     assert_partitioned(&mut masters[..2]).await;
+
+    let mut outdated = Vec::new();
+    for command in ["SCAN 0", "KEYS *", "DBSIZE", "FLUSHALL"] {
+        let mut client = Redis::connect(address(&cluster, 0)).await;
+        client.play("PING => PONG").await;
+        outdated.push((client, command));
+    }
     cluster.start_nodes([2]).await;
     masters[2] = Redis::connect(address(&cluster, 2)).await;
     until_agreed(&mut masters).await;
+    // A client that has not asked for the new map would skip the restarted master.
+    for (mut client, command) in outdated {
+        client.play(&format!("{command} => -CLUSTERDOWN the slot map has changed")).await;
+        assert!(!client.call(command).await.starts_with('-'), "{command} fails only once");
+    }
+    node_redis.call("CLUSTER SHARDS").await;
+    node_redis.play("DBSIZE => 0").await;
 }
 
 #[tokio::test]
