@@ -208,6 +208,8 @@ def check_redis_ports(helm: str) -> None:
         for key in NODES, "Service/coterie", "NetworkPolicy/coterie":
             ports = set(re.findall(r"\b63(?:79|80)\b", json.dumps(objects[key])))
             demand(ports == expected, f"with {values}, {key} has the Redis ports {ports}")
+    # restore.sh could not close a port that was opened this way.
+    refuses(helm, "config.listen.redis_cluster=0.0.0.0:6380", ["config", "listen", "not allowed"])
 
 
 def running(objects: Objects, unready: int | None = None) -> Objects:
