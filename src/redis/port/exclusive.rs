@@ -61,7 +61,7 @@ impl Exclusive {
         let shard = routes.agreed_shard(node.timeout).await?;
         // Any cursor but 0 has a tag of its own.
         if self.which != ExclusiveCommand::Scan || integer(&self.args[1]) == Ok(0) {
-            router.check_known(&shard)?;
+            router.check_known()?;
         }
         let reply = self.run_within(node, client, watch, Some(&shard)).await?;
         match routes.check_unchanged(&shard).map_err(Failure::from) {

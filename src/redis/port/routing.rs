@@ -15,6 +15,10 @@ use crate::metrics::Reason;
 use crate::protocol::register::RegisterKey;
 use crate::redis::reply::{Error, ErrorKind};
 
+/// A client that comes back this often with one slot cannot reach its master, and is served. phpredis
+/// never reconnects to a node that has restarted, and would follow MOVED forever.
+const REDIRECTS_MAX: u32 = 16;
+
 pub(super) const DOWN: Error =
     Error::of(ErrorKind::ClusterDown, "this node is not serving, or reaches no majority");
 const CROSS_SLOT: Error =
@@ -63,13 +67,19 @@ pub(super) struct Router<'a> {
     pinned: Option<Arc<Routing>>,
     /// The departures before the connection was opened, or before its last MOVED was sent.
     departures: u64,
-    /// The shard's tag when the connection was opened, asked for the map, or was told of a change.
-    known_tag: Option<u64>,
+    /// The map when the connection was opened, asked for the map, or was told of a change.
+    known: Option<Arc<SlotMap>>,
+    /// The slot of its last redirects, and how many in a row it has got for that slot.
+    redirects: (u32, u32),
 }
 
 impl Routes {
     pub(super) fn current(&self) -> Option<Arc<Routing>> {
         self.0.borrow().clone()
+    }
+
+    fn map(&self) -> Option<Arc<SlotMap>> {
+        self.current().map(|it| it.map.clone())
     }
 
     pub(super) fn shard(&self) -> Option<Arc<Shard>> {
@@ -97,18 +107,22 @@ impl Routes {
 impl<'a> Router<'a> {
     pub(super) fn new(routes: &'a Routes) -> Self {
         let departures = routes.current().map_or(0, |it| it.departures);
-        Self { routes, pinned: None, departures, known_tag: routes.shard().map(|it| it.tag) }
+        Self { routes, pinned: None, departures, known: routes.map(), redirects: (0, 0) }
     }
 
     /// Notes that the client is about to get the current map.
     pub(super) fn note_refresh(&mut self) {
-        self.known_tag = self.routes.shard().map(|it| it.tag);
+        self.known = self.routes.map();
     }
 
-    /// Fails once after the map has changed. With the older map, the client could skip a master.
-    pub(super) fn check_known(&mut self, shard: &Shard) -> Result<(), Error> {
-        let is_known = self.known_tag.replace(shard.tag).is_none_or(|it| it == shard.tag);
-        if is_known { Ok(()) } else { Err(CHANGED.because(Reason::SlotsChanged)) }
+    /// Fails once after a master has returned, because a client with the older map would skip it.
+    /// Clients expect that of a resharding, but in Redis a restart moves no slots.
+    pub(super) fn check_known(&mut self) -> Result<(), Error> {
+        let before = std::mem::replace(&mut self.known, self.routes.map());
+        let has_returned = before.zip(self.known.as_ref()).is_some_and(|(before, now)| {
+            before.epoch == now.epoch && now.servers.iter().any(|it| !before.servers.contains(it))
+        });
+        if has_returned { Err(CHANGED.because(Reason::SlotsChanged)) } else { Ok(()) }
     }
 
     /// Fails unless this node should serve a command on these keys.
@@ -131,7 +145,15 @@ impl<'a> Router<'a> {
         let master = routing.map.owner(slot);
         let is_stale = needs_moved && routing.departures > self.departures && !routing.is_disputed;
         if !(routing.targets[master] || is_stale && routing.map.own == Some(master)) {
+            self.redirects.1 = 0;
             return Ok(());
+        }
+        if self.pinned.is_none() {
+            let before = if self.redirects.0 == slot { self.redirects.1 } else { 0 };
+            if before == REDIRECTS_MAX {
+                return Ok(());
+            }
+            self.redirects = (slot, before + 1);
         }
         let Server { host, port, .. } = &routing.map.servers[master];
         let moved = Error::new(ErrorKind::Moved, format!("{slot} {host}:{port}"));

@@ -205,3 +205,14 @@ async fn a_node_redirects_its_clients_before_it_leaves_or_stops() {
         until_agreed(&mut masters).await;
     }
 }
+
+#[tokio::test]
+async fn a_client_that_cannot_follow_a_redirect_is_served_in_the_end() {
+    let (_cluster, mut masters) = start(3).await;
+    let other = (owner(&mut masters, "SET k v").await + 1) % 3;
+    // The first redirect was that of the SET.
+    for _ in 1..16 {
+        masters[other].play("GET k => -MOVED").await;
+    }
+    masters[other].play("GET k => v").await;
+}
