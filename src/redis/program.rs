@@ -5,7 +5,7 @@
 //!   block    0 ‖ protocol ‖ watched version + 1, or 0 ‖ count ‖ (count ‖ argument...)...
 //!            1 (watch)   2 (dump)   3 ‖ dumped value (restore)
 //!            4 ‖ count ‖ channel prefix... ‖ the fields of 0
-//!            5 ‖ count ‖ message... ‖ a block whose messages keep the order of commits (level 5)
+//!            5 ‖ position ‖ count ‖ message... ‖ a block whose messages keep the order of commits
 //!   output   for each block that ran: 0 (watched key has changed)   1 ‖ error   count + 2 ‖ reply...
 //!   message  index of the command ‖ channel ‖ payload; these follow the replies, and count as such
 //! ```
@@ -23,6 +23,7 @@ use super::error_wire;
 use super::reply::{Error, ErrorKind, Protocol, Reply};
 use super::script::{self, Allowance, Message};
 use super::table::{Command, Run};
+use crate::protocol::broadcast::publish::Position;
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
 use crate::protocol::register::{Effort, Extras, Interpreter, Output, State, Step, Time, Value};
 use crate::types::Wall;
@@ -97,12 +98,14 @@ impl Limits {
 }
 
 pub(super) fn encode<'a>(limits: Limits, blocks: impl IntoIterator<Item = &'a Block>) -> Bytes {
-    encode_ordered(limits, blocks.into_iter().map(|block| (block, None)))
+    encode_ordered(limits, Position::default(), blocks.into_iter().map(|block| (block, None)))
 }
 
-/// The core keeps the messages of a block in the order of commits if it comes with [`Publishes`].
+/// The core keeps the messages of a block in the order of commits if it comes with [`Publishes`]. That
+/// needs feature level 5. `sent` is their position among the messages of their connection.
 pub(super) fn encode_ordered<'a>(
     limits: Limits,
+    sent: Position,
     blocks: impl Iterator<Item = (&'a Block, Option<Publishes>)>,
 ) -> Bytes {
     let mut code = Vec::new();
@@ -111,6 +114,8 @@ pub(super) fn encode_ordered<'a>(
     for (block, publishes) in blocks {
         if let Some(publishes) = publishes {
             code.put_u8(ORDERED);
+            code.put_u64_le(sent.sequence);
+            code.varint(sent.number);
             let encoded = publishes
                 .into_iter()
                 .map(|(at, channel, payload)| encode_message(at, (channel, payload)));
@@ -204,14 +209,17 @@ fn interpret(
     let entry = Entry::new(state.value.clone(), time, value_bytes);
     let mut machine =
         Machine { entry, limits, script_time_used: Duration::ZERO, effort: Some(effort), work: 0 };
-    let (mut output, mut messages) = (Vec::new(), Vec::new());
+    let (mut output, mut extras) = (Vec::new(), Extras::default());
     while !code.is_at_end()
         && machine.effort.is_some()
         && machine.work < WORK_BYTES
         && machine.script_time_used <= limits.script_time
     {
         let (publishes, tag) = match code.u8()? {
-            ORDERED => (Some(decode_list(&mut code)?), code.u8()?),
+            ORDERED => {
+                extras.sent = (code.u64()?, code.varint()?);
+                (Some(decode_list(&mut code)?), code.u8()?)
+            }
             tag => (None, tag),
         };
         let block = decode_block(tag, &mut code)?;
@@ -229,15 +237,15 @@ fn interpret(
                     let mut own: Vec<_> =
                         decode_messages(&publishes).chain(decode_messages(of_scripts)).collect();
                     own.sort_by_key(|it| it.0);
-                    messages
+                    extras
+                        .messages
                         .extend(own.into_iter().map(|(_, channel, payload)| (channel, payload)));
                 }
             }
         }
     }
-    let is_partial = !code.is_at_end();
-    let extras = (is_partial || !messages.is_empty())
-        .then(|| Box::new(Extras { is_partial, messages, receivers: Vec::new() }));
+    extras.is_partial = !code.is_at_end();
+    let extras = (extras.is_partial || !extras.messages.is_empty()).then(|| Box::new(extras));
     Ok(machine.effort.map(|_| Output {
         step: machine.entry.into_step(),
         bytes: output.into(),

@@ -404,14 +404,18 @@ fn the_core_gets_the_messages_of_ordered_blocks_in_the_order_of_their_commands()
     *channels = Some(vec![Bytes::new()]);
     let publishes = vec![(0, "news".into(), "before".into()), (2, "news".into(), "after".into())];
     let limits = Limits { script_time: Duration::from_secs(60), ..key.limits };
-    let code = encode_ordered(limits, [(&block, None), (&block, Some(publishes))].into_iter());
+    let code = encode_ordered(
+        limits,
+        Position { sequence: 7, number: 8 },
+        [(&block, None), (&block, Some(publishes))].into_iter(),
+    );
     let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
     let extras = INTERPRETER.0(&code, &key.state, time, Effort::Full).unwrap().extras.unwrap();
     assert_eq!(
         extras.messages.iter().map(|it| &it.1).collect::<Vec<_>>(),
         ["before", "script", "after"]
     );
-    assert!(!extras.is_partial);
+    assert_eq!((extras.is_partial, extras.sent), (false, (7, 8)));
 }
 
 #[test]

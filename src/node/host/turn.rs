@@ -283,14 +283,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 let reply = FullReply::from(Outcome::Failed(failure));
                 self.reply(ticket, Ok(FullReply { zone_shortage: Some(why), ..reply }));
             }
-            WorkerEffect::RegisterReply(ticket, result) => {
-                if result == Err(RegisterError::NotStarted(Refusal::Overloaded)) {
-                    Limit::Overload.reached(None);
-                }
-                if let Some(Waiter::Register(answer)) = self.state.waiting.remove(&ticket) {
-                    let _ = answer.send(result);
-                }
-            }
+            WorkerEffect::RegisterReply(ticket, result) => self.reply_register(ticket, result),
             WorkerEffect::Reserved(ticket, answers) => {
                 if let Some(Waiter::Reserve(answer)) = self.state.waiting.remove(&ticket) {
                     let _ = answer.send(answers);
@@ -378,6 +371,15 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             (Some(Waiter::Op(answer)), reply) => _ = answer.send(reply),
             (Some(Waiter::Range(answer)), Err(size)) => _ = answer.send(Err(size)),
             _ => {}
+        }
+    }
+
+    fn reply_register(&mut self, ticket: Ticket, result: RegisterResult) {
+        if result == Err(RegisterError::NotStarted(Refusal::Overloaded)) {
+            Limit::Overload.reached(None);
+        }
+        if let Some(Waiter::Register(answer)) = self.state.waiting.remove(&ticket) {
+            let _ = answer.send(result);
         }
     }
 

@@ -132,15 +132,7 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     // Together, so that a node whose probe says "ready" also accepts clients.
     let (client_port, admin_port) = (ports.client.listen(), ports.admin.listen());
     let redis = serve_redis(ports.redis, &node, settings);
-    let [standalone, cluster] =
-        settings.redis.addresses().map(|it| it.map(tracing::field::display));
-    let listen = &settings.listen;
-    tracing::info!(
-        target: LOG_TARGET,
-        name = %settings.node.name, client = %listen.client, internal = %listen.internal,
-        admin = %listen.admin, redis = standalone, redis_cluster = cluster,
-        data = %settings.node.data.display(), "listening"
-    );
+    log_addresses(settings);
 
     let close = CancellationToken::new();
     let spawn =
@@ -199,6 +191,18 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
         Some(reason) => Err(Failed(reason).into()),
         None => Ok(()),
     }
+}
+
+fn log_addresses(settings: &Config) {
+    let [standalone, cluster] =
+        settings.redis.addresses().map(|it| it.map(tracing::field::display));
+    let listen = &settings.listen;
+    tracing::info!(
+        target: LOG_TARGET,
+        name = %settings.node.name, client = %listen.client, internal = %listen.internal,
+        admin = %listen.admin, redis = standalone, redis_cluster = cluster,
+        data = %settings.node.data.display(), "listening"
+    );
 }
 
 /// A failure ends the node.

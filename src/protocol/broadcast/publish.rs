@@ -1,7 +1,7 @@
-//! The arguments of [`Verb::Publish`](super::frame::Verb), and the check of the order of commits.
+//! The arguments of [`Verb::Publish`](super::frame::Verb), and the check of the order of messages.
 //!
-//! Channels and payloads alternate. A last, odd argument has the commit of each message, and nodes
-//! below feature level 5 ignore it.
+//! Channels and payloads alternate. A last, odd argument has the positions of each message, and older
+//! builds ignore it.
 
 use bytes::{BufMut as _, Bytes};
 
@@ -10,46 +10,48 @@ use crate::protocol::register::RegisterKey;
 
 /// A call takes no further message once it has this many bytes.
 const CALL_BYTES: usize = 64 << 10;
-/// The keys whose last commit a node remembers. A key is forgotten when another takes its slot.
-const KEYS: u64 = 16_384;
+/// The sequences whose last position a node remembers. One is forgotten when another takes its slot.
+const SEQUENCES: u16 = 16_384;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(crate) channel: Bytes,
     pub(crate) payload: Bytes,
-    pub(crate) commit: Option<Commit>,
+    /// Among the messages of its connection.
+    pub(crate) sent: Position,
+    /// Among those of its register.
+    pub(crate) committed: Position,
 }
 
-/// The change of a register with which a message was published.
+/// Where a message stands in a sequence. Several may share a number, and zero means that it has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Commit {
-    key_hash: u64,
-    version: u64,
+pub(crate) struct Position {
+    pub(crate) sequence: u64,
+    pub(crate) number: u64,
 }
 
-/// Finds messages that a later commit's have overtaken. That takes a failover or a stalled coordinator.
+/// Finds messages that a later one has overtaken. That takes a failover, or a node that stalls.
 #[derive(Default)]
-pub(crate) struct LastCommits(Vec<Commit>);
+pub(crate) struct LastPositions(Vec<Position>);
 
-impl Commit {
-    /// `None` for a register that has never existed, or whose tombstone was collected.
-    pub(crate) fn of(key: &RegisterKey, version: u64) -> Option<Self> {
-        Self::new(key.stored().hash(), version)
-    }
-
-    fn new(key_hash: u64, version: u64) -> Option<Self> {
-        (version != 0).then_some(Self { key_hash, version })
+impl Position {
+    pub(crate) fn of_commit(key: &RegisterKey, version: u64) -> Self {
+        Self { sequence: key.stored().hash(), number: version }
     }
 }
 
-impl LastCommits {
-    /// Notes the commit of a message, and returns whether a later one of its key came before.
-    pub(crate) fn is_overtaken(&mut self, commit: Commit) -> bool {
-        self.0.resize(KEYS as usize, Commit::default());
-        let last = &mut self.0[(commit.key_hash % KEYS) as usize];
-        let is_overtaken = last.key_hash == commit.key_hash && last.version > commit.version;
+impl LastPositions {
+    /// Notes a message's position, and returns whether a later one came before.
+    pub(crate) fn is_overtaken(&mut self, position: Position) -> bool {
+        if position.number == 0 {
+            return false;
+        }
+        self.0.resize(SEQUENCES.into(), Position::default());
+        let slot = usize::try_from(position.sequence % u64::from(SEQUENCES)).unwrap_or(0);
+        let last = &mut self.0[slot];
+        let is_overtaken = last.sequence == position.sequence && last.number > position.number;
         if !is_overtaken {
-            *last = commit;
+            *last = position;
         }
         is_overtaken
     }
@@ -58,33 +60,32 @@ impl LastCommits {
 /// Splits messages into calls, and returns the number of messages and the arguments of each.
 pub(crate) fn calls(mut messages: &[Message]) -> impl Iterator<Item = (usize, Vec<Bytes>)> {
     std::iter::from_fn(move || {
-        let mut bytes = 0;
-        let fits = |it: &&Message| {
-            let size = it.channel.len() + it.payload.len();
-            bytes += size;
-            bytes - size < CALL_BYTES
-        };
-        let own = messages.split_off(..messages.iter().take_while(fits).count())?;
-        let mut args: Vec<Bytes> =
-            own.iter().flat_map(|it| [it.channel.clone(), it.payload.clone()]).collect();
-        if own.iter().any(|it| it.commit.is_some()) {
-            let mut commits = Vec::new();
-            for Commit { key_hash, version } in own.iter().map(|it| it.commit.unwrap_or_default()) {
-                commits.put_u128_le(u128::from(key_hash) << 64 | u128::from(version));
+        let (mut args, mut positions, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < CALL_BYTES
+            && let Some(Message { channel, payload, sent, committed }) = messages.split_off_first()
+        {
+            bytes += channel.len() + payload.len();
+            args.extend([channel.clone(), payload.clone()]);
+            for Position { sequence, number } in [sent, committed] {
+                positions.put_u64_le(*sequence);
+                positions.put_u64_le(*number);
             }
-            args.push(commits.into());
         }
-        (!own.is_empty()).then_some((own.len(), args))
+        let count = args.len() / 2;
+        (count > 0).then(|| {
+            args.push(positions.into());
+            (count, args)
+        })
     })
 }
 
-/// The channel, payload and commit of each message of a call.
-pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = (&Bytes, &Bytes, Option<Commit>)> {
+/// The channel, payload and positions of each message of a call.
+pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = (&Bytes, &Bytes, [Position; 2])> {
     let (pairs, rest) = args.as_chunks::<2>();
-    let commits = rest.first().map_or(&[][..], |it| it.as_chunks::<16>().0);
-    pairs.iter().enumerate().map(move |(at, [channel, payload])| {
-        let commit = commits.get(at).map_or(0, |it| u128::from_le_bytes(*it));
-        (channel, payload, Commit::new((commit >> 64) as u64, commit as u64))
+    let mut numbers = rest.iter().flat_map(|it| it.as_chunks().0).map(|it| u64::from_le_bytes(*it));
+    pairs.iter().map(move |[channel, payload]| {
+        let mut next = || numbers.next().unwrap_or(0);
+        (channel, payload, std::array::from_fn(|_| Position { sequence: next(), number: next() }))
     })
 }
 
@@ -98,25 +99,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_keep_their_order_and_commits_across_calls() {
-        let message = |at: u64| Message {
-            channel: at.to_string().into(),
+    fn messages_keep_their_order_and_positions_across_calls() {
+        let message = |number: u64| Message {
+            channel: number.to_string().into(),
             payload: vec![0; CALL_BYTES / 2].into(),
-            commit: Commit::new(7, at % 4),
+            sent: Position { sequence: 7, number },
+            committed: Position { sequence: 8, number: 2 * number },
         };
         let sent: Vec<Message> = (0..5).map(message).collect();
         let (counts, args): (Vec<_>, Vec<_>) = calls(&sent).unzip();
-        assert_eq!((counts, args[2].len()), (vec![2, 2, 1], 2));
-        let sent = sent.iter().map(|it| (&it.channel, &it.payload, it.commit));
+        assert_eq!(counts, [2, 2, 1]);
+        let sent = sent.iter().map(|it| (&it.channel, &it.payload, [it.sent, it.committed]));
         assert!(args.iter().flat_map(|it| messages(it)).eq(sent));
+        assert_eq!(messages(&args[2][..2]).next().unwrap().2, [Position::default(); 2]);
     }
 
     #[test]
-    fn only_an_older_commit_of_the_same_key_is_overtaken() {
-        let mut last = LastCommits::default();
-        let commits = [(1, 5), (1, 5), (2, 1), (1, 4), (1, 4), (1, 6), (1 + KEYS, 1)];
-        let found =
-            commits.map(|(key_hash, version)| last.is_overtaken(Commit { key_hash, version }));
-        assert_eq!(found, [false, false, false, true, true, false, false]);
+    fn only_an_earlier_position_of_the_same_sequence_is_overtaken() {
+        let mut last = LastPositions::default();
+        let all =
+            [(1, 5), (1, 5), (2, 1), (1, 4), (1, 4), (1, 0), (1, 6), (1 + u64::from(SEQUENCES), 1)];
+        let found = all.map(|(sequence, number)| last.is_overtaken(Position { sequence, number }));
+        assert_eq!(found, [false, false, false, true, true, false, false, false]);
     }
 }

@@ -204,31 +204,17 @@ impl RegisterMessage {
                     begin(LIMITED_FORWARD, &forward.call);
                     out.put_u32_le(allowance.0);
                 }
-                out.put_u64_le(forward.session);
-                for number in [forward.sequence, forward.start_by.0, forward.timeout] {
-                    out.varint(number);
-                }
-                encode_listed(&MODES, (forward.may_relay, forward.request.min_zones), out);
-                out.bytes(forward.request.key.stored().bytes());
-                if let Some(place) = &forward.request.place {
-                    out.put_u8(PLACE);
-                    encode_place(place, out);
-                }
-                encode_operation(&forward.request.operation, out);
+                encode_forward(forward, out);
             }
             Self::Reply(call, Ok(answer)) => {
                 match answer.extras.as_ref().map(|it| &it.receivers).filter(|it| !it.is_empty()) {
                     Some(receivers) => {
                         begin(PUBLISHED, call);
-                        out.varint(receivers.len() as u64);
-                        receivers.iter().for_each(|count| out.varint(*count as u64));
+                        encode_all(receivers, |count, out| out.varint(*count as u64), out);
                     }
                     None => begin(1, call),
                 }
-                encode_listed(&STATUSES, answer.status, out);
-                out.put_u64_le(answer.version);
-                out.bytes(&answer.value);
-                encode_ttl(answer.ttl_ms, out);
+                encode_answer(answer, out);
             }
             Self::Reply(call, Err(RegisterError::NotStarted(Refusal::Oversized(size)))) => {
                 begin(OVERSIZED, call);
@@ -259,14 +245,12 @@ impl RegisterMessage {
             }
             Self::Reserve(call, claims) => {
                 begin(RESERVE, call);
-                out.varint(claims.len() as u64);
-                claims.iter().for_each(|it| encode_claim(it, out));
+                encode_all(claims, encode_claim, out);
             }
             Self::Reserved { call, workers, answers } => {
                 begin(RESERVED, call);
                 out.put_u8(*workers);
-                out.varint(answers.len() as u64);
-                answers.iter().for_each(|it| encode_reservation(it, out));
+                encode_all(answers, encode_reservation, out);
             }
             Self::Release(id) => {
                 out.put_u8(FIRST_TAG + RELEASE);
@@ -423,9 +407,30 @@ impl Vote {
     }
 }
 
+fn encode_answer(answer: &Answer, out: &mut impl Write) {
+    encode_listed(&STATUSES, answer.status, out);
+    out.put_u64_le(answer.version);
+    out.bytes(&answer.value);
+    encode_ttl(answer.ttl_ms, out);
+}
+
 fn decode_answer(r: &mut Reader) -> Result<Answer, DecodeError> {
     let (status, version) = (decode_listed(&STATUSES, r)?, r.u64()?);
     Ok(Answer { status, version, value: r.bytes()?, ttl_ms: decode_ttl(r)?, extras: None })
+}
+
+fn encode_forward(forward: &Forward, out: &mut impl Write) {
+    out.put_u64_le(forward.session);
+    for number in [forward.sequence, forward.start_by.0, forward.timeout] {
+        out.varint(number);
+    }
+    encode_listed(&MODES, (forward.may_relay, forward.request.min_zones), out);
+    out.bytes(forward.request.key.stored().bytes());
+    if let Some(place) = &forward.request.place {
+        out.put_u8(PLACE);
+        encode_place(place, out);
+    }
+    encode_operation(&forward.request.operation, out);
 }
 
 fn decode_forward(
@@ -533,6 +538,11 @@ fn decode_operation(tag: u8, r: &mut Reader) -> Result<Operation, DecodeError> {
         _ => return Err(DecodeError::Malformed("condition")),
     };
     Ok(Operation::Write(write, condition))
+}
+
+fn encode_all<T, W: Write>(items: &[T], encode: impl Fn(&T, &mut W), out: &mut W) {
+    out.varint(items.len() as u64);
+    items.iter().for_each(|it| encode(it, out));
 }
 
 fn encode_ttl(ttl_ms: Option<u64>, out: &mut impl Write) {

@@ -6,7 +6,7 @@
 //!    needs no place because nothing follows it.
 //! 3. It sends one request for each key. If a place was lost meanwhile, [`repeat_from`] decides.
 //!
-//! This is two-phase locking without waiting. If nothing is granted, the first command runs alone.
+//! This is two-phase locking without waiting. If too little is granted, the round runs without places.
 
 use rustc_hash::FxHashMap;
 
@@ -16,7 +16,7 @@ use super::place::{Access, Claim, Place, Reservation};
 /// The keys of a window. It narrows after a partial round, because unused places delay other clients.
 const WIDTH_MIN: usize = 4;
 const WIDTH_MAX: usize = 256;
-/// A connection whose first key is often busy claims nothing for up to this many rounds.
+/// A connection that often gains nothing claims nothing for up to this many rounds.
 const PAUSE_MAX: u32 = 31;
 
 /// What one command does to one key. A command over several keys has consecutive steps.
@@ -24,8 +24,7 @@ pub(crate) struct Step<'a> {
     pub(crate) command: usize,
     pub(crate) key: &'a RegisterKey,
     pub(crate) access: Access,
-    /// Such a step keeps its place until the round ends. A tail could wait for another connection's
-    /// step of that kind and deadlock, so its window has none.
+    /// Such a step keeps its place until the round ends.
     pub(crate) may_publish: bool,
     /// It joins the window only among this many keys.
     pub(crate) keys_max: usize,
@@ -46,7 +45,7 @@ pub(crate) struct Candidates {
     pub(crate) claims: Vec<Claim>,
     /// The command of each step, and the index of its key. The claims have the same indexes.
     steps: Vec<(usize, usize)>,
-    allows_tail: bool,
+    may_publish: bool,
 }
 
 pub(crate) struct Assignment {
@@ -82,6 +81,10 @@ impl Window {
             let index = *indexes.entry(step.key).or_insert(next);
             if index >= self.width.min(step.keys_max) {
                 chosen.truncate(chosen.partition_point(|it| it.0.command < step.command));
+                // Commands with several keys may need a wider window to gain anything.
+                if chosen.last().map(|it| it.0.command) == chosen.first().map(|it| it.0.command) {
+                    self.widen();
+                }
                 break;
             }
             chosen.push((step, index));
@@ -97,9 +100,9 @@ impl Window {
         if claims.len() < 2 || chosen.first()?.0.command == chosen.last()?.0.command {
             return None;
         }
-        let allows_tail = !chosen.iter().any(|it| it.0.may_publish);
+        let may_publish = chosen.iter().any(|it| it.0.may_publish);
         let steps = chosen.into_iter().map(|(step, index)| (step.command, index)).collect();
-        let mut candidates = Candidates { claims, steps, allows_tail };
+        let mut candidates = Candidates { claims, steps, may_publish };
         let last = candidates.claims.len() - 1;
         if candidates.ends(|index| index < last).1 == candidates.steps.len() {
             candidates.claims.pop();
@@ -107,24 +110,27 @@ impl Window {
         Some(candidates)
     }
 
-    /// Takes the answers to the claims, in their order.
+    /// Takes the answers to the claims, in their order. The commands before `plain_end` could form a round
+    /// without places.
     pub(crate) fn assign(
         &mut self,
         candidates: &Candidates,
         answers: &[Reservation],
+        plain_end: usize,
     ) -> Assignment {
         let place = |index: usize| answers.get(index)?.place();
         let (prefix, end) = candidates.ends(|index| place(index).is_some());
-        let steps = &candidates.steps[..if prefix == 0 { 0 } else { end }];
-        let used = steps[..prefix].iter().map(|it| it.1 + 1).max().unwrap_or(0);
+        let gains = prefix > 0 && candidates.steps[end - 1].0 >= plain_end;
+        let (prefix, end) = if gains { (prefix, end) } else { (0, 0) };
+        let (steps, used) = (&candidates.steps[..end], candidates.keys(prefix));
         let denial = answers.iter().find(|it| it.place().is_none());
         match denial {
-            None => self.width = (2 * self.width).min(WIDTH_MAX),
+            None => self.widen(),
             // The takeovers run in parallel, and the next round finds them done.
             Some(Reservation::TakingOver) => {}
             Some(_) => self.width = (2 * used).max(WIDTH_MIN),
         }
-        if prefix == 0 && denial == Some(&Reservation::Busy) {
+        if !gains && denial.is_some_and(|it| *it != Reservation::TakingOver) {
             self.last_pause = (2 * self.last_pause + 1).min(PAUSE_MAX);
             self.pause = self.last_pause;
         } else {
@@ -140,16 +146,28 @@ impl Window {
     pub(crate) fn on_repeat(&mut self) {
         self.pause = self.pause.max(1);
     }
+
+    fn widen(&mut self) {
+        self.width = (2 * self.width).min(WIDTH_MAX);
+    }
 }
 
 impl Candidates {
+    /// The number of keys in the first steps.
+    fn keys(&self, steps: usize) -> usize {
+        self.steps[..steps].iter().map(|it| it.1 + 1).max().unwrap_or(0)
+    }
+
     /// The number of steps in the prefix, and in the prefix and the tail.
     fn ends(&self, is_granted: impl Fn(usize) -> bool) -> (usize, usize) {
         let commands = || self.steps.chunk_by(|a, b| a.0 == b.0);
         let granted = commands().take_while(|steps| steps.iter().all(|it| is_granted(it.1)));
         let (count, prefix) = granted.fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it.len()));
+        // A request with several steps can stop early, and keep its place until the round ends. A tail
+        // that waited for such a place of another connection could deadlock.
+        let has_tail = !self.may_publish && self.keys(prefix) == prefix;
         let in_tail = |steps: &&[(usize, usize)]| {
-            self.allows_tail && steps.len() == 1 && steps[0].1 == self.steps[prefix].1
+            has_tail && steps.len() == 1 && steps[0].1 == self.steps[prefix].1
         };
         (prefix, prefix + commands().skip(count).take_while(in_tail).count())
     }
@@ -195,7 +213,7 @@ mod tests {
             }),
         };
         let answers: Vec<_> = candidates.claims.iter().map(answer).collect();
-        let Assignment { places, unused } = window.assign(&candidates, &answers);
+        let Assignment { places, unused } = window.assign(&candidates, &answers, 1);
         let name = |it: Place| char::from(u8::try_from(it.id.0).unwrap());
         [
             candidates.claims.iter().map(letter).collect(),
@@ -213,10 +231,12 @@ mod tests {
             ("a B A", "", ["AB", "aba", ""]),
             ("a bc", "", ["abc", "abc", ""]),
             ("a B b a c d", "b", ["aBc", "a--", "c"]),
-            ("a bc d", "c", ["abc", "a", "b"]),
+            ("a bc d", "c", ["abc", "", "ab"]),
+            ("a b cd", "d", ["abcd", "ab", "c"]),
+            ("a a b", "", ["ab", "aab", ""]),
             ("a b c", "a", ["ab", "", "b"]),
             ("A! b", "", ["Ab", "ab", ""]),
-            ("A! b", "b", ["Ab", "a", ""]),
+            ("A! b c", "c", ["Abc", "ab", ""]),
             ("a b c d ef", "", ["abc", "abc-", ""]),
         ] {
             assert_eq!(round(&mut Window::default(), commands, busy), expected, "{commands}");
@@ -228,6 +248,12 @@ mod tests {
         let window = &mut Window::default();
         let claiming = (0..100).filter(|_| !round(window, "A b", "a")[0].is_empty());
         assert_eq!(claiming.collect::<Vec<_>>(), [0, 2, 6, 14, 30, 62, 94]);
+    }
+
+    #[test]
+    fn a_window_that_is_too_narrow_for_two_commands_widens() {
+        let window = &mut Window { width: WIDTH_MIN, ..Window::default() };
+        assert_eq!([(); 2].map(|()| round(window, "ABC DE", "")[1].clone()), ["", "abcde"]);
     }
 
     #[test]

@@ -321,9 +321,7 @@ impl Cluster {
             | WorkerEffect::Run(..)
             | WorkerEffect::Reserved(..)
             | WorkerEffect::Publish(_)
-            | WorkerEffect::ZoneFailure(..) => {
-                unreachable!("the simulator tests registers and zones")
-            }
+            | WorkerEffect::ZoneFailure(..) => unreachable!("the simulator tests these"),
             WorkerEffect::Activity(_)
             | WorkerEffect::SlowNodes(_)
             | WorkerEffect::RegistersInUse => {}

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::metrics::Limit;
-use crate::protocol::broadcast::publish::{Commit, LastCommits};
+use crate::protocol::broadcast::publish::{LastPositions, Position};
 use crate::redis::glob::Glob;
 use crate::redis::reply::Error;
 use crate::sync::lock;
@@ -45,7 +45,7 @@ pub(super) struct Registry {
     subscription_bytes: usize,
     /// The text of a message counts once, however many wait for it.
     queued_bytes: usize,
-    commits: LastCommits,
+    positions: LastPositions,
 }
 
 struct Topic {
@@ -160,15 +160,17 @@ impl Registry {
         self.topics[Kind::Channel as usize].get(channel).map_or(0, |it| it.subscribers.len())
     }
 
-    /// Like [`Self::publish`]. If a later commit's message has overtaken it, its subscribers are removed
-    /// instead, because they would take it for the newest.
+    /// Like [`Self::publish`]. If a later message of its key or connection has overtaken it,
+    /// its subscribers are removed instead, because they would take it for the newest.
     pub(super) fn publish_in_order(
         &mut self,
         channel: &[u8],
         payload: &[u8],
-        commit: Option<Commit>,
+        positions: [Position; 2],
     ) -> usize {
-        if !self.subscribers.is_empty() && commit.is_some_and(|it| self.commits.is_overtaken(it)) {
+        if !self.subscribers.is_empty()
+            && positions.map(|it| self.positions.is_overtaken(it)).contains(&true)
+        {
             let ids = matching(&self.topics, channel).flat_map(|it| &it.1.subscribers);
             let ids: BTreeSet<u64> = ids.copied().collect();
             ids.iter().for_each(|id| self.remove(*id));
@@ -263,8 +265,13 @@ mod tests {
         hub.subscribe(affected, Kind::Pattern, b"n*");
         hub.subscribe(other, Kind::Channel, b"sport");
         let key = crate::protocol::register::RegisterKey::new(b"k").unwrap();
-        let receivers =
-            [7, 9, 8].map(|version| hub.publish_in_order(b"news", b"", Commit::of(&key, version)));
+        let receivers = [7, 9, 8].map(|version| {
+            hub.publish_in_order(
+                b"news",
+                b"",
+                [Position::default(), Position::of_commit(&key, version)],
+            )
+        });
         assert_eq!(receivers, [1, 1, 0]);
         assert!(hub.take(affected, 0).is_none() && hub.take(other, 0).is_some());
     }

@@ -3,7 +3,8 @@
 //! Such a round has one command or transaction, consecutive commands on one key, or part of a *run*:
 //! consecutive commands of one [`Class`]. A run's first key is read before the others, and its last key
 //! is written after them. A flag that is read first or set last therefore keeps its place.
-//! From feature level 5, only reads form runs.
+//!
+//! Runs need no reservations, so they stay fast when many connections write the same keys.
 
 use bytes::Bytes;
 
@@ -29,7 +30,7 @@ pub(super) struct Order {
 /// Where a plan stands among the runs.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Position {
-    run: u64,
+    pub(super) run: u64,
     is_read: bool,
     is_first: bool,
 }
@@ -60,7 +61,9 @@ impl Order {
         let expires_written_key = is_same_key
             && self.class.as_ref().is_some_and(|it| *it != Class::Read)
             && matches!(class, Some(Class::Other("expire" | "pexpire" | "expireat" | "pexpireat")));
-        let joins = expires_written_key || class.is_some() && class == self.class;
+        // Only a reservation or a round of its own keeps a script's messages in the order of commits.
+        let joins = expires_written_key
+            || class.is_some() && class == self.class && !(self.can_reserve && names_publish(plan));
         if !joins {
             self.run += 1;
             // Such a read shares the previous round, so the next read counts as the first.
@@ -84,8 +87,7 @@ impl Order {
         let Some((first, mut previous, start)) = open.next() else { return 0 };
         let mut is_one_run = match self.setting {
             PipelineOrder::Strict => false,
-            PipelineOrder::Runs if start.is_read => !start.is_first,
-            PipelineOrder::Runs => !self.can_reserve,
+            PipelineOrder::Runs => !(start.is_read && start.is_first),
             PipelineOrder::Concurrent => return usize::MAX,
         };
         let (mut end, mut is_one_key) = (first + 1, true);
@@ -126,6 +128,20 @@ impl Class {
             name => Self::Other(name),
         })
     }
+}
+
+/// Whether the source of its script, or an argument, names PUBLISH.
+fn names_publish(plan: &Plan) -> bool {
+    let Some(Block::Commands { commands, channels: Some(_), .. }) =
+        only_task(plan).map(|it| &it.block)
+    else {
+        return false;
+    };
+    commands.iter().any(|args| {
+        let mut in_source =
+            args.get(1).into_iter().flat_map(|source| source.windows("publish".len()));
+        in_source.any(|it| is(it, "publish")) || args.iter().any(|it| is(it, "publish"))
+    })
 }
 
 fn only_task(plan: &Plan) -> Option<&Task> {

@@ -16,7 +16,7 @@ use super::queued::{Queued, ROUND_BYTES, Request, SCRIPTS_WIDTH_MAX};
 use super::reserved::Reserved;
 use crate::config::PipelineOrder;
 use crate::metrics::RequestResult;
-use crate::protocol::broadcast::publish::{Commit, Message};
+use crate::protocol::broadcast::publish::{Message, Position};
 use crate::protocol::register::window::Candidates;
 use crate::protocol::register::{Answer, Operation, Place, Program, Reservation, Value, Write};
 use crate::redis::commands::strings::as_blind_write;
@@ -43,6 +43,8 @@ pub(super) struct Pipeline {
     width_max: usize,
     pub(super) order: Order,
     reserved: Reserved,
+    /// The position of the next messages. They can leave from different nodes.
+    sent: Position,
 }
 
 type Round = SmallVec<[Request; 1]>;
@@ -63,7 +65,16 @@ impl Pipeline {
     /// A round has at most `width_max` keys.
     pub(super) fn new(width_max: usize, order: PipelineOrder) -> Self {
         let (order, reserved) = (Order::new(order), Reserved::default());
-        Self { queue: VecDeque::new(), bytes: 0, width: WIDTH_FIRST, width_max, order, reserved }
+        let sent = Position { sequence: rand::random(), number: 1 };
+        Self {
+            queue: VecDeque::new(),
+            bytes: 0,
+            width: WIDTH_FIRST,
+            width_max,
+            order,
+            reserved,
+            sent,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -96,12 +107,13 @@ impl Pipeline {
     /// The messages to publish before the next round.
     pub(super) fn due_messages(&self) -> Vec<Message> {
         let due = self.queue.iter().take_while(|it| it.has_run()).flat_map(|it| &it.messages);
-        due.map(|it| it.message.clone()).collect()
+        due.map(|it| Message { sent: self.sent, ..it.message.clone() }).collect()
     }
 
     /// Takes the number of receivers of each due message.
     pub(super) fn end_messages(&mut self, results: Vec<Result<usize, Failure>>) {
         let mut results = results.into_iter();
+        self.sent.number += 1;
         for queued in self.queue.iter_mut().take_while(|it| it.has_run()) {
             for (message, receivers) in queued.messages.drain(..).zip(&mut results) {
                 queued.plan.end_message(&message, receivers);
@@ -154,7 +166,8 @@ impl Pipeline {
         candidates: &Candidates,
         answers: &[Reservation],
     ) -> Option<usize> {
-        self.reserved.assign(candidates, answers, &mut self.queue)
+        let plain_end = self.plain_end();
+        self.reserved.assign(candidates, answers, plain_end, &mut self.queue)
     }
 
     pub(super) fn has_spare_places(&self) -> bool {
@@ -187,7 +200,8 @@ impl Pipeline {
             if at == width && has_place {
                 // A place takes one request, which must have all tasks of its key.
                 continue;
-            } else if at == width || is_script && at >= SCRIPTS_WIDTH_MAX && !has_place {
+            }
+            if at == width || is_script && at >= SCRIPTS_WIDTH_MAX && !has_place {
                 break;
             } else if at == round.len() {
                 let (key, command) = (task.key.clone(), task.command);
@@ -222,6 +236,7 @@ impl Pipeline {
         if let (1, Some(Block::Commands { watched: None, commands, .. })) =
             (request.tasks.len(), tasks().next().map(|task| &task.block))
             && let [args] = &commands[..]
+            && !request.orders_messages
         {
             if is(&args[0], "get") {
                 return Operation::Get;
@@ -235,7 +250,7 @@ impl Pipeline {
             let is_ordered = request.orders_messages && plan.commits_messages();
             (&plan.tasks[task].block, is_ordered.then(|| plan.publishes()))
         });
-        let code = program::encode_ordered(limits, blocks);
+        let code = program::encode_ordered(limits, self.sent, blocks);
         Operation::Run(Program { code, writes: tasks().any(|task| task.writes) })
     }
 
@@ -247,7 +262,7 @@ impl Pipeline {
             Returned::Stored | Returned::Value(None) | Returned::Failed(_) => 0,
         };
         let largest = returned.iter().map(size).max().unwrap_or(0);
-        let widest = if round.len() == self.width { 2 * self.width } else { self.width };
+        let widest = self.width.max(2 * round.len());
         self.width = (ROUND_BYTES / largest.max(1)).clamp(1, widest.min(WIDTH_MAX));
         let cut_off = |it: &Returned| match it {
             Returned::Failed(failure) if failure.cause == Cause::CutOff => Some(failure.clone()),
@@ -289,12 +304,15 @@ impl Pipeline {
 
     /// Ends the messages that the proposer has published, or marks those that this node will publish.
     fn end_ordered(&mut self, request: &Request, answer: Answer) {
-        let commit = request.key.as_ref().and_then(|key| Commit::of(key, answer.version));
+        let commit = request.key.as_ref().map(|key| Position::of_commit(key, answer.version));
+        self.sent.number += 1;
         let mut receivers = answer.extras.into_iter().flat_map(|it| it.receivers);
         for &(at, _) in &request.tasks {
             let Queued { plan, messages, .. } = &mut self.queue[at];
             if request.place.is_some() {
-                messages.iter_mut().for_each(|it| it.message.commit = commit);
+                messages
+                    .iter_mut()
+                    .for_each(|it| it.message.committed = commit.unwrap_or_default());
             } else if plan.commits_messages() {
                 for message in messages.drain(..) {
                     plan.end_message(&message, receivers.next().ok_or_else(unconfirmed));
@@ -356,12 +374,16 @@ impl Pipeline {
         queued.plan.tasks[task].result = Some(Ok(Some(vec![reply])));
     }
 
+    /// The end of a round without places.
+    fn plain_end(&self) -> usize {
+        let open = self.queue.iter().enumerate().filter(|(_, it)| !it.is_done());
+        self.order.round_end(open.map(|(at, it)| (at, &it.plan, it.position)))
+    }
+
     /// The tasks of the next round, with the indexes of their plans and their own.
     fn runnable(&self, end: Option<usize>) -> impl Iterator<Item = ((usize, usize), &Task)> {
-        let open = self.queue.iter().enumerate().filter(|(_, it)| !it.is_done());
-        let end = end.or_else(|| self.reserved.end(&self.queue)).unwrap_or_else(|| {
-            self.order.round_end(open.map(|(at, it)| (at, &it.plan, it.position)))
-        });
+        let end =
+            end.or_else(|| self.reserved.end(&self.queue)).unwrap_or_else(|| self.plain_end());
         let all = self.queue.iter().take(end).enumerate().flat_map(|(plan, queued)| {
             let tasks = queued.plan.tasks.iter().enumerate().skip(queued.finished);
             tasks.map(move |(at, task)| ((plan, at), task))

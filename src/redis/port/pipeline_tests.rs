@@ -191,11 +191,14 @@ fn oversized_commands_run_again_in_narrower_rounds() {
     assert_eq!(round(&mut it, &[1], vec![output(&[":0"])]), ":0 ");
 }
 
+fn place(id: u64) -> Place {
+    Place { proposer: NodeId(1), partition: Partition(0), id: PlaceId(id) }
+}
+
 /// Grants every claim, and returns the round with the keys that have a place.
 fn reserved_round(pipeline: &mut Pipeline) -> (Round, Vec<bool>) {
     pipeline.order.can_reserve = true;
     let end = pipeline.candidates().and_then(|candidates| {
-        let place = |at| Place { proposer: NodeId(1), partition: Partition(0), id: PlaceId(at) };
         let answers: Vec<_> =
             (0..).map(place).map(Reservation::Granted).take(candidates.claims.len()).collect();
         pipeline.assign(&candidates, &answers)
@@ -217,34 +220,34 @@ fn reserved(pipeline: &mut Pipeline, places: &[bool], returned: Vec<Returned>) -
 }
 
 #[test]
-fn with_reservations_only_reads_form_runs() {
-    for (commands, places) in [
-        (&["GET a", "SET b 1", "INCR c"][..], &[true, true, false][..]),
-        (&["SET a 1", "SET b 1", "PUBLISH c m", "SET d 1"], &[true, false]),
-        (&["GET a", "GET b", "GET c"], &[false]),
+fn places_are_claimed_for_mixed_commands_and_used_if_they_lengthen_the_round() {
+    for (order, commands, places) in [
+        (Runs, &["GET a", "SET b 1", "INCR c"][..], &[true, true, false][..]),
+        (Runs, &["GET a", "SET b 1", "PUBLISH c m", "SET d 1"], &[true, false]),
+        (Runs, &["SET a 1", "SET b 1", "SET c 1"], &[false, false]),
+        (Strict, &["SET a 1", "SET b 1", "SET c 1"], &[true, true, false]),
     ] {
-        assert_eq!(reserved_round(&mut pipeline(Runs, commands)).1, places, "{commands:?}");
+        assert_eq!(reserved_round(&mut pipeline(order, commands)).1, places, "{commands:?}");
     }
-    assert_eq!(reserved_round(&mut pipeline(Strict, &["GET a", "GET b"])).1, [true, false]);
-    let mut denied = pipeline(Runs, &["SET a 1", "SET b 1", "SET c 1"]);
+    let mut denied = pipeline(Runs, &["SET a 1", "SET b 1", "SET c 1", "GET d"]);
     denied.order.can_reserve = true;
-    let candidates = denied.candidates().unwrap();
-    assert_eq!(denied.assign(&candidates, &[Reservation::Busy; 2]), None);
-    assert_eq!(denied.next_round(None).len(), 1);
+    let (candidates, mut answers) = (denied.candidates().unwrap(), [Reservation::Busy; 3]);
+    answers[0] = Reservation::Granted(place(0));
+    assert_eq!(denied.assign(&candidates, &answers), None);
+    assert_eq!((denied.take_spare_places(), denied.next_round(None).len()), (vec![place(0)], 2));
 }
 
 #[test]
 fn the_rest_of_a_program_runs_in_its_place_before_any_other_command() {
-    let mut it = pipeline(Runs, &["INCR a", "INCR a", "INCR b", "INCR b"]);
+    let mut it = pipeline(Strict, &["INCR a", "INCR a", "INCR b", "PUBLISH c m"]);
     let partial = vec![output(&[":1"]), output(&[":5"])];
-    assert_eq!(reserved(&mut it, &[true, false], partial), (":1 ".into(), 0));
+    assert_eq!(reserved(&mut it, &[true, true], partial), (":1 ".into(), 0));
     assert_eq!(reserved(&mut it, &[true], vec![output(&[":2"])]), (":2 :5 ".into(), 0));
-    assert_eq!(reserved(&mut it, &[false], vec![output(&[":6"])]), (":6 ".into(), 0));
 }
 
 #[test]
 fn a_lost_command_is_repeated_unless_a_later_write_has_run() {
-    let mut it = pipeline(Runs, &["INCR a", "INCR b", "INCR c", "STRLEN d"]);
+    let mut it = pipeline(Strict, &["INCR a", "INCR b", "INCR c", "STRLEN d"]);
     let lost = || failed(Cause::PlaceLost);
     let returned = vec![lost(), output(&[":1"]), lost(), output(&[":0"])];
     assert_eq!(reserved(&mut it, &[true, true, true, false], returned), ("-ERR no :1 ".into(), 2));
@@ -257,9 +260,10 @@ fn the_proposer_publishes_for_a_lone_transaction_and_reports_its_receivers() {
     for (receivers, expected) in [(vec![5], "*2 :5 :1 "), (vec![], "*2 -ERR outcome unknown")] {
         let (mut it, mut plan) = (pipeline(Runs, &[]), Plan::new(Protocol::Resp2));
         plan.shape =
-            Shape::Transaction(vec![add(&mut plan, "PUBLISH c m"), add(&mut plan, "INCR a")]);
+            Shape::Transaction(vec![add(&mut plan, "PUBLISH c m"), add(&mut plan, "SET a 1")]);
         it.push(plan);
-        assert!(reserved_round(&mut it).0[0].orders_messages);
+        let round = reserved_round(&mut it).0;
+        assert!(matches!(it.operation(&round[0], LIMITS), Operation::Run(_)));
         let Returned::Output(value) = output(&[":1"]) else { unreachable!() };
         let extras = Some(Extras { receivers, ..Extras::default() }.into());
         let answer = Answer { status: Status::Changed, version: 1, value, ttl_ms: None, extras };

@@ -153,7 +153,7 @@ impl Plan {
             match shape {
                 Shape::One(part) => before = part.command + 1,
                 Shape::Message(channel, payload) => {
-                    publishes.push((before, channel.clone(), payload.clone()))
+                    publishes.push((before, channel.clone(), payload.clone()));
                 }
                 _ => {}
             }
@@ -350,7 +350,8 @@ impl Plan {
 
 impl Outgoing {
     fn new(channel: Bytes, payload: Bytes, command: Option<usize>) -> Self {
-        Self { message: Message { channel, payload, commit: None }, command }
+        let (sent, committed) = Default::default();
+        Self { message: Message { channel, payload, sent, committed }, command }
     }
 }
 

@@ -255,8 +255,8 @@ fn serve<B>(node: &Node<B>, verb: Verb, args: &[Bytes]) -> Counts {
     let (hub, mut counts) = (&node.hub, Counts::new());
     match (verb, args.first()) {
         (Verb::Publish, _) => {
-            for (channel, payload, commit) in publish::messages(args) {
-                let count = hub.lock().publish_in_order(channel, payload, commit);
+            for (channel, payload, positions) in publish::messages(args) {
+                let count = hub.lock().publish_in_order(channel, payload, positions);
                 counts.push((Bytes::new(), count));
             }
         }

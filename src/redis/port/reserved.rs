@@ -14,6 +14,9 @@ use crate::protocol::register::{Access, Place, RegisterKey, Reservation};
 use crate::redis::program;
 use crate::redis::table::Run;
 
+/// The scripts that may share a place. It blocks its key until all have run, and each can take milliseconds.
+const SCRIPTS_MAX: usize = 16;
+
 #[derive(Default)]
 pub(super) struct Reserved {
     window: Window,
@@ -25,14 +28,17 @@ pub(super) struct Reserved {
 }
 
 impl Reserved {
-    /// A claim costs nearly as much as a read. With `has_runs`, reads alone therefore claim nothing.
+    /// With `has_runs`, commands that are all in one run claim nothing.
     pub(super) fn select(
         &mut self,
         queue: &VecDeque<Queued>,
         width: usize,
         has_runs: bool,
     ) -> Option<Candidates> {
-        let is_run = || steps(queue, width).take(width).all(|it| it.access == Access::Read);
+        let is_run = || {
+            let mut runs = steps(queue, width).take(width).map(|it| queue[it.command].position.run);
+            runs.next().is_none_or(|first| runs.all(|it| it == first))
+        };
         if !self.places.is_empty() || has_runs && is_run() {
             return None;
         }
@@ -44,9 +50,10 @@ impl Reserved {
         &mut self,
         candidates: &Candidates,
         answers: &[Reservation],
+        plain_end: usize,
         queue: &mut VecDeque<Queued>,
     ) -> Option<usize> {
-        let Assignment { places, unused } = self.window.assign(candidates, answers);
+        let Assignment { places, unused } = self.window.assign(candidates, answers, plain_end);
         self.spare.extend(unused);
         let (mut prefix, mut end) = (0, None);
         for (step, place) in steps(queue, 0).zip(places) {
@@ -99,7 +106,7 @@ impl Reserved {
         let Some(first) = repeat_from(fates) else { return };
         self.window.on_repeat();
         for (at, queued) in queue.iter_mut().enumerate().skip(first) {
-            (queued.finished, queued.has_places) = (0, false);
+            (queued.finished, queued.reply_bytes, queued.has_places) = (0, 0, false);
             for task in &mut queued.plan.tasks {
                 if at > first || fate(task) == Some(Fate::Lost) {
                     task.result = None;
@@ -124,10 +131,14 @@ impl Reserved {
 
 /// The tasks that have not run, up to the first PUBLISH or script without a key.
 fn steps(queue: &VecDeque<Queued>, width: usize) -> impl Iterator<Item = Step<'_>> {
-    let mut bytes = 0;
+    let (mut bytes, mut scripts) = (0, FxHashMap::<_, usize>::default());
     let fits = move |(_, queued): &(usize, &Queued)| {
         bytes += queued.bytes;
+        let script = queued.plan.tasks.first().filter(|_| queued.plan.channels.is_some());
+        let count = script
+            .map_or(0, |it| *scripts.entry(it.key.clone()).and_modify(|it| *it += 1).or_insert(1));
         bytes <= ROUND_BYTES
+            && count <= SCRIPTS_MAX
             && !queued.plan.publishes
             && queued.plan.tasks.iter().all(|it| it.key.is_some())
     };

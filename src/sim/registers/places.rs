@@ -107,6 +107,26 @@ fn nothing_runs_between_the_parts_of_a_program() {
     assert_eq!((replies(&s, pipeline), s.violation()), (vec![Some(1), Some(1), Some(3)], None));
 }
 
+#[test]
+fn a_proposer_that_has_missed_a_write_keeps_its_places_when_its_first_voter_stops() {
+    for stopping in [B, C] {
+        let (mut s, [data, flag]) = start(None);
+        s.repairs = false;
+        s.only(&[B, C]);
+        send(&mut s, B, &[(&data, Set)]);
+        s.restart(A);
+        s.connect_all();
+        let neighbour = RegisterKey::new(&[&data.name()[..], b"2"].concat()).unwrap();
+        let warm = send(&mut s, A, &[(&neighbour, Set)]);
+        assert!(s.wait(|s| replies(s, warm) == [Some(2)]));
+        s.run(100);
+        s.only(&[A, B + C - stopping]);
+        let pipeline = send(&mut s, A, &[(&data, Get), (&flag, Set)]);
+        assert!(s.wait(|s| replies(s, pipeline).len() == 2));
+        assert_eq!(replies(&s, pipeline), [Some(1), Some(4)]);
+    }
+}
+
 /// The reader reserves `flag` and then reads `data`. Only afterwards a writer sets both, in the other order.
 #[test]
 fn a_place_does_not_see_what_a_deposed_proposer_writes_after_the_grant() {
@@ -115,12 +135,14 @@ fn a_place_does_not_see_what_a_deposed_proposer_writes_after_the_grant() {
         s.repairs = false;
         // B takes over, and A does not notice.
         s.hold(|from, to, kind| kind == Kind::Fill || (from == A) != (to == A));
-        s.feed(B, &WorkerInput::Reachability(s.world.nodes[A].id, Reach::Away));
+        for node in [B, C] {
+            s.feed(node, &WorkerInput::Reachability(s.world.nodes[A].id, Reach::Away));
+        }
         let neighbour = RegisterKey::new(&[&flag.name()[..], b"2"].concat()).unwrap();
         send(&mut s, B, &[(&neighbour, Get)]);
         let reader = send(&mut s, B, &[(&flag, Get), (&data, Get)]);
         let written = send(&mut s, B, &[(&data, Set)]);
-        assert_eq!(replies(&s, written), [Some(4)]);
+        assert!(s.wait(|s| replies(s, written) == [Some(4)]));
         send(&mut s, A, &[(&flag, Set)]);
         s.only(&[A, B]);
         s.release();

@@ -41,7 +41,7 @@ impl World {
             Event::Scanned { at, page } => self.scanned(at, page),
             Event::Ran { node, boot, id, job } => self.job_ends(node, boot, id, job),
             Event::Input { node, boot, worker, input } => {
-                self.input_arrives(node, boot, worker, *input)
+                self.input_arrives(node, boot, worker, *input);
             }
             Event::Reserved { pipeline } => self.advance_pipeline(pipeline),
             Event::News { node, boot, news } => self.news(node, boot, news),

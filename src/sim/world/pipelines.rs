@@ -54,7 +54,8 @@ impl World {
                 let Some(answers) = answers.iter().copied().collect::<Option<Vec<_>>>() else {
                     return;
                 };
-                let Assignment { places, unused } = window.assign(candidates, &answers);
+                let done = commands.iter().take_while(|it| it.outcome.is_some()).count();
+                let Assignment { places, unused } = window.assign(candidates, &answers, done + 1);
                 let open = (0..commands.len()).filter(|&at| commands[at].outcome.is_none());
                 let round: Vec<usize> = open.take(places.len()).collect();
                 round.iter().zip(places).for_each(|(&at, place)| commands[at].place = place);
@@ -72,7 +73,7 @@ impl World {
     }
 
     pub(super) fn reserved(&mut self, worker: usize, ticket: Ticket, answers: Vec<Reservation>) {
-        let (index, config) = (ticket.0 as usize, &self.config);
+        let (index, config) = (usize::try_from(ticket.0).unwrap(), &self.config);
         let State::Reserving(candidates, all) = &mut self.history.pipelines[index].state else {
             unreachable!("claims are answered once");
         };

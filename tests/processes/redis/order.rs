@@ -44,10 +44,13 @@ async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer
     let (mut writer, mut mixed, mut single) =
         (connect(&cluster, 0).await, connect(&cluster, 1).await, connect(&cluster, 1).await);
     let (turn, is_over) = (&Cell::new(0), &Cell::new(false));
+    // Unlike commands form no run.
+    let set = |key: usize, value: u64| format!("{} k{key} {value}", ["SET", "GETSET"][key % 2]);
+    let read = |key: usize| format!("{} k{key} 0", ["INCRBY", "DECRBY"][key % 2]);
     let write = async {
         while !is_over.get() {
             turn.set(turn.get() + 1);
-            pipeline(&mut writer, (0..KEYS).map(|key| format!("SET k{key} {}", turn.get()))).await;
+            pipeline(&mut writer, (0..KEYS).map(|key| set(key, turn.get()))).await;
         }
     };
     let check = |values: Vec<String>| {
@@ -56,9 +59,7 @@ async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer
     };
     let read_mixed = async {
         while !is_over.get() {
-            check(
-                pipeline(&mut mixed, (0..KEYS).rev().map(|key| format!("INCRBY k{key} 0"))).await,
-            );
+            check(pipeline(&mut mixed, (0..KEYS).rev().map(read)).await);
         }
     };
     let read_singly = async {

@@ -231,6 +231,7 @@ pub enum Waiter {
 
 /// An event that another component must react to. The dispatcher delivers it within the same step.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every register request")]
 pub enum Signal {
     /// The coordinator has given up a write before applying it.
     WriteDeclined,

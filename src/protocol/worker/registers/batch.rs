@@ -68,7 +68,7 @@ pub struct Proposing<'a> {
     pub is_in_doubt: bool,
     /// Whether the proposer's copy of every key is final.
     pub is_settled: bool,
-    /// The replicas that had promised the ballot when the term began, if it has granted places.
+    /// The replicas that had promised the ballot before the term granted its places, if it has.
     pub electors: Option<&'a [NodeId]>,
 }
 

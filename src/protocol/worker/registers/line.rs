@@ -29,6 +29,7 @@ enum Entry {
 }
 
 /// Where a request has gone.
+#[expect(clippy::large_enum_variant, reason = "the large one is the common one")]
 pub enum Entered {
     /// No place is in its way. The caller must run it or add it to `ready`, and then call `advance`.
     Ready(Queued),
@@ -67,8 +68,8 @@ impl Line {
 
     /// Makes the requests ready that no place holds back any longer.
     pub fn advance(&mut self) {
-        while let Some(Entry::Request(op, request)) =
-            self.held.pop_front_if(|it| matches!(it, Entry::Request(..)))
+        while let Some(Entry::Request(..)) = self.held.front()
+            && let Some(Entry::Request(op, request)) = self.held.pop_front()
         {
             self.ready.push_back((op, request));
         }

@@ -16,6 +16,7 @@ mod batch;
 mod claims;
 mod contact;
 mod disks;
+mod electors;
 mod inbound;
 mod line;
 mod places;

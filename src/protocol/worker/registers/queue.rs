@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::batch::{Batch, Queued, time};
 use super::line::{self, EmptyPlace, Line};
 use super::shared::{Results, Shared};
-use crate::protocol::broadcast::publish::{Commit, Message};
+use crate::protocol::broadcast::publish::{Message, Position};
 use crate::protocol::register::{
     Answer, Operation, Refusal, RegisterError, RegisterKey, RegisterResult, Time,
 };
@@ -107,14 +107,18 @@ impl KeyQueue {
                     if answer.extras.as_ref().is_some_and(|it| !it.messages.is_empty()) =>
                 {
                     publishing += 1;
-                    let commit = Commit::of(key, answer.version);
                     // The holder of a place publishes by itself, but only after all earlier messages.
-                    let own = answer.extras.take().filter(|_| request.place.is_none());
-                    let messages = own.into_iter().flat_map(|it| it.messages);
-                    let messages =
-                        messages.map(|(channel, payload)| Message { channel, payload, commit });
-                    let publication =
-                        Publication { partition, op, answer, messages: messages.collect() };
+                    let own = answer
+                        .extras
+                        .take()
+                        .filter(|_| request.place.is_none())
+                        .unwrap_or_default();
+                    let sent = Position { sequence: own.sent.0, number: own.sent.1 };
+                    let committed = Position::of_commit(key, answer.version);
+                    let message =
+                        |(channel, payload)| Message { channel, payload, sent, committed };
+                    let messages = own.messages.into_iter().map(message).collect();
+                    let publication = Publication { partition, op, answer, messages };
                     env.emit(WorkerEffect::Publish(publication.into()));
                 }
                 result => shared.results.push_back((op, result)),

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
-use smallvec::SmallVec;
 
 use super::batch::{Batch, Queued, Stamps};
 use super::contact::Contact;
+use super::electors::Electors;
 use super::line::{EmptyPlace, Entered};
 use super::places::Places;
 use super::queue::KeyQueue;
@@ -44,8 +44,7 @@ pub struct Term {
     /// The check of the reads that were answered from the cache.
     check: Option<Box<Check>>,
     phase: Phase,
-    /// The replicas that had promised its ballot when it began.
-    electors: SmallVec<[NodeId; 3]>,
+    electors: Electors,
     /// The results whose messages are being published. The next proposer's must not overtake them.
     publishing: usize,
     contact: Contact,
@@ -70,7 +69,7 @@ impl Term {
     pub fn new(route: Arc<Route>) -> Self {
         let (keys, rounds, contact) = (BTreeMap::new(), FxHashMap::default(), Contact::default());
         let (stamps, check, settlement) = (None, None, Settlement::default());
-        let (phase, electors, publishing) = (Phase::Serving, SmallVec::new(), 0);
+        let (phase, electors, publishing) = (Phase::Serving, Electors::default(), 0);
         Self {
             route,
             stamps,
@@ -136,7 +135,7 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) {
-        self.electors = prepare.grants().map(|it| it.0).collect();
+        self.electors = Electors::new(prepare);
         self.stamps = Some(Stamps { ballot, used: 0 });
         self.contact.on_win(&self.route, cx);
         self.try_to_settle(cx);
@@ -198,6 +197,9 @@ impl Term {
         if access != Access::Replace && cx.store.cache.size_hint(partition, key.stored()) > 0 {
             return None;
         }
+        if self.keys.is_empty() {
+            self.electors.on_idle();
+        }
         let place = EmptyPlace { id: places.issue(self.ballot()?), writes: access != Access::Read };
         self.keys.entry(key.clone()).or_default().line.reserve(place).then(|| {
             self.phase = Phase::Reserving;
@@ -254,6 +256,9 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) -> Result<(), Lost> {
+        if let Some(vote) = &vote {
+            self.electors.on_vote(call, vote, || self.rounds.contains_key(&call));
+        }
         if let Some((from, Vote::Root(root))) = vote {
             if self.settlement.on_root(call, (from, root), &self.route, &cx.env) {
                 self.contact.on_win(&self.route, cx);
@@ -446,7 +451,7 @@ impl Term {
         update(batch, cx);
         let is_in_doubt = self.contact.is_in_doubt(&self.route, cx);
         let is_settled = self.settlement.is_settled();
-        let electors = (self.phase != Phase::Serving).then_some(&self.electors[..]);
+        let electors = (self.phase != Phase::Serving).then_some(self.electors.get());
         match batch.advance(&mut shared.proposing(stamps, is_in_doubt, is_settled, electors), cx) {
             Tally::Pending => _ = self.rounds.insert(batch.round.call(), key),
             Tally::Lost => {
