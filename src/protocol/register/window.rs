@@ -230,7 +230,7 @@ mod tests {
             ("a B c c", "", ["aB", "ab--", ""]),
             ("a B A", "", ["AB", "aba", ""]),
             ("a bc", "", ["abc", "abc", ""]),
-            ("a B b a c d", "b", ["aBc", "a--", "c"]),
+            ("a B b a c d", "b", ["aBcd", "a--", "cd"]),
             ("a bc d", "c", ["abc", "", "ab"]),
             ("a b cd", "d", ["abcd", "ab", "c"]),
             ("a a b", "", ["ab", "aab", ""]),

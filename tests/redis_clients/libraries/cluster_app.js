@@ -47,6 +47,11 @@ for await (const line of createInterface({ input: process.stdin })) {
     (error) => ({ error: String(error) }),
   );
   // node-redis queues the commands for a dead node without a time limit.
-  console.log(JSON.stringify(await Promise.race([reply, sleep(keys.length ? 5000 : 30_000, { error: "no reply" })])));
+  const result = await Promise.race([reply, sleep(keys.length ? 5000 : 30_000, { error: "no reply" })]);
+  // After a kill, node-redis 4 and 5 refresh their map only on a lone read from a survivor.
+  for (let probe = 0; result.error && probe < 8; probe++) {
+    await Promise.race([cluster.get(`probe:${probe}`).catch(() => {}), sleep(100)]);
+  }
+  console.log(JSON.stringify(result));
 }
 process.exit();
