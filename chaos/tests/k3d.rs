@@ -18,7 +18,7 @@ case $call in
   "k3d cluster list"*) exit 1 ;;
   "kubectl get nodes"*) echo k3d-a k3d-b ;;
   "kubectl config"*) echo "$CONTEXT" ;;
-  "kubectl kustomize"*) printf 'kind: Namespace\n---\nkind: StatefulSet\n  image: coterie:0.1.2\n' ;;
+  "kubectl kustomize"*) printf 'kind: Namespace\n---\nkind: StatefulSet\n  image: coterie:0.1.3\n' ;;
   "kubectl apply"*) cp "$3" applied ;;
   *"rollout status"*) echo "$READY_AFTER" > clock ;;
   "kubectl delete"*) cat > deleted ;;
@@ -111,7 +111,7 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
 fn an_import_that_misses_a_node_is_retried_and_then_fails_the_setup() {
     let checkout = Checkout::new();
     for fails in
-        ["docker exec k3d-b crictl inspecti docker.io/library/coterie:0.1.2", "kubectl get nodes"]
+        ["docker exec k3d-b crictl inspecti docker.io/library/coterie:0.1.3", "kubectl get nodes"]
     {
         let (code, calls) = checkout.run(&[], &[("FAILS", fails)]);
         let count = |call: &str| calls.iter().filter(|one| *one == call).count();

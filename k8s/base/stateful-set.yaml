@@ -64,7 +64,7 @@ spec:
               app.kubernetes.io/component: node
       containers:
         - name: coterie
-          image: coterie:0.1.2
+          image: coterie:0.1.3
           imagePullPolicy: IfNotPresent
           args: [serve, --config, /etc/coterie/coterie.toml]
           terminationMessagePolicy: FallbackToLogsOnError
