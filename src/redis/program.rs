@@ -217,7 +217,7 @@ fn interpret(
     {
         let (publishes, tag) = match code.u8()? {
             ORDERED => {
-                extras.sent = (code.u64()?, code.varint()?);
+                extras.sent = Position { sequence: code.u64()?, number: code.varint()? };
                 (Some(decode_list(&mut code)?), code.u8()?)
             }
             tag => (None, tag),

@@ -415,7 +415,7 @@ fn the_core_gets_the_messages_of_ordered_blocks_in_the_order_of_their_commands()
         extras.messages.iter().map(|it| &it.1).collect::<Vec<_>>(),
         ["before", "script", "after"]
     );
-    assert_eq!((extras.is_partial, extras.sent), (false, (7, 8)));
+    assert_eq!((extras.is_partial, extras.sent.sequence, extras.sent.number), (false, 7, 8));
 }
 
 #[test]

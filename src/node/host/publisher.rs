@@ -35,7 +35,7 @@ impl Publisher {
         let mut receivers = Vec::with_capacity(messages.len());
         for (count, args) in publish::calls(&messages) {
             let answers = bus.call(Verb::Publish, args).await.unwrap_or_default();
-            let is_confirmed = answers.len() >= members().div_ceil(2);
+            let is_confirmed = publish::is_confirmed(&answers, members());
             receivers.extend((0..count).map(|at| is_confirmed.then(|| publish::sum(&answers, at))));
         }
         let mut rest = &receivers[..];

@@ -6,7 +6,7 @@
 use bytes::{BufMut as _, Bytes};
 
 use super::frame::Counts;
-use crate::protocol::register::RegisterKey;
+use crate::types::Key;
 
 /// A call takes no further message once it has this many bytes.
 const CALL_BYTES: usize = 64 << 10;
@@ -35,8 +35,8 @@ pub(crate) struct Position {
 pub(crate) struct LastPositions(Vec<Position>);
 
 impl Position {
-    pub(crate) fn of_commit(key: &RegisterKey, version: u64) -> Self {
-        Self { sequence: key.stored().hash(), number: version }
+    pub(crate) fn of_commit(key: &Key, version: u64) -> Self {
+        Self { sequence: key.hash(), number: version }
     }
 }
 
@@ -87,6 +87,12 @@ pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = (&Bytes, &Bytes, 
         let mut next = || numbers.next().unwrap_or(0);
         (channel, payload, std::array::from_fn(|_| Position { sequence: next(), number: next() }))
     })
+}
+
+/// Whether half of the members have answered. A node takes seconds to notice that it is cut off, and
+/// must not confirm messages meanwhile: if it then dies, nobody sees their gap.
+pub(crate) fn is_confirmed(answers: &[Counts], members: usize) -> bool {
+    answers.len() >= members.div_ceil(2)
 }
 
 /// The sum of all nodes' counts at this position.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::state::{State, Value};
+use crate::protocol::broadcast::publish::Position;
 use crate::types::Wall;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +36,8 @@ pub struct Extras {
     pub(crate) is_partial: bool,
     /// The channels and payloads that must be published in the order of the register's commits.
     pub(crate) messages: Vec<(Bytes, Bytes)>,
-    /// The sequence and the number of those messages among all of their connection.
-    pub(crate) sent: (u64, u64),
+    /// Where those messages stand among all of their connection.
+    pub(crate) sent: Position,
     /// How many subscriptions each has reached, if the proposer has published them and most nodes have
     /// confirmed that. Only this is sent to the coordinator.
     pub(crate) receivers: Vec<usize>,

@@ -269,7 +269,7 @@ mod tests {
             hub.publish_in_order(
                 b"news",
                 b"",
-                [Position::default(), Position::of_commit(&key, version)],
+                [Position::default(), Position::of_commit(key.stored(), version)],
             )
         });
         assert_eq!(receivers, [1, 1, 0]);

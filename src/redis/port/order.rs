@@ -55,15 +55,15 @@ impl Order {
         if plan.tasks.is_empty() && !plan.publishes {
             return Position::default();
         }
-        let (class, key) = (Class::of(plan), only_task(plan).and_then(|task| task.key.as_ref()));
+        // Only a reservation or a round of its own keeps a script's messages in the order of commits.
+        let class = Class::of(plan).filter(|_| !(self.can_reserve && names_publish(plan)));
+        let key = only_task(plan).and_then(|task| task.key.as_ref());
         let is_same_key = key.is_some() && key == self.key.as_ref();
         let is_read = class == Some(Class::Read);
         let expires_written_key = is_same_key
             && self.class.as_ref().is_some_and(|it| *it != Class::Read)
             && matches!(class, Some(Class::Other("expire" | "pexpire" | "expireat" | "pexpireat")));
-        // Only a reservation or a round of its own keeps a script's messages in the order of commits.
-        let joins = expires_written_key
-            || class.is_some() && class == self.class && !(self.can_reserve && names_publish(plan));
+        let joins = expires_written_key || class.is_some() && class == self.class;
         if !joins {
             self.run += 1;
             // Such a read shares the previous round, so the next read counts as the first.

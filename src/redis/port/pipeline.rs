@@ -57,7 +57,7 @@ pub(super) enum Returned {
     Value(Option<Bytes>),
     Output(Bytes),
     /// The answer of a program that orders its messages.
-    Ordered(Box<Answer>),
+    Ordered(Answer),
     Failed(Failure),
 }
 
@@ -271,10 +271,11 @@ impl Pipeline {
         let cut_off =
             returned.iter().map(cut_off).collect::<Option<Vec<_>>>().and_then(|mut it| it.pop());
         let mut ordered = Vec::new();
-        for (request, returned) in round.iter().zip(returned) {
+        for (request, mut returned) in round.iter().zip(returned) {
             let has_failed = matches!(returned, Returned::Failed(_));
-            if let Returned::Ordered(answer) = &returned {
-                ordered.push((request, answer.clone()));
+            if let Returned::Ordered(answer) = &mut returned {
+                let receivers = answer.extras.take().map(|it| it.receivers).unwrap_or_default();
+                ordered.push((request, answer.version, receivers));
             }
             self.end_request(request, returned);
             self.reserved.on_result(request, has_failed, &self.queue);
@@ -295,7 +296,9 @@ impl Pipeline {
                 queued.messages = queued.plan.messages();
             }
         }
-        ordered.into_iter().for_each(|(request, answer)| self.end_ordered(request, *answer));
+        for (request, version, receivers) in ordered {
+            self.end_ordered(request, version, receivers);
+        }
         self.reserved.end_round(&self.queue);
         if self.queue.iter().all(Queued::has_run) {
             self.order.end_run();
@@ -303,10 +306,10 @@ impl Pipeline {
     }
 
     /// Ends the messages that the proposer has published, or marks those that this node will publish.
-    fn end_ordered(&mut self, request: &Request, answer: Answer) {
-        let commit = request.key.as_ref().map(|key| Position::of_commit(key, answer.version));
+    fn end_ordered(&mut self, request: &Request, version: u64, receivers: Vec<usize>) {
+        let commit = request.key.as_ref().map(|key| Position::of_commit(key.stored(), version));
         self.sent.number += 1;
-        let mut receivers = answer.extras.into_iter().flat_map(|it| it.receivers);
+        let mut receivers = receivers.into_iter();
         for &(at, _) in &request.tasks {
             let Queued { plan, messages, .. } = &mut self.queue[at];
             if request.place.is_some() {

@@ -238,6 +238,21 @@ fn places_are_claimed_for_mixed_commands_and_used_if_they_lengthen_the_round() {
 }
 
 #[test]
+fn no_script_shares_the_run_of_one_that_names_publish() {
+    for (commands, keys) in [(["publish", "get", "get"], 1), (["get", "get", "get"], 2)] {
+        let mut it = pipeline(Runs, &[]);
+        it.order.can_reserve = true;
+        for (key, command) in commands.iter().enumerate() {
+            let mut plan = Plan::new(Protocol::Resp2);
+            plan.channels = Some(Vec::new());
+            plan.shape = add(&mut plan, &format!("EVAL x 1 {key} {command}"));
+            it.push(plan);
+        }
+        assert_eq!(it.next_round(None).len(), keys, "{commands:?}");
+    }
+}
+
+#[test]
 fn the_rest_of_a_program_runs_in_its_place_before_any_other_command() {
     let mut it = pipeline(Strict, &["INCR a", "INCR a", "INCR b", "PUBLISH c m"]);
     let partial = vec![output(&[":1"]), output(&[":5"])];
@@ -267,7 +282,7 @@ fn the_proposer_publishes_for_a_lone_transaction_and_reports_its_receivers() {
         let Returned::Output(value) = output(&[":1"]) else { unreachable!() };
         let extras = Some(Extras { receivers, ..Extras::default() }.into());
         let answer = Answer { status: Status::Changed, version: 1, value, ttl_ms: None, extras };
-        let (replies, _) = reserved(&mut it, &[false], vec![Returned::Ordered(answer.into())]);
+        let (replies, _) = reserved(&mut it, &[false], vec![Returned::Ordered(answer)]);
         assert!(replies.starts_with(expected) && it.due_messages().is_empty(), "{replies}");
     }
 }

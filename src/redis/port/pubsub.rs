@@ -325,8 +325,7 @@ fn disconnect_all<B>(node: &Node<B>, why: &str) {
     }
 }
 
-/// Calls every node, and fails unless half of them respond. A node takes seconds to notice that it is
-/// cut off, and must not confirm messages meanwhile: if it then dies, nobody sees their gap.
+/// Calls every node, and fails unless half of them respond.
 async fn call<B: NodeApi>(
     node: &Node<B>,
     verb: Verb,
@@ -336,9 +335,9 @@ async fn call<B: NodeApi>(
     if node.routes.is_some() && verb != Verb::Publish {
         return Ok(vec![serve(node, verb, &args)]);
     }
-    let needed = node.backend.view().map_or(1, |view| view.members().len().div_ceil(2));
+    let members = node.backend.view().map_or(1, |view| view.members().len());
     let answers = node.bus.call(verb, args.clone()).await.unwrap_or_default();
-    if answers.len() >= needed {
+    if publish::is_confirmed(&answers, members) {
         return Ok(answers);
     }
     // A message is never sent again. A node that answers a later call has seen it, or its gap.
@@ -347,7 +346,7 @@ async fn call<B: NodeApi>(
     while began.elapsed() < node.timeout && check_connected(node).is_ok() {
         tokio::time::sleep(CHECK_EVERY).await;
         let later = node.bus.call(verb, args.clone()).await.unwrap_or_default();
-        if later.len() >= needed {
+        if publish::is_confirmed(&later, members) {
             return Ok(if publishes { answers } else { later });
         }
     }

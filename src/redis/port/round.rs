@@ -11,14 +11,10 @@ use super::pubsub;
 use super::queued::Request;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::window::Candidates;
 use crate::protocol::register::{self, Answer, Operation, Time};
 
 pub(super) async fn run<B: NodeApi>(node: &Node<B>, client: &Arc<Usage>, pipeline: &mut Pipeline) {
-    if !pipeline.order.can_reserve {
-        pipeline.order.can_reserve = node.has_level(FeatureLevel::SCALE);
-    }
     let (end, admission) = match pipeline.candidates() {
         Some(candidates) => Box::pin(reserve(node, pipeline, candidates)).await,
         None => (None, None),
@@ -67,9 +63,7 @@ async fn send<B: NodeApi>(
             (None, _) => unreachable!("only a script has no key"),
             (Some(key), operation) => {
                 readers.push(match operation {
-                    Operation::Run(_) if request.orders_messages => {
-                        |answer| Returned::Ordered(answer.into())
-                    }
+                    Operation::Run(_) if request.orders_messages => Returned::Ordered,
                     Operation::Run(_) => |answer| Returned::Output(answer.value),
                     Operation::Write(..) => |_| Returned::Stored,
                     Operation::Get | Operation::Watch { .. } | Operation::Fence(_) => {

@@ -55,8 +55,6 @@ pub(super) struct Session<'a, B> {
 
 impl<'a, B: NodeApi> Session<'a, B> {
     pub(super) fn new(node: &'a Node<B>, usage: Arc<Usage>) -> Self {
-        let mut pipeline = Pipeline::new(node.in_flight_max, node.settings.pipeline_order());
-        pipeline.order.can_reserve = node.has_level(FeatureLevel::SCALE);
         Self {
             node,
             login: Login::new(node.backend.security(), usage.remote()),
@@ -69,7 +67,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             transaction: None,
             replay: None,
             unshared: Vec::new(),
-            pipeline,
+            pipeline: Pipeline::new(node.in_flight_max, node.settings.pipeline_order()),
             exclusive: None,
             is_closing: false,
         }
@@ -101,6 +99,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
 
     /// Without `has_memory`, a transaction takes no further command. `is_last` if no input follows.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool, is_last: bool) {
+        let order = &mut self.pipeline.order;
+        order.can_reserve = order.can_reserve || self.node.has_level(FeatureLevel::SCALE);
         let mut plan = Plan::new(self.client.protocol);
         // No slot is ever being imported, so ASKING has as little effect as READONLY.
         let asking = || {

@@ -113,8 +113,8 @@ impl KeyQueue {
                         .take()
                         .filter(|_| request.place.is_none())
                         .unwrap_or_default();
-                    let sent = Position { sequence: own.sent.0, number: own.sent.1 };
-                    let committed = Position::of_commit(key, answer.version);
+                    let (sent, committed) =
+                        (own.sent, Position::of_commit(key.stored(), answer.version));
                     let message =
                         |(channel, payload)| Message { channel, payload, sent, committed };
                     let messages = own.messages.into_iter().map(message).collect();
