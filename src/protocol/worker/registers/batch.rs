@@ -73,12 +73,13 @@ pub struct Proposing<'a> {
 }
 
 /// The state that a batch starts from.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Base {
     state: State,
     is_final: bool,
     /// Whether a quorum has confirmed the ballot since each request arrived.
     is_confirmed: bool,
+    voids_places: bool,
 }
 
 /// A batch's operations, applied to a base.
@@ -109,45 +110,27 @@ impl Batch {
         let trace = requests.iter().find_map(|it| it.1.trace.filter(TraceContext::is_sampled));
         let is_blind =
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
-        if requests.front().is_some_and(|it| is_blind(&it.1))
+        let skips_read = requests.front().is_some_and(|it| is_blind(&it.1))
             && !cx.env.refuses_ttls(&route)
-            && term.expects_success(&route, cx)
-        {
-            let base = Base { state: State::default(), is_final: false, is_confirmed: false };
-            let evaluation = evaluate(&requests, &base, false, &route, term, cx);
-            if evaluation.is_over(requests.len()) {
+            && term.expects_success(&route, cx);
+        let base = Base::default();
+        let blind = skips_read.then(|| evaluate(&requests, &base, &route, term, cx));
+        let (round, results, version, ttl_clock) = match blind {
+            Some(evaluation) if evaluation.is_over(requests.len()) => {
                 let ttl_clock = evaluation.has_new_expiry.then(|| ttl_clock(&cx.env));
                 let Applied { results, state, question } =
                     conclude(&key, &mut requests, &base, evaluation, gc_round, &route, term);
                 let question = question.expect("a blind Set changes the state");
                 let round = Round::start(ballot, question, route, trace, cx);
-                let version = Some(state.version());
-                return Self {
-                    key,
-                    round,
-                    requests,
-                    results,
-                    gc_round,
-                    version,
-                    voids_places: false,
-                    job: None,
-                    ttl_clock,
-                };
+                (round, results, Some(state.version()), ttl_clock)
             }
-        }
-        let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
-        let (results, version, job, ttl_clock) = (Vec::new(), None, None, None);
-        Self {
-            key,
-            round,
-            requests,
-            results,
-            gc_round,
-            version,
-            voids_places: false,
-            job,
-            ttl_clock,
-        }
+            Some(_) | None => {
+                let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
+                (round, Vec::new(), None, None)
+            }
+        };
+        let (voids_places, job) = (false, None);
+        Self { key, round, requests, results, gc_round, version, voids_places, job, ttl_clock }
     }
 
     pub fn awaits_job(&self) -> bool {
@@ -221,8 +204,7 @@ impl Batch {
             Ok(base) => base,
             Err(tally) => return tally,
         };
-        let evaluation =
-            evaluate(&self.requests, &base, self.voids_places, self.round.route(), term, cx);
+        let evaluation = evaluate(&self.requests, &base, self.round.route(), term, cx);
         self.ttl_clock = Some(ClockBase::of(Now { wall: evaluation.time.latest, ..cx.env.now }));
         if evaluation.is_over(self.requests.len()) {
             return self.propose(&base, evaluation, term, cx);
@@ -356,6 +338,7 @@ impl Batch {
             });
         let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
         let is_final = is_current && is_own || are_equal && is_enough;
+        self.voids_places |= is_late && !cx.env.has(SeededDefect::LateWriteKeepsPlaces);
         let base = self.base(highest, is_final, true)?;
         if base.is_final
             && let Some(own) = round.own_grant().and_then(|own| own.state.as_ref())
@@ -363,7 +346,6 @@ impl Batch {
             let id = RecordId::own(round.route().partition, self.key.stored());
             cx.store.cache.note_settled(&id, own.stored(), ballot);
         }
-        self.voids_places |= is_late && !cx.env.has(SeededDefect::LateWriteKeepsPlaces);
         Ok(base)
     }
 
@@ -374,7 +356,7 @@ impl Batch {
         let record = record.transpose().map_err(|_| Tally::Lost)?.unwrap_or_default();
         let (state, is_final) = (State::of(&record), is_final && !record.has_freed());
         (state.stamp == grant.stamp)
-            .then_some(Base { state, is_final, is_confirmed })
+            .then_some(Base { state, is_final, is_confirmed, voids_places: self.voids_places })
             .ok_or(Tally::Lost)
     }
 }
@@ -393,7 +375,6 @@ fn read(key: &RegisterKey, known: Stamp) -> Question {
 fn evaluate(
     requests: &Requests,
     base: &Base,
-    voids_places: bool,
     route: &Route,
     term: &mut Proposing<'_>,
     cx: &Context,
@@ -409,7 +390,7 @@ fn evaluate(
         }
     }
     let mut evaluation = Evaluation::new(state, time, has_room);
-    evaluation.voids_places = voids_places;
+    evaluation.voids_places = base.voids_places;
     evaluation.refuses_ttls = env.refuses_ttls(route);
     evaluation.is_time_unknown = env.expiry_clock().is_unknown();
     for (_, request) in requests {

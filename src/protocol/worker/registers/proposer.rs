@@ -94,7 +94,8 @@ impl Proposer {
         let partition = cx.env.view().map(|view| claim.key.partition(view.partitions()));
         let route = partition.filter(|it| cx.env.owns(*it)).and_then(|it| cx.env.route(it));
         // A replica that a ring change removes may have to end its term at once.
-        let Some(route) = route.filter(|it| stays(it) && reaches_quorum(it, cx)) else {
+        let Some(route) = route.filter(|it| it.stays(it.own_target) && reaches_quorum(it, cx))
+        else {
             return Reservation::NoProposer;
         };
         let (partition, me) = (route.partition, route.view.me);
@@ -543,12 +544,6 @@ pub fn is_eligible(partition: Partition, cx: &mut Context) -> bool {
         && !is_leaving(&route, &cx.env)
         && cx.env.conditions.confirmed
         && !cx.env.conditions.draining
-}
-
-/// Whether this node is a replica in the newest placement version.
-fn stays(route: &Route) -> bool {
-    let newest = route.view.live().len() - 1;
-    route.own_target.is_some_and(|at| route.targets[at].versions.contains(newest))
 }
 
 fn reaches_quorum(route: &Route, cx: &Context) -> bool {

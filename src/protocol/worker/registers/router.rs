@@ -317,11 +317,11 @@ impl Router {
         let (now, lane) = (cx.env.now.mono, it.partition.lane());
         match it.attempt {
             Attempt::Paused => self.start_pass(op, proposer, cx),
-            // Withdrawing it would lose its place.
-            Attempt::Local if it.request.place.is_some() && now < it.deadline => {
-                it.arm(op, it.deadline, &mut cx.env);
-            }
-            Attempt::Local if proposer.cancel(it.partition, &it.request.key, op, &mut cx.env) => {
+            // Withdrawing a request would lose its place, so that waits for the deadline.
+            Attempt::Local
+                if (it.request.place.is_none() || now >= it.deadline)
+                    && proposer.cancel(it.partition, &it.request.key, op, &mut cx.env) =>
+            {
                 self.on_result(op, Err(RegisterError::NotStarted(Refusal::NoQuorum)), proposer, cx);
             }
             Attempt::Local if now < it.deadline => it.arm(op, it.deadline, &mut cx.env),

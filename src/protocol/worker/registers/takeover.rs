@@ -110,8 +110,6 @@ impl Takeover {
 /// Orders the replicas by how well they suit as the proposer, best first: by their disk and their speed,
 /// then by whether they remain a replica after a ring change, and then by the preference list.
 pub fn rank(node: NodeId, disk: Disk, route: &Route, cx: &Context) -> impl Ord + use<> {
-    let newest = route.view.live().len() - 1;
     let position = route.targets.iter().position(|target| target.node == Some(node));
-    let stays = position.is_some_and(|at| route.targets[at].versions.contains(newest));
-    (disk, cx.rpc.peers.should_avoid(node), !stays, position.unwrap_or(usize::MAX))
+    (disk, cx.rpc.peers.should_avoid(node), !route.stays(position), position.unwrap_or(usize::MAX))
 }

@@ -118,6 +118,11 @@ impl Route {
         (0..place.unwrap_or(0)).fold(Versions::NONE, Versions::with)
     }
 
+    /// Whether this target is a replica in the newest version.
+    pub fn stays(&self, target: Option<usize>) -> bool {
+        target.is_some_and(|at| self.targets[at].versions.contains(self.view.live().len() - 1))
+    }
+
     /// A member's zone, in the newest version that lists it.
     pub fn zone_of(&self, name: &NodeName) -> Option<&str> {
         let mut placements = self.view.live().iter().rev().map(|version| &version.placement);
