@@ -15,6 +15,7 @@
 //! - The addresses given are a beginning: the client learns those of the other members, and
 //!   uses one once that node has said that it belongs to the same cluster. One that is still joining would
 //!   only relay requests: it is asked when no other can be.
+//! - If a name has several IP addresses, the client connects to one whose node serves.
 //! - The client also learns the ring. A key's first attempt goes to one of its replicas, and a
 //!   retry to any node.
 //! - With [`ClientBuilder::auto_batch`], concurrent calls to a node share batch RPCs.

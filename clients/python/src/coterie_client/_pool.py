@@ -35,6 +35,8 @@ CHANNEL_OPTIONS: dict[str, int | str] = {
     # Hidden retries would make the outcome of an attempt uncertain.
     "grpc.enable_retries": 0,
     "grpc.service_config_disable_resolution": 1,
+    # If a name has several addresses, a new channel must not always start with the one that failed.
+    "grpc.service_config": '{"loadBalancingConfig":[{"pick_first":{"shuffleAddressList":true}}]}',
     # Without this, a new channel would share the connection of the one that it replaces.
     "grpc.use_local_subchannel_pool": 1,
 }
