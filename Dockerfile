@@ -6,6 +6,9 @@
 ARG BUILDER=rust:1-slim-trixie
 ARG RUNTIME=gcr.io/distroless/cc-debian13:nonroot
 
+# .ci/image measures what the image adds to this stage.
+FROM ${RUNTIME} AS base
+
 FROM ${BUILDER} AS builder
 RUN command -v g++ || { apt-get update \
     && apt-get install --yes --no-install-recommends g++ \
@@ -23,15 +26,16 @@ COPY . .
 ARG COTERIE_COMMIT
 # Cargo compares modification times, and the copied files are older than the empty ones.
 # The symbol table is a fifth of the binary. Without it, a panic still names its file and line.
+# Packed relocations save another megabyte. They need glibc 2.36.
 RUN touch build.rs src/lib.rs src/main.rs \
-    && cargo build --release --locked --package coterie \
+    && cargo rustc --release --locked --package coterie --bin coterie -- -C link-arg=-Wl,-z,pack-relative-relocs \
     && strip target/release/coterie \
     && install -D -m 755 target/release/coterie /image/usr/local/bin/coterie \
     && .ci/notices /image/usr/share/doc/coterie \
     && gzip /image/usr/share/doc/coterie/NOTICES* \
     && mkdir /data
 
-FROM ${RUNTIME}
+FROM base
 COPY --from=builder /image /
 # A new volume takes its owner from this folder.
 COPY --from=builder --chown=65532:65532 /data /data

@@ -5,11 +5,12 @@ use std::path::Path;
 use std::process::Command;
 
 /// An engine with an image of the files in `FILES`, which runs as `RUNS_AS`; none if `ENGINE` is not 0.
+/// The base image has only libstdc++. A container's ID is the path of its files.
 const DOCKER: &str = r#"#!/bin/sh
 case $1 in
   info) exit "$ENGINE" ;;
-  create) echo c1 ;;
-  export) tar -cf "$3" -C "$FILES" . ;;
+  create) case $2 in *-base) echo ./bin/libstdc++.so.6 ;; *) echo . ;; esac ;;
+  export) tar -cf "$3" -C "$FILES" "$4" ;;
   image) echo "$RUNS_AS" ;;
 esac
 "#;
@@ -22,7 +23,7 @@ fn judged(program: &str, bytes: u64, settings: &[(&str, &str)]) -> Option<i32> {
     let at = |path: &str| dir.path().join(path);
     fs::create_dir_all(at("files/bin")).unwrap();
     File::create(at("files/bin").join(program)).unwrap().set_len(bytes).unwrap();
-    File::create(at("files/bin/libstdc++.so.6")).unwrap();
+    File::create(at("files/bin/libstdc++.so.6")).unwrap().set_len(2_000_000).unwrap();
     // Another process writes what will be run: see the tests of the target kubernetes.
     for (name, script) in [("docker", DOCKER), ("curl", CURL)] {
         fs::write(at("script"), script).unwrap();
@@ -40,8 +41,8 @@ fn judged(program: &str, bytes: u64, settings: &[(&str, &str)]) -> Option<i32> {
 
 #[test]
 fn an_image_that_is_large_or_has_a_shell_or_runs_as_root_is_refused() {
-    assert_eq!(judged("coterie", 1000, &[]), Some(0));
-    assert_eq!(judged("coterie", 60_000_000, &[]), Some(1));
+    assert_eq!(judged("coterie", 39_000_000, &[]), Some(0));
+    assert_eq!(judged("coterie", 40_000_000, &[]), Some(1));
     assert_eq!(judged("sh", 1000, &[]), Some(1));
     for root in ["", "root", "0:65532"] {
         assert_eq!(judged("coterie", 1000, &[("RUNS_AS", root)]), Some(1), "as `{root}`");
