@@ -23,7 +23,8 @@ from typing import Any
 
 import yaml
 
-from flows import Wrong, demand
+from credentials import certificate_hosts
+from flows import Wrong, demand, template_of
 
 Object = dict[str, Any]
 # By KIND/NAME.
@@ -67,7 +68,7 @@ def parse(text: str) -> Objects:
 
 
 def api_server(live: Objects) -> HTTPServer:
-    """Serves discovery, and each object by name."""
+    """Serves discovery, each object by name, and empty lists."""
     pages: Objects = {}
     for prefix, version, kinds in (
         ("/api/v1", "v1", ["ConfigMap", "PersistentVolumeClaim", "Pod", "Secret"]),
@@ -75,6 +76,8 @@ def api_server(live: Objects) -> HTTPServer:
     ):
         resources = [{"kind": kind, "name": f"{kind.lower()}s", "namespaced": True} for kind in kinds]
         pages[prefix] = {"groupVersion": version, "resources": resources}
+        for kind in kinds:
+            pages[f"{prefix}/namespaces/coterie/{kind.lower()}s"] = {"apiVersion": version, "kind": "List", "items": []}
         for key, one in live.items():
             kind, name = key.split("/")
             pages[f"{prefix}/namespaces/coterie/{kind.lower()}s/{name}"] = {"apiVersion": version, "kind": kind} | one
@@ -212,6 +215,57 @@ def check_redis_ports(helm: str) -> None:
     refuses(helm, "config.listen.redis_cluster=0.0.0.0:6380", ["config", "listen", "not allowed"])
 
 
+def pods(objects: Objects) -> Objects:
+    """Every pod and pod template."""
+    found = {key: one for key, one in objects.items() if one["kind"] == "Pod"}
+    found |= {key: one["spec"]["template"] for key, one in objects.items() if one["kind"] == "Job"}
+    return found | {key: template_of(objects[key]) for key in (NODES, "CronJob/coterie-backup")}
+
+
+def check_platform_values(helm: str) -> None:
+    """The values reach every pod, and leave the selectors and the other defaults alone."""
+    with_jobs = "backup.enabled=true,backup.s3.enabled=true,backup.s3.path=bucket"
+    default = render(helm, with_jobs)
+    # Under --reuse-values, the values that an older chart lacked have no defaults.
+    added = "affinity podLabels jobs podSecurityContext containerSecurityContext terminationGracePeriodSeconds"
+    reused = render(helm, ",".join([with_jobs, *(f"{key}=null" for key in added.split())]))
+    demand(reused == default, "--reuse-values would give other objects than the defaults")
+
+    preferred = "preferredDuringSchedulingIgnoredDuringExecution"
+    values = [
+        *(with_jobs, "terminationGracePeriodSeconds=600", "podLabels.team=db", "jobs.podLabels.job=yes"),
+        *("podAnnotations.a=nodes", "podAnnotations.b=all", "jobs.podAnnotations.a=jobs", "podAnnotations.inject=on"),
+        *(f"podSecurityContext.{key}=null" for key in ("runAsUser", "runAsGroup", "fsGroup")),
+        "containerSecurityContext.readOnlyRootFilesystem=false",
+        *(f"affinity.{kind}.{preferred}[0].weight=7" for kind in ("nodeAffinity", "podAntiAffinity")),
+    ]
+    objects = render(helm, ",".join(values))
+    demand(len(pods(objects)) == 7, f"the pods are {sorted(pods(objects))}")
+    # The name of the Job that binds the backups' volume changes, so the pods are paired by their order.
+    for (key, pod), before in zip(pods(objects).items(), pods(default).values(), strict=True):
+        metadata, spec, is_node = pod["metadata"], pod["spec"], key == NODES
+        labels = before["metadata"]["labels"] | {"team": "db"} | ({} if is_node else {"job": "yes"})
+        demand(metadata["labels"] == labels, f"{key} has the labels {metadata['labels']}")
+        found = [metadata["annotations"].get(name) for name in ("a", "b", "inject")]
+        demand(found == (["nodes", "all", "on"] if is_node else ["jobs", "all", None]), f"{key} is annotated {found}")
+        kept = {"runAsNonRoot", "fsGroupChangePolicy", "seccompProfile"}
+        demand(spec["securityContext"].keys() == kept, f"{key} has {spec['securityContext']}")
+        for container in *spec.get("initContainers", []), *spec["containers"]:
+            security = container["securityContext"]
+            demand(not security["readOnlyRootFilesystem"] and security["capabilities"], f"{key} has {security}")
+        weights = {kind: [term["weight"] for term in one[preferred]] for kind, one in spec["affinity"].items()}
+        expected = {"nodeAffinity": [7]} | ({"podAntiAffinity": [7, 100]} if is_node else {})
+        demand(weights == expected, f"{key} has the affinities {weights}")
+    for key in NODES, "Service/coterie", "Service/coterie-any", "PodDisruptionBudget/coterie":
+        demand(objects[key]["spec"]["selector"] == default[key]["spec"]["selector"], f"{key} has another selector")
+    node = pods(objects)[NODES]["spec"]
+    told = {"name": "COTERIE_GRACE_SECONDS", "value": "600"} in node["containers"][0]["env"]
+    demand(told and node["terminationGracePeriodSeconds"] == 600, "the node has another grace period")
+    refuses(helm, "terminationGracePeriodSeconds=29", ["terminationGracePeriodSeconds", "30"])
+    refuses(helm, r"podLabels.app\.kubernetes\.io/name=shop", ["must not set app.kubernetes.io/name"])
+    refuses(helm, "jobs.podLabels.coterie-client=no", ["must not set coterie-client"])
+
+
 def running(objects: Objects, unready: int | None = None) -> Objects:
     """Adds the pods and claims that the StatefulSet creates."""
     live, spec = dict(objects), objects[NODES]["spec"]
@@ -238,7 +292,8 @@ def check_upgrades(helm: str) -> None:
     corrected = render(helm, "config.log.level=warn", running(three, unready=2))
     hooks = [one["Job/coterie-scale-down"]["metadata"]["annotations"]["helm.sh/hook"] for one in (three, corrected)]
     demand(hooks == ["pre-rollback,pre-upgrade", "pre-rollback"], f"the scale-down Job runs at {hooks}")
-    refuses(helm, "config.log.level=warn", ["coterie-0 is unready"], running(three, unready=0))
+    for restarts in "config.log.level=warn", "podLabels.team=db":
+        refuses(helm, restarts, ["coterie-0 is unready"], running(three, unready=0))
     refuses(helm, "storage.size=30Gi", ["Enlarge the volumes"], running(three))
     refuses(helm, "security.mode=enforced,security.existingSecrets=true", ["permissive"], running(three))
     refuses(helm, "config.cluster.name=other", ["must stay coterie"], uninstalled(three))
@@ -260,17 +315,24 @@ def check_secrets(helm: str) -> None:
     user = tomllib.loads(files["coterie-security/access.toml"].decode())["users"]["shop"]
     digest = hashlib.sha256(files[token]).hexdigest()
     demand(user == {"roles": ["read:orders/"], "tokens": [f"sha256:{digest}"]}, f"wrong user: {user}")
+    hosts = first["Secret/coterie-tls"]["metadata"]["annotations"]["coterie/hosts"].split(",")
+    demand(set(hosts) >= certificate_hosts(), f"the certificate has fewer names than the manual's: {hosts}")
+    # Keys that were made without a cluster must not replace others.
+    for objects, expected in (first, True), (render(helm, values, {"ConfigMap/other": {}}), None):
+        found = {one.get("immutable") for one in objects.values() if one["kind"] == "Secret"}
+        demand(found == {expected}, f"the Secrets' immutable fields are {found}, not {expected}")
     demand(secrets(render(helm, values, uninstalled(first))) == files, "a reinstall changes a secret")
     revoked = first | render(helm, "security.mode=enforced", running(first))
     last = secrets(render(helm, values + ",security.hosts={db.example.org}", running(revoked)))
     changed = {name for name in files if last[name] != files[name]}
-    expected = {token, "coterie-security/access.toml", "coterie-tls/tls.crt", "coterie-tls/tls.key"}
-    demand(changed == expected, f"adding a host and a revoked user changes {sorted(changed)}")
+    renewed = {token, "coterie-security/access.toml", "coterie-tls/tls.crt", "coterie-tls/tls.key"}
+    demand(changed == renewed, f"adding a host and a revoked user changes {sorted(changed)}")
 
 
 def main(rendered: str, *helms: str) -> None:
     with ThreadPoolExecutor(4) as pool:
         checks = [pool.submit(check, helms[-1]) for check in (check_values, check_target_ports, check_redis_ports)]
+        checks += [pool.submit(check_platform_values, helm) for helm in helms]
         # With --dry-run=server, Helm 4 needs more of an API server than the mock offers.
         if subprocess.check_output([helms[0], "version", "--short"]).startswith(b"v3."):
             checks += [pool.submit(check, helms[0]) for check in (check_secrets, check_upgrades)]

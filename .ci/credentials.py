@@ -121,6 +121,10 @@ def check(overlay, documents):
     for monitor in of_kind("ServiceMonitor"):
         for endpoint in monitor["spec"]["endpoints"]:
             check_scrape(endpoint, secrets)
+    for service in of_kind("Service"):
+        if any(port["name"] == "client" for port in service["spec"]["ports"]):
+            host = f"{service['metadata']['name']}.coterie.svc"
+            demand(host in certificate_hosts(), f"the certificate is not valid for {host}")
     for port in (port for service in of_kind("Service") for port in service["spec"]["ports"]):
         if port["name"] in ("client", "admin"):
             demand(port["appProtocol"] == "https", f"the {port['name']} port is declared plaintext")

@@ -11,6 +11,7 @@ from typing import NamedTuple
 # The pods that each object is to select, by the workload that makes them.
 SELECTED = {
     ("Service", "coterie"): "coterie",
+    ("Service", "coterie-any"): "coterie",
     ("Service", "coterie-gossip"): "coterie",
     ("PodDisruptionBudget", "coterie"): "coterie",
     ("NetworkPolicy", "coterie"): "coterie",
@@ -26,6 +27,7 @@ SELECTED = {
 # What every cluster of nodes has to have: without a selector, it would not be missed above.
 NEEDED = {
     ("Service", "coterie"),
+    ("Service", "coterie-any"),
     ("Service", "coterie-gossip"),
     ("PodDisruptionBudget", "coterie"),
     ("NetworkPolicy", "coterie"),

@@ -171,6 +171,9 @@ def check_node(stateful_set):
     }
     for probe, path in paths.items():
         demand(container[probe]["httpGet"]["path"] == path, f"{probe} does not ask {path}")
+    pod = spec["template"]["spec"]
+    grace = credentials.variables(pod)["COTERIE_GRACE_SECONDS"]
+    demand(grace == str(pod["terminationGracePeriodSeconds"]), "the node is told another grace period than its own")
     (zone,) = spec["template"]["spec"]["initContainers"]
     demand(zone["image"] == container["image"], "the zone lookup has another image than the node")
     mounts = {mount["name"] for mount in container["volumeMounts"]}
@@ -253,8 +256,10 @@ def check_rules(document, config_maps):
             for panel in json.loads(text)["panels"]:
                 for target in panel["targets"]:
                     check_panel_query(target["expr"])
-    if kind == "Service" and document["metadata"]["name"] == "coterie-gossip":
-        demand(document["spec"]["publishNotReadyAddresses"], "founders would not find each other")
+    if kind == "Service":
+        spec, lists_all = document["spec"], document["metadata"]["name"] in ("coterie-any", "coterie-gossip")
+        found = spec.get("publishNotReadyAddresses", False), spec.get("clusterIP") == "None"
+        demand(found == (lists_all, lists_all), f"publishNotReadyAddresses and headless must both be {lists_all}")
 
 
 def check_rendered(path):

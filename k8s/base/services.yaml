@@ -40,3 +40,22 @@ spec:
       targetPort: client
       protocol: TCP
       appProtocol: kubernetes.io/h2c
+---
+# For ordinary keys, which a pod serves even without a majority. It lists every pod, and gRPC clients
+# choose one that answers. It is headless, because a cluster IP would also send connections to dead pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: coterie-any
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: coterie
+    app.kubernetes.io/component: node
+  ports:
+    - name: client
+      port: 7400
+      targetPort: client
+      protocol: TCP
+      appProtocol: kubernetes.io/h2c

@@ -33,6 +33,7 @@ spec:
       # A Service named coterie would put COTERIE_PORT and the like into our environment.
       enableServiceLinks: false
       # A pod stops within 30 s, but first waits up to an hour if another is rebuilding.
+      # Change COTERIE_GRACE_SECONDS with it. The minimum is 30.
       terminationGracePeriodSeconds: 3630
       securityContext:
         runAsNonRoot: true
@@ -82,6 +83,8 @@ spec:
             # Makes a cut-off node close its client connections, and a stopping node wait for rebuilds.
             - name: COTERIE_KUBERNETES
               value: "true"
+            - name: COTERIE_GRACE_SECONDS
+              value: "3630"
             - name: COTERIE__NODE__NAME
               value: $(POD_NAME)
             # Gossip wants an address. A pod that comes back with another one says so to all.

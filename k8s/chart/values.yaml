@@ -38,7 +38,8 @@ zones:
 security:
   # off, permissive or enforced. A running cluster must pass through permissive.
   mode: "off"
-  # Uses the Secrets that k8s/secrets.sh prints, instead of generating them.
+  # Uses the Secrets that k8s/secrets.sh prints, instead of generating them. Set this for `helm template`
+  # and Argo CD: they generate new keys each time, so their Secrets are immutable, and a second apply fails.
   existingSecrets: false
   # More DNS names and IP addresses for the generated certificate, such as a load balancer's.
   hosts: []
@@ -51,6 +52,7 @@ redis:
   # Opens port 6380, for clients in cluster mode. They must reach every pod by its DNS name.
   cluster: false
 
+# The Service of the ready pods. The Service NAME-any, which lists all pods, is always headless.
 service:
   type: ClusterIP
   annotations: {}
@@ -110,10 +112,26 @@ prometheus:
 
 # Whether one node per host is preferred or required.
 antiAffinity: preferred
+# Adds to antiAffinity. Jobs and tests take only its nodeAffinity.
+affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# For all pods, but Jobs and tests do not inherit a key with "inject" that asks for a sidecar.
+podLabels: {}
 podAnnotations: {}
+# More for the pods of Jobs, backups and tests. These take precedence.
+jobs:
+  podLabels: {}
+  podAnnotations: {}
+# For all pods. Each field replaces a default, and null removes it. The defaults are runAsNonRoot, the seccomp profile
+# RuntimeDefault, fsGroupChangePolicy OnRootMismatch, and 65532 as runAsUser, runAsGroup and fsGroup.
+# The pods need an fsGroup, from here or from the platform, to use their volumes and Secrets.
+podSecurityContext: {}
+# Likewise. By default, a container has a read-only root, no capabilities and no privilege escalation.
+containerSecurityContext: {}
+# At least 30, which a node needs to stop. It spends the rest waiting, if another is rebuilding.
+terminationGracePeriodSeconds: 3630
 # More variables for the nodes, such as OTEL_EXPORTER_OTLP_HEADERS from a Secret.
 extraEnv: []
 # Set this if the pods' primary addresses are IPv6.

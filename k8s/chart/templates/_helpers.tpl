@@ -54,17 +54,25 @@ labels:
 {{ if ne (include "coterie.securityMode" .) "off" }}true{{ end }}
 {{- end }}
 
+{{/*
+Takes a map of defaults, and the user's map. Each of the user's fields replaces a default, and null removes it.
+These defaults are not in values.yaml, because `helm upgrade --reuse-values` ignores a new chart's.
+*/}}
+{{- define "coterie.override" -}}
+{{- $fields := first . }}
+{{- range $key, $value := last . }}
+  {{- $_ := set $fields $key $value }}
+  {{- if kindIs "invalid" $value }}{{ $_ = unset $fields $key }}{{ end }}
+{{- end }}
+{{- toYaml $fields }}
+{{- end }}
+
 {{- define "coterie.podDefaults" -}}
+{{- $security := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 }}
+{{- $security = merge $security (dict "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault")) -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile:
-    type: RuntimeDefault
+securityContext: {{- include "coterie.override" (list $security .Values.podSecurityContext) | nindent 2 }}
 {{- with .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -80,18 +88,45 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
 
 {{- define "coterie.containerSecurity" -}}
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities:
-  drop: [ALL]
+{{- $security := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+{{- include "coterie.override" (list $security .Values.containerSecurityContext) }}
+{{- end }}
+
+{{/* What the specs of all Jobs and test pods share. The nodes' pod affinity would keep them off the nodes' hosts. */}}
+{{- define "coterie.jobDefaults" -}}
+restartPolicy: Never
+{{ include "coterie.podDefaults" . }}
+{{- with dig "affinity" "nodeAffinity" dict .Values.AsMap }}
+affinity:
+  nodeAffinity: {{- toYaml . | nindent 4 }}
+{{- end }}
+{{- end }}
+
+{{/*
+The labels and annotations of a Job's or test's pod. Takes the root context, and the chart's own labels and annotations.
+A sidecar can keep a Job from finishing, so a request to inject one into the nodes is not inherited.
+*/}}
+{{- define "coterie.jobMetadata" -}}
+{{- $values := (first .).Values.AsMap }}
+{{- $metadata := dict "labels" (index . 1) "annotations" (index . 2) }}
+{{- range $field, $own := $metadata }}
+  {{- $name := print "pod" (title $field) }}
+  {{- $inherited := dict }}
+  {{- range $key, $value := get $values $name | default dict }}
+    {{- if or (not (contains "inject" $key)) (has $value (list "false" "disabled")) }}
+      {{- $_ := set $inherited $key $value }}
+    {{- end }}
+  {{- end }}
+  {{- $_ := set $metadata $field (mergeOverwrite $inherited (dig "jobs" $name dict $values) $own) }}
+{{- end }}
+{{- toYaml $metadata }}
 {{- end }}
 
 {{/* The spec of a pod that runs one command as an admin. Takes the root context, then the arguments. */}}
 {{- define "coterie.adminPod" -}}
 {{- $root := first . }}
 {{- $name := include "coterie.fullname" $root -}}
-restartPolicy: Never
-{{ include "coterie.podDefaults" $root }}
+{{ include "coterie.jobDefaults" $root }}
 containers:
   - name: coterie
     image: {{ include "coterie.image" $root | quote }}

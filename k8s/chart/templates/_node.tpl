@@ -2,28 +2,15 @@
 {{- define "coterie.nodePod" -}}
 {{- $name := include "coterie.fullname" . }}
 {{- $host := printf "$(POD_NAME).%s-gossip.$(POD_NAMESPACE).svc" $name }}
+{{- $grace := .Values.terminationGracePeriodSeconds | default 3630 | int }}
 {{- $secured := include "coterie.secured" . -}}
 serviceAccountName: {{ $name }}
 {{ include "coterie.podDefaults" . }}
 {{- with .Values.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}
-terminationGracePeriodSeconds: 3630
-affinity:
-  podAntiAffinity:
-    {{- if eq .Values.antiAffinity "required" }}
-    requiredDuringSchedulingIgnoredDuringExecution:
-      - topologyKey: kubernetes.io/hostname
-        labelSelector:
-          matchLabels: {{- include "coterie.selector" . | nindent 12 }}
-    {{- else }}
-    preferredDuringSchedulingIgnoredDuringExecution:
-      - weight: 100
-        podAffinityTerm:
-          topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels: {{- include "coterie.selector" . | nindent 14 }}
-    {{- end }}
+terminationGracePeriodSeconds: {{ $grace }}
+affinity: {{- include "coterie.affinity" . | nindent 2 }}
 topologySpreadConstraints:
   - topologyKey: {{ .Values.zones.label | quote }}
     maxSkew: 1
@@ -61,6 +48,7 @@ containers:
       - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
       - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
       - {name: COTERIE_KUBERNETES, value: "true"}
+      - {name: COTERIE_GRACE_SECONDS, value: "{{ $grace }}"}
       - {name: COTERIE__NODE__NAME, value: $(POD_NAME)}
       - {name: COTERIE__ADVERTISE__INTERNAL, value: "{{ ternary "[$(POD_IP)]" "$(POD_IP)" .Values.ipv6 }}:7401"}
       - {name: COTERIE__ADVERTISE__CLIENT, value: "{{ $host }}:7400"}
@@ -154,7 +142,19 @@ volumes:
   {{- end }}
 {{- end }}
 
+{{/* The user's affinity, plus the term that keeps the nodes on separate hosts. */}}
+{{- define "coterie.affinity" -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "coterie.selector" . | fromYaml)) }}
+{{- if eq .Values.antiAffinity "preferred" }}
+  {{- $term = dict "weight" 100 "podAffinityTerm" $term }}
+{{- end }}
+{{- $affinity := .Values.affinity | default dict | deepCopy }}
+{{- $field := print .Values.antiAffinity "DuringSchedulingIgnoredDuringExecution" }}
+{{- $terms := append (dig "podAntiAffinity" $field list $affinity) $term }}
+{{- mergeOverwrite $affinity (dict "podAntiAffinity" (dict $field $terms)) | toYaml }}
+{{- end }}
+
 {{/* Changes when the pod template does, so that checks.yaml can tell whether an upgrade restarts pods. */}}
 {{- define "coterie.nodeChecksum" -}}
-{{ list (include "coterie.nodePod" . | fromYaml) (include "coterie.toml" .) .Values.podAnnotations | toJson | sha256sum }}
+{{ list (include "coterie.nodePod" . | fromYaml) (include "coterie.toml" .) .Values.podAnnotations (.Values.podLabels | default dict) | toJson | sha256sum }}
 {{- end }}

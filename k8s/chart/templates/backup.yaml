@@ -63,14 +63,10 @@ spec:
             onExitCodes: {containerName: copy-manifests, operator: NotIn, values: [0]}
       {{- end }}
       template:
-        metadata:
-          labels:
-            app.kubernetes.io/name: coterie-backup
-            app.kubernetes.io/instance: {{ .Release.Name | quote }}
-            coterie-client: "true"
+        {{- $labels := dict "app.kubernetes.io/name" "coterie-backup" "app.kubernetes.io/instance" .Release.Name "coterie-client" "true" }}
+        metadata: {{- include "coterie.jobMetadata" (list . $labels dict) | nindent 10 }}
         spec:
-          restartPolicy: Never
-          {{- include "coterie.podDefaults" . | nindent 10 }}
+          {{- include "coterie.jobDefaults" . | nindent 10 }}
           {{ if $s3.enabled }}initContainers{{ else }}containers{{ end }}:
             - name: backup
               image: {{ include "coterie.image" . }}

@@ -1,6 +1,5 @@
 {{- define "coterie.bindingPod" -}}
-restartPolicy: Never
-{{ include "coterie.podDefaults" . }}
+{{ include "coterie.jobDefaults" . }}
 containers:
   - name: bind
     image: {{ include "coterie.image" . | quote }}
@@ -21,16 +20,18 @@ volumes:
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print $name "-backups") }}
 {{- if ne (dig "status" "phase" "" $claim) "Bound" }}
 {{- $pod := include "coterie.bindingPod" . }}
+{{- $metadata := include "coterie.jobMetadata" (list . dict dict) }}
 # A WaitForFirstConsumer storage class binds a claim only for a pod. Without this Job, `helm --wait` would
 # wait for the first scheduled backup. The name has a hash because a Job's pod template is immutable.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-bind-backups-{{ sha256sum $pod | trunc 8 }}
+  name: {{ $name }}-bind-backups-{{ print $metadata $pod | sha256sum | trunc 8 }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "coterie.labels" . | nindent 4 }}
 spec:
   template:
+    metadata: {{- $metadata | nindent 6 }}
     spec: {{- $pod | nindent 6 }}
 {{- end }}
 {{- end }}

@@ -62,6 +62,13 @@
 {{- range .Values.extraEnv }}
   {{- if regexMatch "^COTERIE__(LISTEN__|BOOTSTRAP__|CLUSTER__|REPLICATION__|SECURITY__MODE)" .name }}
     {{- fail (printf "extraEnv must not set %s, because upgrades and restores rely on the chart's value." .name) }}
+  {{- else if eq .name "COTERIE_GRACE_SECONDS" }}
+    {{- fail "extraEnv must not set COTERIE_GRACE_SECONDS. Set terminationGracePeriodSeconds." }}
+  {{- end }}
+{{- end }}
+{{- range keys (.Values.podLabels | default dict) (dig "jobs" "podLabels" dict .Values.AsMap) }}
+  {{- if regexMatch "^(app.kubernetes.io/(name|component|instance)|coterie-client)$" . }}
+    {{- fail (printf "podLabels must not set %s, because Services and NetworkPolicies select pods by it." .) }}
   {{- end }}
 {{- end }}
 

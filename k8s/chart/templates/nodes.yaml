@@ -18,7 +18,11 @@ spec:
     whenScaled: Retain
   template:
     metadata:
-      labels: {{- include "coterie.selector" . | nindent 8 }}
+      labels:
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- include "coterie.selector" . | nindent 8 }}
       annotations:
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}

@@ -13,8 +13,7 @@ metadata:
 spec:
   backoffLimit: 2
   template:
-    metadata:
-      labels: {{- include "coterie.adminSelector" . | nindent 8 }}
+    metadata: {{- include "coterie.jobMetadata" (list . (include "coterie.adminSelector" . | fromYaml) dict) | nindent 6 }}
     spec:
       {{- $first := printf "%s-%d" $name (int .Values.replicas) }}
       {{- include "coterie.adminPod" (list . "decommission" $first "--and-above" "--wait" "--timeout=72h") | nindent 6 }}

@@ -6,7 +6,10 @@
 
 {{- $service := printf "%s.%s" $name $namespace }}
 {{- $names := list "*.node.coterie" (printf "*.%s-gossip.%s.svc" $name $namespace) "localhost" }}
-{{- $names = concat $names (list $name $service (print $service ".svc") (print $service ".svc.cluster.local")) }}
+{{- range list $name (print $name "-any") }}
+  {{- $qualified := printf "%s.%s" . $namespace }}
+  {{- $names = concat $names (list . $qualified (print $qualified ".svc") (print $qualified ".svc.cluster.local")) }}
+{{- end }}
 {{- $ips := list "127.0.0.1" "::1" }}
 {{- range .Values.security.hosts }}
   {{- if regexMatch "^[0-9.]+$|:" . }}
@@ -19,6 +22,11 @@
 
 {{- $ca := (lookup "v1" "Secret" $namespace (print $name "-ca")).data }}
 {{- $liveTls := lookup "v1" "Secret" $namespace (print $name "-tls") }}
+{{- /* Only without a cluster is the lookup of a whole list empty. */}}
+{{- $guard := "" }}
+{{- if not (or $ca (lookup "v1" "Secret" $namespace "")) }}
+  {{- $guard = "\n# Each rendering without a cluster makes new keys, which must not replace these. See security.existingSecrets.\nimmutable: true" }}
+{{- end }}
 {{- if not $ca }}
   {{- if $liveTls }}
     {{- fail (printf "The Secret %s-tls exists without %s-ca, and a new CA would lock out every client. Restore it, or set security.existingSecrets." $name $name) }}
@@ -38,7 +46,7 @@ metadata:
   {{- include "coterie.metadata" (list . "-ca") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
-type: Opaque
+type: Opaque{{ $guard }}
 data: {{- toYaml $ca | nindent 2 }}
 ---
 apiVersion: v1
@@ -48,7 +56,7 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
     coterie/hosts: {{ quote $hosts }}
-type: kubernetes.io/tls
+type: kubernetes.io/tls{{ $guard }}
 data: {{- toYaml $tls | nindent 2 }}
 
 {{- $live := (lookup "v1" "Secret" $namespace (print $name "-security")).data | default dict }}
@@ -69,7 +77,7 @@ metadata:
   {{- include "coterie.metadata" (list $ (print "-token-" $user)) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
-type: Opaque
+type: Opaque{{ $guard }}
 data:
   token: {{ b64enc $token }}
   {{- if not (hasKey $builtIn $user) }}
@@ -83,7 +91,7 @@ metadata:
   {{- include "coterie.metadata" (list . "-security") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
-type: Opaque
+type: Opaque{{ $guard }}
 data:
   gossip.keys: {{ get $live "gossip.keys" | default (randBytes 32 | b64enc) }}
   access.toml: {{ b64enc $access }}

@@ -32,3 +32,14 @@ spec:
     {{- if .Values.redis.cluster }}
     - {name: redis-cluster, port: 6380, targetPort: redis-cluster, protocol: TCP, appProtocol: tcp}
     {{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "coterie.metadata" (list . "-any") | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "coterie.selector" . | nindent 4 }}
+  ports:
+    - {name: client, port: 7400, targetPort: client, protocol: TCP, appProtocol: {{ ternary "https" "kubernetes.io/h2c" $secured }}}

@@ -9,10 +9,7 @@ kind: Pod
 metadata:
   name: {{ include "coterie.fullname" $ }}-test-{{ first $args }}
   namespace: {{ $.Release.Namespace | quote }}
-  labels: {{- include "coterie.adminSelector" $ | nindent 4 }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: {{ quote $step }}
-    helm.sh/hook-delete-policy: before-hook-creation
+  {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-weight" (toString $step) "helm.sh/hook-delete-policy" "before-hook-creation" }}
+  {{- include "coterie.jobMetadata" (list $ (include "coterie.adminSelector" $ | fromYaml) $hook) | nindent 2 }}
 spec: {{- include "coterie.adminPod" (prepend $args $) | nindent 2 }}
 {{- end }}

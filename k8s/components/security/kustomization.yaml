@@ -13,7 +13,7 @@ patches:
   - target: {kind: CronJob, name: coterie-backup, labelSelector: coterie-upload=s3}
     path: backup-s3.yaml
   # Gateways and service meshes choose their protocol by appProtocol.
-  - target: {kind: Service, name: coterie}
+  - target: {kind: Service, name: "coterie(-any)?"}
     patch: |-
       - {op: test, path: /spec/ports/0/name, value: client}
       - {op: replace, path: /spec/ports/0/appProtocol, value: https}
