@@ -1,6 +1,7 @@
 //! The released settings, and their conversion from and to [`Config`].
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::budget::memory::Memory;
 use super::error::ConfigError;
@@ -79,6 +80,7 @@ struct Extras {
     redis: Redis,
     min_zones: MinZones,
     on_kubernetes: bool,
+    pod_grace: Option<Duration>,
 }
 
 impl Settings {
@@ -168,8 +170,9 @@ impl Settings {
             max_feature_level,
             min_zones,
             on_kubernetes,
+            pod_grace,
         } = config;
-        let extras = Extras { recovery, redis, min_zones, on_kubernetes };
+        let extras = Extras { recovery, redis, min_zones, on_kubernetes, pod_grace };
         let upgrade = Upgrade { max_feature_level, extras };
         Self {
             node,
@@ -221,7 +224,7 @@ impl Settings {
             security,
         } = self.clone();
         let Upgrade { max_feature_level, extras } = upgrade;
-        let Extras { recovery, redis, min_zones, on_kubernetes } = extras;
+        let Extras { recovery, redis, min_zones, on_kubernetes, pod_grace } = extras;
         Config {
             node,
             cluster,
@@ -247,6 +250,7 @@ impl Settings {
             redis,
             recovery,
             on_kubernetes,
+            pod_grace,
             max_feature_level,
         }
     }

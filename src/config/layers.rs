@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use config::{FileFormat, Source, Value, ValueKind};
 
@@ -21,11 +22,13 @@ pub const DEFAULTS: &str = include_str!("../../config/coterie.toml");
 /// What variables of the environment begin with. Others, such as the `COTERIE_PORT` that
 /// Kubernetes makes of a service's name, are not ours.
 pub(super) const ENV_PREFIX: &str = "COTERIE__";
-/// Names a file with the default for `node.zone`. This and the next are not settings, because an
-/// older image would refuse those after a rollback.
+/// Names a file with the default for `node.zone`. This and the next two are not settings, because
+/// an older image would refuse those after a rollback.
 pub(crate) const ZONE_FILE: &str = "COTERIE_ZONE_FILE";
 /// `true` in the pods of the Kubernetes manifests.
 const KUBERNETES: &str = "COTERIE_KUBERNETES";
+/// The pod's `terminationGracePeriodSeconds`, which Kubernetes does not tell a container.
+const GRACE_SECONDS: &str = "COTERIE_GRACE_SECONDS";
 /// A key that is mistyped by more than this is not a mistyped one.
 const DISTANCE_MAX: usize = 4;
 /// Longer than every key; longer input is not compared.
@@ -48,6 +51,7 @@ pub(super) struct Layers {
     pub(super) problems: Vec<Problem>,
     pub(super) names: Names,
     pub(super) on_kubernetes: bool,
+    pub(super) pod_grace: Option<Duration>,
 }
 
 /// The defaults by key.
@@ -64,7 +68,8 @@ impl Layers {
         let with_origin = |raw: &Raw| Setting { raw: raw.clone(), origin: Origin::Default };
         let each = DEFAULT_VALUES.iter();
         let settings = each.map(|(key, raw)| (key.clone(), with_origin(raw))).collect();
-        Self { settings, problems: vec![], names: Names::default(), on_kubernetes: false }
+        let (problems, names, on_kubernetes, pod_grace) = Default::default();
+        Self { settings, problems, names, on_kubernetes, pod_grace }
     }
 
     /// The defaults, standard OpenTelemetry variables, files in order, variables of the environment, flags.
@@ -82,6 +87,7 @@ impl Layers {
             match name.as_str() {
                 ZONE_FILE => layers.add_zone_file(value),
                 KUBERNETES => layers.on_kubernetes = value == "true",
+                GRACE_SECONDS => layers.set_pod_grace(value),
                 _ => {}
             }
         }
@@ -89,6 +95,18 @@ impl Layers {
         layers.add_environment(environment.into_iter());
         flags.iter().for_each(|flag| layers.add_flag(flag));
         layers
+    }
+
+    fn set_pod_grace(&mut self, seconds: &str) {
+        self.pod_grace = seconds.parse().ok().map(Duration::from_secs);
+        if self.pod_grace.is_none() {
+            self.problems.push(Problem::Invalid {
+                key: "terminationGracePeriodSeconds",
+                value: redact_setting(seconds).into_owned(),
+                origin: Origin::Environment(GRACE_SECONDS.to_owned()),
+                why: "expected a whole number of seconds".to_owned(),
+            });
+        }
     }
 
     /// A missing file means that no zone has been detected.

@@ -211,6 +211,7 @@ impl Config {
             max_feature_level: layers.get::<LevelLimit>("upgrade.max_feature_level").0,
             recovery: recovery(layers),
             on_kubernetes: layers.on_kubernetes,
+            pod_grace: layers.pod_grace,
             redis: redis(layers, redis_listen),
             security,
         };

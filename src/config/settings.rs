@@ -1,5 +1,7 @@
 //! The validated settings.
 
+use std::time::Duration;
+
 use super::budget::memory::Memory;
 use super::redis::{Redis, RedisListener};
 use super::sections::{
@@ -40,6 +42,8 @@ pub(crate) struct Config {
     pub recovery: Consent,
     /// `COTERIE_KUBERNETES`: the node is a pod behind a Service.
     pub on_kubernetes: bool,
+    /// `COTERIE_GRACE_SECONDS`: how long the pod may take to terminate.
+    pub pod_grace: Option<Duration>,
     /// `upgrade.max_feature_level`. `None` means the newest.
     pub max_feature_level: Option<u16>,
 }

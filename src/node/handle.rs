@@ -181,6 +181,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         self.0.settings.on_kubernetes
     }
 
+    pub(super) fn pod_grace(&self) -> Option<Duration> {
+        self.0.settings.pod_grace
+    }
+
     pub(super) fn reaches_all_members(&self) -> bool {
         self.core().reaches_all_members()
     }

@@ -229,7 +229,7 @@ async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
     let shutdown = async {
         shutdown.await;
         if node.handle.is_on_kubernetes() {
-            shutdown_delay::wait(&node.handle).await;
+            shutdown_delay::wait(&node.handle, node.handle.pod_grace()).await;
         }
     };
     tokio::select! {

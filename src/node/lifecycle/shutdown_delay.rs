@@ -10,24 +10,30 @@ use crate::proto::{ClusterView, NodeView};
 use crate::protocol::control::Cause;
 
 const LOG_TARGET: &str = "coterie::node::shutdown_delay";
-/// The manifests' `terminationGracePeriodSeconds` is this plus the time for a shutdown.
-const DELAY_MAX: Duration = Duration::from_secs(3600);
+/// The grace period of manifests that do not state theirs.
+const GRACE_DEFAULT: Duration = Duration::from_secs(3630);
+/// The part of the grace period that the `preStop` hook and the shutdown itself need.
+const RESERVED: Duration = Duration::from_secs(30);
 /// Shorter than a pod's restart, so that the deletion of all pods is noticed.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
-/// Returns once the node may stop.
-pub(crate) async fn wait(node: &impl LocalNode) {
+/// Returns once the node may stop, or must stop to finish within the pod's `grace` period.
+pub(crate) async fn wait(node: &impl LocalNode, grace: Option<Duration>) {
+    let limit = grace.unwrap_or(GRACE_DEFAULT).saturating_sub(RESERVED);
     let (start, mut awaited) = (Instant::now(), None::<String>);
-    while start.elapsed() < DELAY_MAX {
+    loop {
         let view = collector::connected_view(node).await;
         let ring_size = node.placements().first().map_or(0, |it| it.members.len());
         let Some(peer) = rebuilding_peer(&view, ring_size, awaited.as_deref()) else { return };
+        if start.elapsed() >= limit {
+            return tracing::warn!(target: LOG_TARGET, "stopping although {peer} is still rebuilding");
+        }
         if awaited.replace(peer.to_owned()).is_none() {
-            tracing::warn!(target: LOG_TARGET, "delaying the shutdown for up to an hour, until {peer} is rebuilt");
+            let seconds = limit.as_secs();
+            tracing::warn!(target: LOG_TARGET, "delaying the shutdown for up to {seconds} s, until {peer} is rebuilt");
         }
         tokio::time::sleep(POLL_EVERY).await;
     }
-    tracing::warn!(target: LOG_TARGET, "stopping although a peer is still rebuilding");
 }
 
 /// The peer to wait for. The one that is `awaited` already may miss a report.
