@@ -223,7 +223,8 @@ impl Netns {
             }
         }
         let bridge = self.bridge();
-        if Path::new("/sys/class/net").join(&bridge).exists()
+        // Under `unshare --net`, sysfs still lists the interfaces of the outer namespace.
+        if run(&["ip", "link", "show", &bridge]).await.is_ok()
             && let Err(error) = run(&["ip", "link", "delete", &bridge]).await
         {
             troubles.push(format!("{error:#}"));
