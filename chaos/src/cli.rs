@@ -151,7 +151,7 @@ struct SickNodeArgs {
     #[arg(value_enum, ignore_case = true, value_name = "WAY")]
     ways: Vec<Way>,
     /// How long to measure each way, starting 10 s after the fault
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(10..=600))]
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(10..=600))]
     seconds: u32,
     /// The `coterie` binary to test [default: the one next to this program]
     #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]

@@ -6,6 +6,7 @@
 //!
 //! Each way gets a new cluster, so that no row inherits proposers, caches, hints or repairs.
 
+mod comparison;
 mod load;
 mod table;
 mod trial;
@@ -35,16 +36,22 @@ pub struct Job {
     pub seconds: u32,
 }
 
-/// Runs the baseline and then `ways`, or the default ways if there are none. Prints the table.
+/// Runs `ways`, or the default ways if there are none, between two dead rows. Then it repeats the ways
+/// that missed the goal, and prints the tables.
 ///
 /// # Errors
 /// If the baseline's cluster cannot be set up.
 pub async fn run(job: &Job, ways: &[Way]) -> anyhow::Result<Verdict> {
     let mut defaults = Way::value_variants().to_vec();
     defaults.retain(|way| !matches!(way, Way::Dead | Way::ClockBehind));
-    let ways = [&[Way::Dead][..], if ways.is_empty() { &defaults[..] } else { ways }].concat();
-    let mut rows = Vec::new();
-    for (number, &way) in ways.iter().enumerate() {
+    let chosen = if ways.is_empty() { &defaults[..] } else { ways };
+    let mut ways = [&[Way::Dead][..], chosen, &[Way::Dead]].concat();
+    let (mut rows, first_pass) = (Vec::new(), ways.len());
+    for number in 0.. {
+        if number == first_pass {
+            ways.extend(table::compare(&rows).repeats());
+        }
+        let Some(&way) = ways.get(number) else { break };
         let plan = plan(job, number, way);
         let mut target = Local::in_namespaces(&plan)?;
         std::fs::create_dir(&plan.dir).context("cannot create a directory for the cluster")?;

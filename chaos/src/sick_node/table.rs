@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::comparison::{Comparison, Timing};
 use super::load::{KINDS, RATE, describe_clients, request_of};
 use super::way::{SICK_NAME, Way};
 use crate::checkers::judge_writes;
@@ -15,8 +16,6 @@ pub const LEAD_IN_S: u32 = 1;
 /// Seconds that the cluster has to react to the fault.
 pub const GRACE_S: u32 = 10;
 const FIRST_MEASURED: u32 = (LEAD_IN_S + GRACE_S) * RATE;
-/// How many times the baseline's p99 is allowed.
-const RATIO_MAX: u32 = 2;
 /// With this many samples, ten lie above the p99.
 const SAMPLES_MIN: usize = 1000;
 /// The timer ticks every millisecond. If over 1% of the requests start later than this, the machine
@@ -39,7 +38,7 @@ pub struct Row {
     invalid: Vec<String>,
 }
 
-/// The measured requests of one kind. Failed requests have a latency too.
+/// The measured requests of one kind, in the order in which they started. Failed requests have a latency too.
 #[derive(Debug, Default)]
 struct Cell {
     latencies: Vec<Duration>,
@@ -68,21 +67,17 @@ impl Row {
         Self { way, cells, lag: p99(&lags), statuses, lost, violations, invalid }
     }
 
-    /// Returns the violations, and the reasons why the row proves nothing.
-    fn judge(&self, baseline: &Self) -> (Vec<String>, Vec<String>) {
+    /// Returns the violations, and the reasons why the row proves nothing. No repeat excuses these.
+    fn judge(&self) -> (Vec<String>, Vec<String>) {
         let (mut violations, mut invalid) = (self.violations.clone(), self.invalid.clone());
-        for ((kind, cell), dead) in KINDS.iter().zip(&self.cells).zip(&baseline.cells) {
+        for (kind, cell) in KINDS.iter().zip(&self.cells) {
             let (samples, failed) = (cell.latencies.len(), cell.errors.len());
             if let Some(error) = cell.errors.first() {
                 violations
                     .push(format!("{kind}: {failed} of {samples} failed, first with {error}"));
             }
-            let (own, dead) = (p99(&cell.latencies), p99(&dead.latencies));
             if samples < SAMPLES_MIN {
                 invalid.push(format!("{kind}: {samples} requests are too few for a p99"));
-            } else if own > dead * RATIO_MAX {
-                let ratio = own.div_duration_f64(dead);
-                violations.push(format!("{kind}: the p99 is {ratio:.2} times the baseline"));
             }
         }
         // A node on which the fault had no effect need not be named.
@@ -90,44 +85,99 @@ impl Row {
         if let Some(line) = unnamed.filter(|_| self.invalid.is_empty()) {
             violations.push(format!("status did not report {SICK_NAME}: {line}"));
         }
-        if self.lag > LAG_MAX {
-            invalid
-                .push(format!("the machine is too busy: requests started {:.1?} late", self.lag));
-        }
         (violations, invalid)
+    }
+
+    fn p99s(&self) -> [Duration; KINDS.len()] {
+        self.cells.each_ref().map(|cell| p99(&cell.latencies))
+    }
+
+    /// For each second, how many requests took longer than the limit for their kind.
+    fn slow_by_second(&self, limits: [Duration; KINDS.len()]) -> String {
+        let mut counts = Vec::new();
+        for (cell, limit) in self.cells.iter().zip(limits) {
+            for (second, times) in cell.latencies.chunks(RATE as usize / KINDS.len()).enumerate() {
+                counts.resize(counts.len().max(second + 1), 0);
+                counts[second] += times.iter().filter(|&&time| time > limit).count();
+            }
+        }
+        counts.iter().map(usize::to_string).collect::<Vec<_>>().join(" ")
     }
 }
 
-/// The verdict, and a Markdown table followed by the findings. The first row is the baseline.
+pub fn compare(rows: &[Row]) -> Comparison {
+    let timing = |row: &Row| {
+        let is_usable = row.lag <= LAG_MAX && row.judge().1.is_empty();
+        Timing { way: row.way, p99s: row.p99s(), is_usable }
+    };
+    Comparison::new(rows.iter().map(timing).collect())
+}
+
+/// The verdict, and two Markdown tables followed by the findings.
 pub fn report(rows: &[Row], planned: usize) -> (Verdict, String) {
-    let head =
-        [&["Sick node"][..], &KINDS, &["Failed", "Lost", "Named", "Lag", "Verdict"]].concat();
-    let mut lines = vec![head.into_iter().map(str::to_owned).collect::<Vec<_>>()];
+    let comparison = compare(rows);
+    let mut lines = vec![head(&["Ratio", "Failed", "Lost", "Named", "Lag", "Verdict"])];
     let (mut findings, mut has_failed, mut is_invalid) =
         (String::new(), false, rows.len() < planned);
-    let millis = |time: Duration| format!("{:.1}", time.as_secs_f64() * 1e3);
-    for row in rows {
-        let (violations, invalid) = row.judge(&rows[0]);
+    for (at, row) in rows.iter().enumerate() {
+        let (mut violations, mut invalid) = row.judge();
+        let is_repeated = rows[at + 1..].iter().any(|later| later.way == row.way);
+        match comparison.judge(row.way).filter(|_| !is_repeated) {
+            Some((Verdict::Fail, why)) => violations.push(why),
+            Some((_, why)) => invalid.push(why),
+            None => {}
+        }
         has_failed |= !violations.is_empty();
         is_invalid |= !invalid.is_empty();
         let named = row.statuses.iter().filter(|line| names_sick_node(line)).count();
         let mut line = vec![row.way.to_string()];
-        line.extend(row.cells.iter().map(|cell| millis(p99(&cell.latencies))));
+        line.extend(row.p99s().map(millis));
         line.extend([
+            comparison.ratio(&row.p99s()).map_or_else(String::new, |ratio| format!("{ratio:.2}")),
             row.cells.iter().map(|cell| cell.errors.len()).sum::<usize>().to_string(),
             row.lost.to_string(),
             format!("{named}/{}", row.statuses.len()),
             millis(row.lag),
-            verdict(!violations.is_empty(), !invalid.is_empty()).word().to_owned(),
+            match verdict(!violations.is_empty(), !invalid.is_empty()) {
+                Verdict::Pass if is_repeated => "see below".to_owned(),
+                verdict => verdict.word().to_owned(),
+            },
         ]);
         lines.push(line);
-        for finding in violations.iter().chain(&invalid) {
+        let busy = (row.lag > LAG_MAX)
+            .then(|| format!("the machine is too busy: requests started {:.1?} late", row.lag));
+        for finding in violations.iter().chain(&invalid).chain(&busy) {
             let _ = writeln!(findings, "{}: {finding}", row.way);
         }
     }
-    let legend = "Times are p99s in ms. Named: the status calls that reported the sick node. \
-                  Lag: how late requests started.";
-    (verdict(has_failed, is_invalid), format!("{}\n{legend}\n\n{findings}", markdown(lines)))
+    let legend = "Times are p99s in ms. Ratio: the highest p99 relative to its baseline. \
+                  Named: the status calls that reported the sick node. Lag: how late requests started.";
+    let (p99s, tails) = (markdown(lines), tails(rows, &comparison));
+    (verdict(has_failed, is_invalid), format!("{p99s}\n{legend}\n\n{tails}\n\n{findings}"))
+}
+
+/// Shows whether all requests were slower, a steady few, or those of one burst.
+fn tails(rows: &[Row], comparison: &Comparison) -> String {
+    let mut lines = vec![head(&["Slow requests"])];
+    for row in rows {
+        let mut line = vec![row.way.to_string()];
+        line.extend(row.cells.iter().map(|cell| {
+            [2, 1000].map(|one_in| millis(exceeded_by(&cell.latencies, one_in))).join(" / ")
+        }));
+        line.push(comparison.limits().map(|it| row.slow_by_second(it)).unwrap_or_default());
+        lines.push(line);
+    }
+    let legend = "Times are p50 / p99.9 in ms. Slow requests: those above twice the baseline's p99, \
+                  in each second.";
+    format!("{}\n{legend}", markdown(lines))
+}
+
+fn head(last: &[&str]) -> Vec<String> {
+    [&["Sick node"][..], &KINDS, last].concat().into_iter().map(str::to_owned).collect()
+}
+
+fn millis(time: Duration) -> String {
+    format!("{:.1}", time.as_secs_f64() * 1e3)
 }
 
 fn verdict(has_failed: bool, is_invalid: bool) -> Verdict {
@@ -170,11 +220,15 @@ fn names_sick_node(status: &str) -> bool {
         && status.contains(SICK_NAME)
 }
 
-/// By nearest rank.
 fn p99(times: &[Duration]) -> Duration {
+    exceeded_by(times, 100)
+}
+
+/// The time that one in `one_in` of the times exceed, by nearest rank.
+fn exceeded_by(times: &[Duration], one_in: usize) -> Duration {
     let mut sorted = times.to_vec();
     sorted.sort_unstable();
-    sorted.into_iter().nth_back(times.len() / 100).unwrap_or_default()
+    sorted.into_iter().nth_back(times.len() / one_in).unwrap_or_default()
 }
 
 fn markdown(mut lines: Vec<Vec<String>>) -> String {

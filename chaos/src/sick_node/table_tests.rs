@@ -15,11 +15,21 @@ fn row(way: Way) -> Row {
     Row { way, cells, lag: MS, statuses, lost: 0, violations: Vec::new(), invalid: Vec::new() }
 }
 
-/// The verdict after a change to the baseline (0) or the sick row (1).
-fn verdict_with(at: usize, change: impl FnOnce(&mut Row)) -> Verdict {
-    let mut rows = [row(Way::Dead), row(Way::Frozen)];
-    change(&mut rows[at]);
-    report(&rows, 2).0
+/// The verdict after a change to all dead rows (0) or all sick rows (1).
+fn verdict_with(at: usize, change: impl Fn(&mut Row)) -> Verdict {
+    let mut rows = [Way::Dead, Way::Frozen, Way::Dead, Way::Frozen, Way::Dead].map(row);
+    rows.iter_mut().skip(at).step_by(2).for_each(change);
+    report(&rows, rows.len()).0
+}
+
+/// Rows in which a burst of 2% of the Gets took this many milliseconds.
+fn bursts(rows: &[(Way, u32)]) -> Vec<Row> {
+    let burst = |&(way, ms): &(Way, u32)| {
+        let mut row = row(way);
+        row.cells[0].latencies[200..220].fill(ms * MS);
+        row
+    };
+    rows.iter().map(burst).collect()
 }
 
 /// An increment, or a final read, that returned `count` or else failed.
@@ -62,6 +72,44 @@ fn the_p99_of_each_kind_may_be_twice_the_baseline_and_no_more() {
 }
 
 #[test]
+fn a_miss_fails_only_if_it_repeats_and_a_control_that_disagrees_never_passes() {
+    use Verdict::{Fail, Invalid, Pass};
+    // Dead and frozen rows take turns.
+    let cases: [(&[u32], Verdict); 10] = [
+        (&[4, 9, 5], Pass),
+        (&[4, 10, 5], Invalid),
+        (&[4, 40, 5, 9, 5], Pass),
+        (&[4, 11, 5, 11, 5], Fail),
+        (&[4, 10, 5, 10, 5], Invalid),
+        (&[4, 4, 9], Invalid),
+        (&[4, 250, 9, 250, 20], Fail),
+        // A burst in the control neither hides a regression nor raises the limit.
+        (&[40, 11, 5, 11, 4], Fail),
+        (&[4, 11, 5, 11, 40], Invalid),
+        (&[40, 9, 5, 9, 4], Pass),
+    ];
+    for (times, expected) in cases {
+        let ways = [Way::Dead, Way::Frozen].into_iter().cycle();
+        let rows = bursts(&ways.zip(times.iter().copied()).collect::<Vec<_>>());
+        let (verdict, text) = report(&rows, rows.len());
+        assert_eq!(verdict, expected, "{text}");
+        assert_eq!(text.contains("frozen: inconclusive"), expected == Invalid, "{text}");
+    }
+}
+
+#[test]
+fn the_worst_misses_are_repeated_before_a_fresh_control() {
+    use Way::{Dead, Frozen, FullDisk, LossyLink, SlowLink, Stutter};
+    let repeats = |rows: &[(Way, u32)]| compare(&bursts(rows)).repeats();
+    assert_eq!(repeats(&[(Dead, 4), (Frozen, 8), (Dead, 4)]), []);
+    assert_eq!(repeats(&[(Dead, 4), (Frozen, 8), (Dead, 9)]), [Dead]);
+    let rows = [(Dead, 1), (Frozen, 3), (Stutter, 5), (FullDisk, 4), (SlowLink, 6), (Dead, 1)];
+    assert_eq!(repeats(&rows), [SlowLink, Stutter, FullDisk, Dead]);
+    let (_, text) = report(&bursts(&[(Dead, 1), (LossyLink, 3), (Dead, 1)]), 3);
+    assert!(text.contains("| 1.0 / 3.0 |") && text.contains("| 0 0 20 0 0 "), "{text}");
+}
+
+#[test]
 fn one_error_or_wrong_status_fails_any_row() {
     for at in 0..2 {
         assert_eq!(verdict_with(at, |row| row.cells[5].errors.push("x".into())), Verdict::Fail);
@@ -75,7 +123,7 @@ fn one_error_or_wrong_status_fails_any_row() {
 fn few_samples_a_busy_machine_or_an_unconfirmed_fault_never_pass() {
     let unconfirmed = Row::new(Way::Dead, history([fault(&["n2"], 1, 2, None)]), &[], Vec::new());
     assert!(unconfirmed.invalid[0].starts_with("not confirmed"), "{unconfirmed:?}");
-    assert_eq!(report(&[row(Way::Dead)], 2).0, Verdict::Invalid, "a row is missing");
+    assert_eq!(report(&[Way::Dead; 2].map(row), 3).0, Verdict::Invalid, "a row is missing");
     for at in 0..2 {
         assert_eq!(verdict_with(at, |row| row.cells[0].latencies.truncate(999)), Verdict::Invalid);
         assert_eq!(verdict_with(at, |row| row.lag = LAG_MAX + MS), Verdict::Invalid);

@@ -24,7 +24,7 @@ const AFFECTED_CALLS_MIN: u64 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Way {
-    /// SIGKILL. This is the baseline, so naming it measures the machine's noise
+    /// SIGKILL. This is the baseline, so naming it adds a row to the control
     Dead,
     /// Every fsync takes 2 s longer
     #[value(name = "fsync-2s")]
