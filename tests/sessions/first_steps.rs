@@ -100,12 +100,18 @@ async fn a_copy_of_the_binary_runs_the_demo_from_any_directory() {
     let session = Session::new(folder.path(), String::new());
     let line = format!(
         "mkdir bin empty && cp \"$(command -v coterie)\" bin && cd empty && PATH=../bin \
-         coterie demo --nodes 3 --seconds 5 --records 200 --rate 200 --port {port} -o json"
+         coterie demo --nodes 3 --seconds 5 --records 200 --port {port} -o json"
     );
     let said = session.unrecorded(&line).await;
     assert_eq!(said.code, Some(0), "{}\n{}", said.out, said.err);
     let report: serde_json::Value = serde_json::from_str(&said.out).unwrap();
     assert_eq!(report["verdict"], "nothing lost");
+    let [offered, peak] = ["offered_per_second", "peak_per_second"].map(|it| report[it].as_f64());
+    let (offered, peak) = (offered.unwrap(), peak.unwrap());
+    assert!(offered <= (peak / 4.0).max(100.0), "{report}");
+    // At the edges of a phase, each of the 32 writers may exceed its share by two requests.
+    let before = |field: &str| report["phases"][0][field].as_f64().unwrap();
+    assert!(before("requests_per_second") <= offered + 64.0 / before("seconds"), "{report}");
     for count in ["acknowledged", "retried", "reads"] {
         assert!(report["plain_writes"][count].as_u64() > Some(0), "{count}: {report}");
     }

@@ -34,6 +34,10 @@ pub struct Document {
     pause: PauseDocument,
     plain_writes: Tally,
     register_counters: Count,
+    /// Zero is unlimited.
+    offered_per_second: u32,
+    /// Null with `--rate`.
+    peak_per_second: Option<u32>,
 }
 
 #[derive(Debug, Serialize)]
@@ -121,6 +125,8 @@ impl Document {
             },
             plain_writes: report.plain.clone(),
             register_counters: report.count.clone(),
+            offered_per_second: report.rate,
+            peak_per_second: report.calibration.map(|it| it.peak),
         }
     }
 }

@@ -49,9 +49,10 @@ pub struct DemoArgs {
     /// Number of records to load first
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     records: u32,
-    /// Requests per second of the mixed load; 0 means unlimited
-    #[arg(long, default_value_t = 3_000)]
-    rate: u32,
+    /// Requests per second of the mixed load; 0 means unlimited [default: a quarter of this
+    /// machine's measured peak, from 100 to 3000]
+    #[arg(long)]
+    rate: Option<u32>,
     /// Client port of node 0; if the ports are in use, a higher range is chosen
     #[arg(long, default_value_t = 7400)]
     port: u16,

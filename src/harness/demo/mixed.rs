@@ -94,13 +94,18 @@ impl Writer {
             random,
             client,
             began,
-            interval: Duration::from_secs(WRITERS as u64).checked_div(rate).unwrap_or_default(),
+            interval: interval(rate),
             due: None,
             keys: Vec::new(),
             own: (0..OWN_KEYS).map(own).collect(),
             new_keys: 0,
             histories: Histories::new(),
         }
+    }
+
+    /// Changes the rate of all writers together, and staggers this one again.
+    pub fn set_rate(&mut self, rate: u32) {
+        (self.interval, self.due) = (interval(rate), None);
     }
 
     /// Writes its share of the first `records` records, and passes each result to `report`.
@@ -172,6 +177,10 @@ impl Writer {
         self.histories.entry(key.to_vec()).or_default().push(attempt);
         done
     }
+}
+
+fn interval(rate: u32) -> Duration {
+    Duration::from_secs(WRITERS as u64).checked_div(rate).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 
 pub mod counters;
 mod mixed;
+mod pace;
 pub mod plain;
 pub mod report;
 pub mod run;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::counters::Count;
+use super::pace::Calibration;
 use super::plain::Tally;
 use super::verdict::{Histories, Verdict};
 use crate::harness::load::Measured;
@@ -62,6 +63,8 @@ pub struct Report {
     pub alone: (u64, u64),
     /// The offered requests per second; 0 is unlimited.
     pub rate: u32,
+    /// What chose that rate, unless the user did.
+    pub calibration: Option<Calibration>,
     /// The random seed.
     pub seed: u64,
 }
@@ -110,6 +113,7 @@ impl Report {
     /// Requests that failed after all of the client's attempts.
     #[must_use]
     pub fn failed(&self) -> u64 {
-        self.phases.iter().map(|phase| phase.errors).sum()
+        let calibrating = self.calibration.map(|it| it.failed);
+        self.phases.iter().map(|phase| phase.errors).chain(calibrating).sum()
     }
 }

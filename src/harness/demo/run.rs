@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 
 use super::counters::Counting;
 use super::mixed::{self, WRITERS, Writer};
+use super::pace::Calibration;
 use super::report::{Outage, Report};
 use super::story::Story;
 use super::verdict::{Fate, Histories, History};
@@ -34,8 +35,8 @@ pub struct Scenario {
     pub seconds: u32,
     /// The number of records to load first.
     pub records: u32,
-    /// Requests per second of the mixed load; 0 is unlimited.
-    pub rate: u32,
+    /// Requests per second of the mixed load; 0 is unlimited. Without one, a calibration chooses it.
+    pub rate: Option<u32>,
 }
 
 /// How the seconds of the mixed load are divided, in order.
@@ -81,13 +82,21 @@ pub async fn run(
 
     let client = Client::connect(cluster.addresses(), Options::default())?;
     let epoch = Instant::now();
-    let writer = |number| Writer::new(number, seed, client.clone(), rate, epoch);
+    let writer = |number| Writer::new(number, seed, client.clone(), rate.unwrap_or(0), epoch);
     let mut writers: Vec<Writer> = (0..WRITERS).map(writer).collect();
     load_records(&mut writers, records, &story).await?;
 
     let addresses = cluster.addresses();
     let plain = plain::Workload::start(seed, &addresses)?;
     let counting = Counting::start(&addresses)?;
+    let mut calibration = None;
+    if rate.is_none() {
+        // The other workloads are running already, so the peak excludes their share of the machine.
+        let (found, paced) = Calibration::run(writers).await;
+        story.tell(found.explain());
+        (calibration, writers) = (Some(found), paced);
+    }
+    let rate = rate.or(calibration.map(Calibration::rate)).unwrap_or(0);
     let load = Load::closed(writers);
     story.tell("mixed load: 50% reads, 25% new keys, 25% overwrites with a context");
     story.tell("plain writes: set, overwrite, set with TTL and delete, without contexts");
@@ -120,7 +129,7 @@ pub async fn run(
     let held = verify::held_alone(&histories, keys, &addresses[outage.victim], &story).await?;
     let (phases, plain, count) = (phases.into_totals(), plain.await?, count.await?);
     let alone = (held, total);
-    Ok(Report { histories, phases, verdict, plain, count, outage, alone, rate, seed })
+    Ok(Report { histories, phases, verdict, plain, count, outage, alone, rate, calibration, seed })
 }
 
 async fn load_records(writers: &mut [Writer], records: u32, story: &Story) -> anyhow::Result<()> {
