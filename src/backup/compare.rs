@@ -55,7 +55,7 @@ pub async fn find_other_data(
 impl Window {
     fn new(backup: &Backup, cluster_partitions: u16) -> Self {
         Self {
-            batches: backup.batches(),
+            batches: backup.batches(|_| true),
             backup_partitions: backup.manifest().source.partitions,
             cluster_partitions,
             reached: None,

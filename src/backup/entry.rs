@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use bytes::{BufMut as _, Bytes};
 
-use crate::item::item_label;
+use crate::item::{item_label, printable};
 use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Record;
@@ -113,9 +113,9 @@ impl Entry {
 
     /// Names the entry in a message.
     pub fn label(&self) -> String {
-        let name = self.name().escape_ascii();
+        let name = printable(self.name());
         match (self.space, self.database()) {
-            (KeySpace::Ordinary, _) => item_label(self.name()).unwrap_or_else(|| name.to_string()),
+            (KeySpace::Ordinary, _) => item_label(self.name()).unwrap_or(name),
             (KeySpace::Registers, 0) => format!("{name} (a register)"),
             (KeySpace::Registers, database) => {
                 format!("{name} (a register of database {database})")
@@ -133,6 +133,11 @@ impl Entry {
 
     fn register_key(&self) -> Option<RegisterKey> {
         (self.space == KeySpace::Registers).then(|| RegisterKey::from_stored(self.key.clone()))?
+    }
+
+    /// The values that have not expired, newest first.
+    pub(super) fn live(&self, now_ms: u64) -> impl Iterator<Item = &Value> + Clone {
+        self.values.iter().filter(move |value| value.is_live(now_ms))
     }
 
     /// The size of the key and all values.

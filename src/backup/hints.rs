@@ -79,6 +79,13 @@ impl HintWait {
 impl Pending {
     /// The warning for a backup that proceeds now, if it needs one.
     pub fn warning(&self) -> Option<String> {
+        let effect = "the backup has every write that a majority of replicas stored, but may lack \
+                      writes that needed a hint to reach their quorum";
+        self.causes().map(|causes| format!("{causes}; {effect}"))
+    }
+
+    /// Why a quorum may still miss an acknowledged write, if it may.
+    pub fn causes(&self) -> Option<String> {
         let mut causes = Vec::new();
         if !self.down.is_empty() {
             causes.push(format!("{} did not respond", self.down.join(", ")));
@@ -88,9 +95,7 @@ impl Pending {
             1 => causes.push("1 hint was not delivered".to_owned()),
             hints => causes.push(format!("{} were not delivered", count(hints, "hint"))),
         }
-        let effect = "the backup has every write that a majority of replicas stored, but may lack \
-                      writes that needed a hint to reach their quorum";
-        (!causes.is_empty()).then(|| format!("{}; {effect}", causes.join(" and ")))
+        (!causes.is_empty()).then(|| causes.join(" and "))
     }
 }
 

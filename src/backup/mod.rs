@@ -17,10 +17,12 @@ pub(crate) mod manifest;
 pub(crate) mod online;
 pub(crate) mod reader;
 pub(crate) mod restore;
+pub(crate) mod restore_missing;
 pub(crate) mod restore_registers;
 pub(crate) mod restore_target;
 pub(crate) mod retention;
 pub(crate) mod salvage;
+pub(crate) mod selection;
 pub(crate) mod series;
 pub(crate) mod writer;
 

@@ -66,11 +66,16 @@ impl Backup {
         })
     }
 
-    /// Reads the entries in batches on a blocking thread, which ends with the receiver.
-    pub(super) fn batches(&self) -> mpsc::Receiver<anyhow::Result<Vec<Entry>>> {
+    /// Reads the wanted entries in batches on a blocking thread, which ends with the receiver.
+    pub(super) fn batches(
+        &self,
+        is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
+    ) -> mpsc::Receiver<anyhow::Result<Vec<Entry>>> {
         let (sender, receiver) = mpsc::channel(2);
-        let mut entries = self.entries();
+        let entries = self.entries();
         tokio::task::spawn_blocking(move || {
+            let entries = entries.take_while(|_| !sender.is_closed());
+            let mut entries = entries.filter(|entry| entry.as_ref().map_or(true, &is_wanted));
             while let Some(batch) = next_batch(&mut entries).transpose()
                 && sender.blocking_send(batch).is_ok()
             {}

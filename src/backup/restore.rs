@@ -7,6 +7,10 @@
 //! Request IDs derive from the backup's ID. A repeated restore is therefore a retry, and creates no
 //! siblings even if an earlier attempt surfaces later. A cluster ignores such a retry if the key was
 //! changed in between. Those keys are detected and written again under random IDs.
+//!
+//! If only missing keys are restored, every write is strict and carries the context that
+//! `restore_missing` read. That context is part of the request ID, so a key that was deleted again is
+//! a new request. Nothing is deleted or written again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,8 +22,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::entry::{Entry, KeySpace, Value};
 use super::online::{RETRY_PAUSE, is_transient, unfinished};
 use super::reader::Backup;
-use super::restore_registers;
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use super::{restore_missing, restore_registers};
 use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::context::Context;
 use crate::protocol::record::VersionVector;
@@ -33,8 +37,6 @@ const BATCHES_IN_FLIGHT: usize = 8;
 const EXTRA_BATCHES_MAX: usize = 56;
 /// The round trips that count as distance, in microseconds.
 const DISTANT: std::ops::Range<u64> = 10_000..1_000_000;
-/// Oversized keys that are named. All are counted.
-const NAMED_MAX: usize = 10;
 
 /// The entries that come closest to each of a cluster's limits.
 #[derive(Debug, Default)]
@@ -50,35 +52,50 @@ pub struct Extremes {
 /// One attempt to write an entry.
 struct Job {
     entry: Entry,
+    /// The context of the read that found the key missing. Without one, the entry replaces the key.
+    read: Option<Bytes>,
     /// Values that were acknowledged.
     written: usize,
     /// Whether the key may differ from the entry although every write was acknowledged.
     in_doubt: bool,
-    oversized: Option<Error>,
+    oversized: Option<String>,
 }
 
 impl Restore {
-    /// Writes every entry. The extremes go first, so that a cluster with smaller limits is found at
-    /// the start.
+    /// Writes every selected entry. The extremes, which must be those of the selection, go first, so
+    /// that a cluster with smaller limits is found at the start.
     pub async fn run(
         self,
         backup: &Backup,
         extremes: &Extremes,
-        mut progress: impl FnMut(&Restored),
+        mut progress: impl FnMut(&Restored) -> std::io::Result<()>,
     ) -> anyhow::Result<Restored> {
         let (this, seed) = (Arc::new(self), xxh3_64(backup.manifest().id.as_bytes()));
         let check = |restored: &Restored| match restored.oversized.first() {
-            Some((key, error)) if !this.skip_oversized => Err(extremes.refusal(key, error)),
+            Some((key, why)) if !this.skip_oversized => Err(extremes.refusal(key, why)),
             _ => Ok(()),
         };
-        let stopped = |error| unfinished(error, "restore", "run the same command again");
+        let what = if this.dry_run { "dry run" } else { "restore" };
+        let stopped = |error| unfinished(error, what, "run the same command again");
+        let mut total = Restored::default();
+        let mut add = |total: &mut Restored, batch: Result<Restored, Error>| {
+            total.add(batch.map_err(stopped)?);
+            check(total)?;
+            progress(total)?;
+            total.planned.clear();
+            anyhow::Ok(())
+        };
         let (distance, mut window) =
             (this.distance(extremes).await.unwrap_or(0), Window::default());
+        let (mut done, selection) = (Vec::new(), this.selection.clone());
         for (_, entry) in extremes.largest.iter().flatten() {
-            check(&this.restore(vec![entry.clone()], seed).await.map_err(stopped)?)?;
+            if !done.contains(entry) {
+                add(&mut total, this.restore(vec![entry.clone()], seed).await)?;
+                done.push(entry.clone());
+            }
         }
-        let (mut batches, mut tasks) = (backup.batches(), JoinSet::new());
-        let mut total = Restored::default();
+        let is_left = move |entry: &Entry| selection.contains(entry) && !done.contains(entry);
+        let (mut batches, mut tasks) = (backup.batches(is_left), JoinSet::new());
         loop {
             while tasks.len() < BATCHES_IN_FLIGHT + window.extra()
                 && let Some(batch) = batches.recv().await
@@ -91,9 +108,7 @@ impl Restore {
             let Some(done) = tasks.join_next().await else { return Ok(total) };
             let (restored, trip) = done?;
             window.on_response(trip, distance, EXTRA_BATCHES_MAX);
-            total.add(restored.map_err(stopped)?);
-            check(&total)?;
-            progress(&total);
+            add(&mut total, restored)?;
         }
     }
 
@@ -110,48 +125,68 @@ impl Restore {
     }
 
     async fn restore(&self, mut entries: Vec<Entry>, seed: u64) -> Result<Restored, Error> {
+        let mut restored = Restored { processed: entries.len() as u64, ..Restored::default() };
         let registers =
             entries.split_off(entries.partition_point(|it| it.space == KeySpace::Ordinary));
-        let mut restored = self.restore_keys(entries, seed).await?;
-        restored.add(restore_registers::write_all(self, &registers).await?);
-        Ok(restored)
-    }
-
-    async fn restore_keys(&self, entries: Vec<Entry>, seed: u64) -> Result<Restored, Error> {
-        let mut jobs = self.write(entries, seed).await?;
-        self.check_siblings(&mut jobs).await;
-        let again = jobs.extract_if(.., |job| job.in_doubt || job.oversized.is_some());
-        let again = again.map(|job| job.entry).collect();
-        jobs.extend(self.write(again, rand::random()).await?);
-        let mut restored = Restored { processed: jobs.len() as u64, ..Restored::default() };
+        let mut jobs: Vec<Job> = if self.missing_only {
+            let missing = restore_missing::find_missing(self, entries, &mut restored).await?;
+            missing.into_iter().map(|(entry, read)| Job::new(entry, Some(read))).collect()
+        } else {
+            entries.into_iter().map(|entry| Job::new(entry, None)).collect()
+        };
+        for job in &mut jobs {
+            job.oversized = self.size_refusal(&job.entry);
+        }
+        if self.dry_run {
+            for job in jobs.iter_mut().filter(|job| job.oversized.is_none()) {
+                job.written = job.entry.live(self.now_ms()).count();
+                restored.planned.extend((job.written > 0).then(|| job.entry.label()));
+            }
+        } else if self.missing_only {
+            self.write(&mut jobs, seed).await?;
+            let written = jobs.iter().filter(|job| job.written > 0);
+            let written: Vec<Entry> = written.map(|job| job.entry.clone()).collect();
+            restore_missing::read_back(self, &written, &mut restored).await?;
+        } else {
+            self.replace(&mut jobs, seed).await?;
+        }
         for Job { entry, written, oversized, .. } in jobs {
-            if let Some(error) = oversized {
-                if written > 0 {
-                    // Otherwise an older sibling would pass for the key's value.
-                    self.client.delete(entry.key.bytes().clone()).await?;
-                }
-                restored.oversized_keys += 1;
-                restored.oversized.push((entry.label(), error));
+            if let Some(why) = oversized {
+                restored.add_oversized(&entry, why);
             } else {
                 restored.keys += u64::from(written > 0);
                 restored.values += written as u64;
                 restored.expired_values += (entry.values.len() - written) as u64;
             }
         }
+        restored.add(restore_registers::write_all(self, &registers).await?);
         Ok(restored)
     }
 
+    /// Writes the entries over whatever their keys hold.
+    async fn replace(&self, jobs: &mut Vec<Job>, seed: u64) -> Result<(), Error> {
+        self.write(jobs, seed).await?;
+        self.check_siblings(jobs).await;
+        let again = jobs.extract_if(.., |job| job.in_doubt || job.oversized.is_some());
+        let mut again: Vec<Job> = again.map(|job| Job::new(job.entry, None)).collect();
+        self.write(&mut again, rand::random()).await?;
+        for job in again.iter().filter(|job| job.oversized.is_some() && job.written > 0) {
+            // Otherwise an older sibling would pass for the key's value.
+            self.client.delete(job.entry.key.bytes().clone()).await?;
+        }
+        jobs.extend(again);
+        Ok(())
+    }
+
     /// Writes the oldest value of every entry, then the next one, and so on.
-    async fn write(&self, entries: Vec<Entry>, seed: u64) -> Result<Vec<Job>, Error> {
-        let rounds = entries.iter().map(|entry| entry.values.len()).max().unwrap_or(0);
-        let job = |entry| Job { entry, written: 0, in_doubt: false, oversized: None };
-        let mut jobs: Vec<Job> = entries.into_iter().map(job).collect();
+    async fn write(&self, jobs: &mut [Job], seed: u64) -> Result<(), Error> {
+        let rounds = jobs.iter().map(|job| job.entry.values.len()).max().unwrap_or(0);
         for round in 0..rounds {
             let has_more = |job: &&mut Job| round < job.entry.values.len();
             let open = jobs.iter_mut().filter(has_more).filter(|job| job.oversized.is_none());
             self.write_round(open.collect(), round, seed).await?;
         }
-        Ok(jobs)
+        Ok(())
     }
 
     async fn write_round(
@@ -160,7 +195,8 @@ impl Restore {
         round: usize,
         seed: u64,
     ) -> Result<(), Error> {
-        let options = BatchOptions { strict: Some(round > 0), ..BatchOptions::default() };
+        let strict = Some(round > 0 || self.missing_only);
+        let options = BatchOptions { strict, ..BatchOptions::default() };
         let mut progressed = Instant::now();
         loop {
             let (sent, now_ms) = (Instant::now(), self.now_ms());
@@ -177,7 +213,9 @@ impl Restore {
                         job.acknowledge(written.context, self.cluster);
                         progressed = Instant::now();
                     }
-                    Err(error) if is_oversized(&error) => job.oversized = Some(error),
+                    Err(error) if is_oversized(&error) => {
+                        job.oversized = Some(error.message().to_owned())
+                    }
                     Err(error) if is_transient(&error) => {
                         failure = Some(error);
                         failed.push(job);
@@ -202,8 +240,7 @@ impl Restore {
         let readings = self.client.get_many_with(keys, &options).await;
         let now_ms = self.now_ms();
         for (job, reading) in jobs.into_iter().zip(readings) {
-            let live = job.entry.values.iter().filter(|value| value.is_live(now_ms));
-            let expected = live.map(|value| &value.bytes);
+            let expected = job.entry.live(now_ms).map(|value| &value.bytes);
             let is_equal = reading.is_ok_and(|it| it.all.iter().map(|it| &it.value).eq(expected));
             job.in_doubt |= !is_equal;
         }
@@ -211,19 +248,26 @@ impl Restore {
 }
 
 impl Job {
+    fn new(entry: Entry, read: Option<Bytes>) -> Self {
+        Self { entry, read, written: 0, in_doubt: false, oversized: None }
+    }
+
     fn value(&self, round: usize) -> &Value {
         &self.entry.values[self.entry.values.len() - 1 - round]
     }
 
     fn set(&self, round: usize, seed: u64, cluster: ClusterId, now_ms: u64) -> SetEntry {
         let (key, value) = (&self.entry.key, self.value(round));
-        let context = if self.written == 0 {
+        let context = if let Some(read) = &self.read {
+            read.clone()
+        } else if self.written == 0 {
             Bytes::new()
         } else {
             // What a read of a key that was never written returns.
             let seen = VersionVector::default();
             Context { cluster, key_hash: key.hash(), partial: false, seen }.encode()
         };
+        let seed = seed ^ self.read.as_deref().map_or(0, xxh3_64);
         let request_id = xxh3_128_with_seed(key.bytes(), seed.wrapping_add(round as u64));
         SetEntry {
             key: key.bytes().clone(),
@@ -243,25 +287,10 @@ impl Job {
     }
 }
 
-impl Restored {
-    fn add(&mut self, other: Self) {
-        self.processed += other.processed;
-        self.keys += other.keys;
-        self.values += other.values;
-        self.expired_values += other.expired_values;
-        self.registers += other.registers;
-        self.expired_registers += other.expired_registers;
-        self.oversized_keys += other.oversized_keys;
-        self.oversized.extend(other.oversized);
-        self.oversized.truncate(NAMED_MAX);
-    }
-}
-
 impl Extremes {
     /// Takes an entry into account, unless its values have expired at `now_ms`.
     pub fn observe(&mut self, entry: &Entry, now_ms: u64) {
-        let live = entry.values.iter().filter(|value| value.is_live(now_ms));
-        let lengths = live.map(|value| value.bytes.len());
+        let lengths = entry.live(now_ms).map(|value| value.bytes.len());
         let sizes = [lengths.clone().max().unwrap_or(0), lengths.clone().count(), lengths.sum()];
         self.has_registers |= entry.space == KeySpace::Registers && sizes[1] > 0;
         if entry.kind == Kind::SortedSet && sizes[1] > 0 {
@@ -274,10 +303,10 @@ impl Extremes {
         }
     }
 
-    fn refusal(&self, label: &str, error: &Error) -> anyhow::Error {
+    fn refusal(&self, label: &str, why: &str) -> anyhow::Error {
         let size = |it: &Option<(usize, Entry)>| it.as_ref().map_or(0, |it| it.0 as u64);
         let [value, siblings, record] = self.largest.each_ref().map(size);
-        anyhow::anyhow!("{}", error.message()).context(format!(
+        anyhow::anyhow!("{why}").context(format!(
             "the key `{label}` exceeds the cluster's limits, so the restore stopped. The backup has up \
              to {} in a value (limits.value_bytes), {} of a key (limits.siblings) and {} bytes in \
              all values of a key (limits.record_bytes). Raise the limits on every node, or use \

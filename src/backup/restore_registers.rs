@@ -2,6 +2,7 @@
 //!
 //! Each write requires the version that the register last had. An attempt whose outcome is unknown
 //! therefore cannot take effect after a later one has succeeded, and undo an application's update.
+//! A restore of missing registers only ever requires version 0, or the version of its own write.
 
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,16 @@ pub(super) const WRITES_IN_FLIGHT: usize = 32;
 /// After this many failed conditions, an application is busy with the register. The next write has
 /// no condition, so that the restore ends.
 const CONFLICTS_MAX: u32 = 3;
+/// No register reaches this version, so a write that requires it only returns the register's state.
+const NO_SUCH_VERSION: u64 = u64::MAX;
+
+/// What became of a register.
+enum Outcome {
+    Written,
+    Expired,
+    Exists,
+    Oversized(String),
+}
 
 /// Fails unless the cluster supports registers. Waits briefly for its feature level to rise.
 pub async fn check_support(client: &Client, patience: Duration) -> anyhow::Result<()> {
@@ -38,7 +49,7 @@ pub async fn check_sorted_sets(
     patience: Duration,
 ) -> anyhow::Result<()> {
     let (kind, value) = (Kind::SortedSet, encode_elements(&[Bytes::new(), Score::ZERO.encode()]));
-    let load = Load { database: 0, name, kind, value, ttl: None, version: Some(u64::MAX) };
+    let load = Load { database: 0, name, kind, value, ttl: None, version: Some(NO_SUCH_VERSION) };
     let Err(error) = client.registers().load(&load, patience).await else { return Ok(()) };
     let context = "cannot restore sorted sets, which need feature level 4; nothing was written";
     Err(anyhow::Error::new(error).context(context))
@@ -46,26 +57,37 @@ pub async fn check_sorted_sets(
 
 /// Writes a batch of registers.
 pub(super) async fn write_all(restore: &Restore, entries: &[Entry]) -> Result<Restored, Error> {
-    let mut restored = Restored { processed: entries.len() as u64, ..Restored::default() };
+    let mut restored = Restored::default();
     for chunk in entries.chunks(WRITES_IN_FLIGHT) {
-        let writes: Vec<_> = chunk.iter().map(|entry| write(restore, entry)).collect();
+        let writes: Vec<_> = chunk.iter().map(|entry| restore_one(restore, entry)).collect();
         for (entry, result) in chunk.iter().zip(futures_util::future::join_all(writes).await) {
-            match result {
-                Ok(true) => restored.registers += 1,
-                Ok(false) => restored.expired_registers += 1,
-                Err(error) if is_oversized(&error) => {
-                    restored.oversized_keys += 1;
-                    restored.oversized.push((entry.label(), error));
+            match result? {
+                Outcome::Written => {
+                    restored.registers += 1;
+                    restored.planned.extend(restore.dry_run.then(|| entry.label()));
                 }
-                Err(error) => return Err(error),
+                Outcome::Expired => restored.expired_registers += 1,
+                Outcome::Exists => restored.existing_registers += 1,
+                Outcome::Oversized(why) => restored.add_oversized(entry, why),
             }
         }
     }
     Ok(restored)
 }
 
-/// Returns false if the register has expired.
-async fn write(restore: &Restore, entry: &Entry) -> Result<bool, Error> {
+async fn restore_one(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
+    let result = match restore.size_refusal(entry) {
+        Some(why) => Ok(Outcome::Oversized(why)),
+        None if restore.dry_run => predict(restore, entry).await,
+        None => write(restore, entry).await,
+    };
+    match result {
+        Err(error) if is_oversized(&error) => Ok(Outcome::Oversized(error.message().to_owned())),
+        result => result,
+    }
+}
+
+async fn write(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     let (value, registers) = (&entry.values[0], restore.client.registers());
     let (mut version, mut conflicts, mut is_repeated) = (0, 0, false);
     loop {
@@ -79,14 +101,37 @@ async fn write(restore: &Restore, entry: &Entry) -> Result<bool, Error> {
             version: (conflicts < CONFLICTS_MAX).then_some(version),
         };
         let Some(response) = registers.load(&load, restore.patience).await? else {
-            return Ok(is_repeated);
+            return Ok(if is_repeated { Outcome::Written } else { Outcome::Expired });
         };
         version = response.state.map_or(0, |state| state.version);
         let is_late = load.ttl.is_some() && sent.elapsed() > EXPIRY_DELAY_MAX;
-        if !response.succeeded {
+        if !response.succeeded && restore.missing_only {
+            return Ok(if is_repeated { Outcome::Written } else { Outcome::Exists });
+        } else if !response.succeeded {
             conflicts += 1;
         } else if !is_late || std::mem::replace(&mut is_repeated, true) {
-            return Ok(true);
+            return Ok(Outcome::Written);
         }
     }
+}
+
+/// What [`write`] would do. A Get cannot tell, because it reads only the strings of database 0.
+async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
+    if !entry.values[0].is_live(restore.now_ms()) {
+        return Ok(Outcome::Expired);
+    }
+    if !restore.missing_only {
+        return Ok(Outcome::Written);
+    }
+    let probe = Load {
+        database: entry.database(),
+        name: Bytes::copy_from_slice(entry.name()),
+        kind: Kind::String,
+        value: Bytes::new(),
+        ttl: None,
+        version: Some(NO_SUCH_VERSION),
+    };
+    let response = restore.client.registers().load(&probe, restore.patience).await?;
+    let exists = response.and_then(|it| it.state).is_some_and(|state| state.version != 0);
+    Ok(if exists { Outcome::Exists } else { Outcome::Written })
 }

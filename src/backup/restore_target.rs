@@ -2,12 +2,21 @@
 
 use std::time::Duration;
 
+use serde::Serialize;
+
+use super::entry::Entry;
+use super::selection::Selection;
 use crate::client::{Client, Error, ErrorKind};
 use crate::health::now_ms;
+use crate::text::count;
 use crate::types::ClusterId;
 
 /// The API takes a TTL, so a slow write moves the expiry. A write slower than this is repeated once.
 pub(super) const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Oversized keys that are named. All are counted.
+const OVERSIZED_NAMED_MAX: usize = 10;
+/// Conflicts that are named. All are counted, and a later run names those that remain.
+const CONFLICTS_NAMED_MAX: usize = 100;
 
 /// The cluster to restore into, and how.
 #[derive(Debug)]
@@ -20,6 +29,15 @@ pub struct Restore {
     pub patience: Duration,
     /// Whether to continue after a key that exceeds the cluster's limits.
     pub skip_oversized: bool,
+    pub selection: Selection,
+    /// Whether to keep every key and register that has a value.
+    pub missing_only: bool,
+    /// Whether to count and name the writes instead of making them.
+    pub dry_run: bool,
+    /// The cluster's `limits.value_bytes`, if values are to be checked before they are sent.
+    pub value_bytes_max: Option<usize>,
+    /// When the backup finished, in Unix milliseconds.
+    pub backup_ms: u64,
 }
 
 /// What a restore has done.
@@ -35,12 +53,72 @@ pub struct Restored {
     /// Includes registers.
     pub oversized_keys: u64,
     /// The labels of the first oversized keys, and why each was refused.
-    pub oversized: Vec<(String, Error)>,
+    pub oversized: Vec<(String, String)>,
+    /// Keys and registers that were kept because they have a value.
+    pub existing_keys: u64,
+    pub existing_registers: u64,
+    pub conflicting_keys: u64,
+    /// The labels of the first conflicting keys.
+    pub conflicts: Vec<(String, Conflict)>,
+    /// The labels of what a dry run would write, until they are reported as progress.
+    pub planned: Vec<String>,
+}
+
+/// Why a key that was missing needs a decision by the user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Conflict {
+    /// A concurrent write is a sibling, and a Get returns the restored value.
+    #[serde(rename = "hidden_write")]
+    Hidden,
+    /// A concurrent write is a sibling, and a Get returns it.
+    #[serde(rename = "concurrent_write")]
+    Visible,
+    /// A Get returns one of the backup's older siblings. An interrupted restore leaves that, but so
+    /// does an application that chose this sibling, so the key is not written.
+    #[serde(rename = "older_sibling")]
+    Incomplete,
 }
 
 impl Restore {
     pub(super) fn now_ms(&self) -> u64 {
         now_ms().saturating_add_signed(self.clock_offset_ms)
+    }
+
+    /// Why the cluster would refuse one of the entry's values, if that is known.
+    pub(super) fn size_refusal(&self, entry: &Entry) -> Option<String> {
+        let largest = entry.live(self.now_ms()).map(|value| value.bytes.len()).max()?;
+        let limit = self.value_bytes_max.filter(|limit| largest > *limit)?;
+        Some(format!("a value has {}, but the limit is {limit}", count(largest as u64, "byte")))
+    }
+}
+
+impl Restored {
+    pub(super) fn add(&mut self, other: Self) {
+        self.processed += other.processed;
+        self.keys += other.keys;
+        self.values += other.values;
+        self.expired_values += other.expired_values;
+        self.registers += other.registers;
+        self.expired_registers += other.expired_registers;
+        self.oversized_keys += other.oversized_keys;
+        self.oversized.extend(other.oversized);
+        self.oversized.truncate(OVERSIZED_NAMED_MAX);
+        self.existing_keys += other.existing_keys;
+        self.existing_registers += other.existing_registers;
+        self.conflicting_keys += other.conflicting_keys;
+        self.conflicts.extend(other.conflicts);
+        self.conflicts.truncate(CONFLICTS_NAMED_MAX);
+        self.planned.extend(other.planned);
+    }
+
+    pub(super) fn add_oversized(&mut self, entry: &Entry, why: String) {
+        self.oversized_keys += 1;
+        self.oversized.push((entry.label(), why));
+    }
+
+    pub(super) fn add_conflict(&mut self, entry: &Entry, conflict: Conflict) {
+        self.conflicting_keys += 1;
+        self.conflicts.push((entry.label(), conflict));
     }
 }
 

@@ -13,7 +13,7 @@ use super::exit::{self, Coded, Exit};
 use super::nodes::ask_any;
 use super::series::{self, IfUnsure};
 use super::{failure, local_path};
-use crate::backup::hints::HintWait;
+use crate::backup::hints::{HintWait, Pending};
 use crate::backup::manifest::Totals;
 use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, retention};
 use crate::client::{Client, Options};
@@ -242,7 +242,7 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
         let Manifest { began_ms, totals, .. } = writer.manifest();
         let (began, keys) = (timestamp(*began_ms), totals.describe());
         term::note(format_args!("resuming the backup that began at {began}, after {keys}"));
-    } else if let Some(warning) = wait_for_hints(&client, args.hints_timeout).await? {
+    } else if let Some(warning) = wait_for_hints(&client, args.hints_timeout).await?.warning() {
         writer.warn(warning);
     }
     let progress = Progress::start("backup", Some(view.asked().partitions.into()), "partitions");
@@ -254,8 +254,8 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     Ok((dir, finished?, resumed))
 }
 
-/// Returns a warning if some hints may not have been delivered.
-async fn wait_for_hints(client: &Client, patience: Duration) -> anyhow::Result<Option<String>> {
+/// Waits for the hints that exist now, and returns those that may not have been delivered.
+pub(super) async fn wait_for_hints(client: &Client, patience: Duration) -> anyhow::Result<Pending> {
     let request = CollectRequest { hints: true, ..CollectRequest::default() };
     let view = first_view(client, request.clone()).await?;
     let mut wait = HintWait::new(&view, term::now_ms());
@@ -274,7 +274,7 @@ async fn wait_for_hints(client: &Client, patience: Duration) -> anyhow::Result<O
         }
     }
     progress.finish();
-    Ok(pending.warning())
+    Ok(pending)
 }
 
 fn print(verb: &str, dir: &Path, manifest: &Manifest, took: Duration) -> anyhow::Result<()> {

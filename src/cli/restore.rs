@@ -1,26 +1,37 @@
 //! `restore`: writes a backup to a cluster.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use bytes::Bytes;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::args::{self, Target};
-use super::backup::{client, first_view, print_warnings, source_of, verify};
+use super::backup::{client, first_view, print_warnings, source_of, verify, wait_for_hints};
 use super::backup_summary::Summary;
 use super::exit::{self, Coded, Exit};
 use super::local_path;
+use super::name::bytes_of;
 use super::series::{self, IfUnsure};
 use crate::backup::compare::find_other_data;
 use crate::backup::fencing::raise_ballots;
 use crate::backup::lineage::{Lineage, Relation};
 use crate::backup::restore::Extremes;
-use crate::backup::restore_target::{Restore, Restored};
+use crate::backup::restore_target::{Conflict, Restore, Restored};
+use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
+use crate::item::printable;
 use crate::proto::{ClusterView, CollectRequest};
+use crate::protocol::register::RegisterKey;
 use crate::term::{self, Output, Progress};
+
+/// The exit code if the restore finished, but some keys have conflicts.
+const CONFLICTS: u8 = 6;
 
 /// Restore a backup into a cluster
 #[derive(Args, Debug)]
@@ -29,16 +40,23 @@ The cluster can have any number of nodes and partitions. The whole backup is ver
 anything is written. Siblings and expiry times are kept, and values that have expired are skipped.
 Registers get new versions, and need a cluster that supports them.
 
-The cluster must be empty, or hold only data from this backup. If a restore is interrupted, run
-the same command again.
+Without --missing-only or --overwrite, the cluster must be empty, or hold only data from this
+backup, even with --prefix. If a restore is interrupted, run the same command again.
 
-On a secured cluster, the user needs the roles read, write and monitor.
+--missing-only never replaces a value. A concurrent write survives as a sibling, and its key is
+reported as a conflict. --dry-run checks the cluster's limit on values, but not its limits on
+siblings and records. With -o json, it lists the keys on standard error.
 
-Exit codes: 0 success, 1 an error, a damaged backup or a cluster with other data, 4 the cluster is
-unavailable.
+On a secured cluster, the user needs monitor, and the roles read and write on the selected keys.
+Without --missing-only or --overwrite, the user must be able to read all keys.
+
+Exit codes: 0 success, 1 an error, a damaged backup or a cluster with other data, 3 a prefix or a
+group matches nothing, 4 the cluster is unavailable, 6 finished with conflicts.
 
 Examples:
   coterie restore /backups/monday --addr new-cluster:7400
+  coterie restore /backups/monday --prefix users/ --missing-only --dry-run
+  coterie restore /backups/monday --group cart/7 --missing-only      undo a delete
   coterie restore /backups/monday --overwrite      undo later changes to the keys in the backup")]
 pub struct RestoreArgs {
     /// Directory written by `coterie backup` or `coterie salvage`
@@ -47,6 +65,14 @@ pub struct RestoreArgs {
     /// Restore into a cluster that holds other data; keys that are not in the backup are kept
     #[arg(long)]
     overwrite: bool,
+    /// Restore only keys that have no value now, including those that were deleted on purpose
+    #[arg(long, conflicts_with = "overwrite")]
+    missing_only: bool,
+    /// List and count the keys that would be written, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    part: Part,
     /// Skip keys that exceed the cluster's size limits instead of stopping
     #[arg(long)]
     skip_oversized: bool,
@@ -60,6 +86,43 @@ pub struct RestoreArgs {
     target: Target,
 }
 
+/// Which part of the backup.
+#[derive(Args, Debug)]
+struct Part {
+    /// Restore only keys, groups and registers whose names start with this; can be repeated
+    #[arg(long, value_parser = name())]
+    prefix: Vec<Bytes>,
+    /// Restore only this group, besides any --prefix; can be repeated
+    #[arg(long, value_parser = name())]
+    group: Vec<Bytes>,
+    /// Restore only one key space; groups are among the keys, and Redis keys are registers
+    #[arg(long, value_enum, value_name = "SPACE")]
+    only: Option<Space>,
+    /// Restore only the registers of this Redis database, 0 to 15
+    #[arg(long, value_name = "N", conflicts_with = "group")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(RegisterKey::DATABASES)))]
+    database: Option<u8>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Space {
+    Keys,
+    Registers,
+}
+
+/// What verification found in the selected part of a backup.
+struct Selected {
+    selection: Selection,
+    entries: u64,
+    extremes: Extremes,
+}
+
+#[derive(Serialize)]
+struct ConflictDocument<'a> {
+    label: &'a str,
+    problem: Conflict,
+}
+
 #[derive(Serialize)]
 struct Document<'a> {
     keys: u64,
@@ -68,6 +131,11 @@ struct Document<'a> {
     registers: u64,
     expired_registers: u64,
     oversized_keys: u64,
+    existing_keys: u64,
+    existing_registers: u64,
+    conflicting_keys: u64,
+    conflicts: Vec<ConflictDocument<'a>>,
+    dry_run: bool,
     seconds: f64,
     backup: Summary<'a>,
 }
@@ -76,20 +144,27 @@ struct Document<'a> {
 ///
 /// # Errors
 /// If the backup is damaged, or the cluster holds other data, refuses a key or is unavailable.
-pub async fn restore(args: RestoreArgs) -> anyhow::Result<Exit> {
+pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
-    let (mut extremes, now_ms) = (Extremes::default(), term::now_ms());
     let backup = series::open(&args.dir, IfUnsure::Refuse)?;
-    verify(&backup, |entry| extremes.observe(entry, now_ms))?;
+    let selected = select(&backup, args.part.selection())?;
     print_warnings(backup.manifest());
-    let restored = write(&args, &backup, &extremes).await.map_err(without_unknown_outcome)?;
+    let restored = write(&args, &backup, selected).await.map_err(without_unknown_outcome)?;
     if restored.oversized_keys > 0 {
         let keys = term::count(restored.oversized_keys, "oversized key");
-        term::note(format_args!("warning: skipped {keys}, including:"));
-        for (label, error) in &restored.oversized {
-            term::note(format_args!("  {label}: {}", error.message()));
+        let skipped = if args.dry_run { "would skip" } else { "skipped" };
+        term::note(format_args!("warning: {skipped} {keys}, including:"));
+        for (label, why) in &restored.oversized {
+            term::note(format_args!("  {label}: {why}"));
         }
     }
+    if args.missing_only && restored.keys + restored.registers > 0 {
+        term::note(
+            "note: missing keys include those that were deleted on purpose since the backup",
+        );
+    }
+    let conflicts = restored.conflicts.iter();
+    let conflicts = conflicts.map(|(label, problem)| ConflictDocument { label, problem: *problem });
     exit::told(match args.output {
         Output::Json => term::json(&Document {
             keys: restored.keys,
@@ -98,18 +173,72 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<Exit> {
             registers: restored.registers,
             expired_registers: restored.expired_registers,
             oversized_keys: restored.oversized_keys,
+            existing_keys: restored.existing_keys,
+            existing_registers: restored.existing_registers,
+            conflicting_keys: restored.conflicting_keys,
+            conflicts: conflicts.collect(),
+            dry_run: args.dry_run,
             seconds: started.elapsed().as_secs_f64(),
             backup: Summary::of(backup.manifest()),
         }),
-        Output::Text => print(&restored, started.elapsed()),
+        Output::Text => print(&restored, args.dry_run, started.elapsed()),
     })?;
-    Ok(Exit::Ok)
+    if restored.conflicting_keys == 0 {
+        return Ok(Exit::Ok.into());
+    }
+    print_conflicts(&restored);
+    Ok(CONFLICTS.into())
+}
+
+/// Refuses an empty name, which an unset shell variable gives, and which would select everything.
+fn name() -> impl TypedValueParser<Value = Bytes> {
+    OsStringValueParser::new().try_map(|text: OsString| {
+        let name = Some(bytes_of(&text)).filter(|name| !name.is_empty());
+        name.ok_or("it must not be empty; omit the flag to restore the whole backup")
+    })
+}
+
+impl Part {
+    fn selection(&self) -> Selection {
+        let prefixes = self.prefix.iter().cloned().map(Pattern::Prefix);
+        let patterns = prefixes.chain(self.group.iter().cloned().map(Pattern::Group)).collect();
+        let space = self.only.map(|only| match only {
+            Space::Keys => KeySpace::Ordinary,
+            Space::Registers => KeySpace::Registers,
+        });
+        Selection { patterns, space, database: self.database }
+    }
+}
+
+/// Verifies the whole backup. Every pattern must match, so that a typo does not pass for success.
+fn select(backup: &Backup, selection: Selection) -> anyhow::Result<Selected> {
+    let (mut extremes, mut entries, now_ms) = (Extremes::default(), 0, term::now_ms());
+    let mut unmatched = selection.patterns.clone();
+    verify(backup, |entry| {
+        if selection.contains(entry) {
+            entries += 1;
+            extremes.observe(entry, now_ms);
+            unmatched.retain(|pattern| !pattern.matches(entry));
+        }
+    })?;
+    let wanted = match unmatched.first() {
+        Some(Pattern::Prefix(prefix)) => format!("--prefix `{}`", printable(prefix)),
+        Some(Pattern::Group(group)) => format!("--group `{}`", printable(group)),
+        None if entries == 0 && !selection.is_everything() => "the selection".to_owned(),
+        None => return Ok(Selected { selection, entries, extremes }),
+    };
+    let is_narrowed = selection.space.is_some() || selection.database.is_some();
+    let within = if is_narrowed { " in that key space or database" } else { "" };
+    let dir = backup.dir().display();
+    let message =
+        format!("nothing in the backup {dir} matches {wanted}{within}; nothing was written");
+    Err(Coded::error(Exit::NotFound, message))
 }
 
 async fn write(
     args: &RestoreArgs,
     backup: &Backup,
-    extremes: &Extremes,
+    Selected { selection, entries, extremes }: Selected,
 ) -> anyhow::Result<Restored> {
     let client = client(&args.target, args.timeout)?;
     let sent_ms = term::now_ms();
@@ -121,10 +250,23 @@ async fn write(
     if let Some(name) = extremes.sorted_set.clone() {
         restore_registers::check_sorted_sets(&client, name, args.timeout).await?;
     }
-    if !args.overwrite {
+    if args.missing_only {
+        if let Some(causes) = wait_for_hints(&client, args.timeout).await?.causes() {
+            term::note(format_args!(
+                "warning: {causes}; a write that a majority lacks can become a hidden sibling of a \
+                 restored value. To find such keys, repeat this with --dry-run once the cluster is \
+                 healthy"
+            ));
+        }
+    } else if !args.overwrite {
         refuse_other_data(&client, &view, backup, args.timeout).await?;
     }
+    // Raising affects every register. On the backup's own cluster, versions keep rising without it.
+    let is_full = selection.is_everything() && !args.missing_only;
     if let Some(ballot) = backup.manifest().ballot_floor(sent_ms)
+        && !args.dry_run
+        && (selection.is_everything() || extremes.has_registers)
+        && (is_full || relation(&client, backup).await? != Relation::Same)
         && !raise_ballots(&client, ballot, args.timeout).await?
     {
         term::note(format_args!(
@@ -132,17 +274,42 @@ async fn write(
              always been right; raising them needs feature level 4 and the write role on all keys"
         ));
     }
+    // Neither of these can learn the limit from a refused write. An old cluster does not tell it.
+    let value_bytes_max = if args.dry_run || args.missing_only {
+        client.registers().value_bytes_max(Duration::ZERO).await.ok()
+    } else {
+        None
+    };
     let restore = Restore {
         client,
         cluster: view.asked().cluster_id.parse()?,
         clock_offset_ms,
         patience: args.timeout,
         skip_oversized: args.skip_oversized,
+        selection,
+        missing_only: args.missing_only,
+        dry_run: args.dry_run,
+        value_bytes_max,
+        backup_ms: backup.manifest().finished_ms,
     };
-    let progress = Progress::start("restore", Some(backup.manifest().totals.entries()), "keys");
-    let restored = restore.run(backup, extremes, |so_far| progress.set(so_far.processed)).await;
+    let progress = Progress::start("restore", Some(entries), "keys");
+    let show = |so_far: &Restored| {
+        progress.set(so_far.processed);
+        for label in &so_far.planned {
+            match args.output {
+                Output::Text => progress.line(format_args!("would write {label}"))?,
+                Output::Json => progress.note(format_args!("would write {label}")),
+            }
+        }
+        Ok(())
+    };
+    let restored = restore.run(backup, &extremes, show).await;
     progress.finish();
     restored
+}
+
+async fn relation(client: &Client, backup: &Backup) -> anyhow::Result<Relation> {
+    Ok(Lineage::of(&source_of(client).await?).relation(&backup.manifest().source))
 }
 
 async fn refuse_other_data(
@@ -159,17 +326,16 @@ async fn refuse_other_data(
     progress.finish();
     let Some(entry) = other? else {
         // A scan does not show which keys were deleted after the backup.
-        let problem =
-            match Lineage::of(&source_of(client).await?).relation(&backup.manifest().source) {
-                Relation::Other => return Ok(()),
-                Relation::Same => "was taken from this cluster, so a restore would",
-                Relation::Unknown => {
-                    "may be from this cluster before its members changed, so a restore could"
-                }
-            };
+        let problem = match relation(client, backup).await? {
+            Relation::Other => return Ok(()),
+            Relation::Same => "was taken from this cluster, so a restore would",
+            Relation::Unknown => {
+                "may be from this cluster before its members changed, so a restore could"
+            }
+        };
         anyhow::bail!(
             "the backup {problem} bring back keys that were deleted since; nothing was written. \
-             Restore into a new cluster, or use --overwrite"
+             Restore into a new cluster, or use --missing-only or --overwrite"
         );
     };
     let noun = if entry.space == KeySpace::Registers { "the register " } else { "" };
@@ -179,8 +345,9 @@ async fn refuse_other_data(
     };
     anyhow::bail!(
         "the cluster {} holds data that is not in this backup, such as the value of \
-         {noun}`{}`{database}; nothing was written. Restore into an empty cluster, or use \
-         --overwrite to replace the keys that are in the backup",
+         {noun}`{}`{database}; nothing was written. Restore into an empty cluster, use \
+         --missing-only to add the keys that it lacks, or use --overwrite to replace the keys that \
+         are in the backup",
         status.cluster_name,
         entry.name().escape_ascii(),
     )
@@ -206,21 +373,53 @@ fn without_unknown_outcome(error: anyhow::Error) -> anyhow::Error {
     Coded { exit: Exit::Degraded, message: error.to_string(), source: Some(error.into()) }.into()
 }
 
-fn print(restored: &Restored, took: Duration) -> anyhow::Result<()> {
+fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<()> {
     let (keys, values) = (term::count(restored.keys, "key"), term::count(restored.values, "value"));
     let registers = match restored.registers {
         0 => String::new(),
         registers => format!(" and {}", term::count(registers, "register")),
     };
-    term::line(format_args!("restored {keys} with {values}{registers} in {}", term::span(took)))?;
-    let expired = [
-        (restored.expired_values, "expired value"),
-        (restored.expired_registers, "expired register"),
+    let (skipped, kept) = if dry_run { ("would skip", "would keep") } else { ("skipped", "kept") };
+    term::line(if dry_run {
+        format!("would restore {keys} with {values}{registers}; nothing was written")
+    } else {
+        format!("restored {keys} with {values}{registers} in {}", term::span(took))
+    })?;
+    let others = [
+        (kept, restored.existing_keys, "existing key"),
+        (kept, restored.existing_registers, "existing register"),
+        (skipped, restored.expired_values, "expired value"),
+        (skipped, restored.expired_registers, "expired register"),
     ];
-    for (number, noun) in expired.into_iter().filter(|(number, _)| *number > 0) {
-        term::line(format_args!("skipped {}", term::count(number, noun)))?;
+    for (verb, number, noun) in others.into_iter().filter(|(_, number, _)| *number > 0) {
+        term::line(format_args!("{verb} {}", term::count(number, noun)))?;
     }
     Ok(())
+}
+
+fn print_conflicts(restored: &Restored) {
+    let keys = term::count(restored.conflicting_keys, "key");
+    term::note(format_args!("warning: conflicts in {keys}:"));
+    for (label, conflict) in &restored.conflicts {
+        let problem = match conflict {
+            Conflict::Hidden => "the restored value hides a concurrent write",
+            Conflict::Visible => "the restored value is a sibling of a concurrent write",
+            Conflict::Incomplete => {
+                "it has an older sibling from the backup as its value. Unless an application chose \
+                 that, delete the key and restore it again"
+            }
+        };
+        term::note(format_args!("  {label}: {problem}"));
+    }
+    let unnamed = restored.conflicting_keys - restored.conflicts.len() as u64;
+    if unnamed > 0 {
+        term::note(format_args!("  and {unnamed} more; resolve these, and run the command again"));
+    }
+    term::note(
+        "To keep one value of a key, run these commands, with --sort for an item:\n  \
+         coterie get KEY --all-siblings -o json\n  \
+         coterie set KEY VALUE --causal-context CONTEXT",
+    );
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ const EXPIRY_DELAY_MS_MAX: u64 = 5_000;
 
 type Contents = BTreeMap<Bytes, Vec<Sibling>>;
 
-async fn contents(client: &Client) -> Contents {
+pub async fn contents(client: &Client) -> Contents {
     let mut scan = client.scan(ScanOptions { all_siblings: true, ..ScanOptions::default() });
     let mut contents = Contents::new();
     while let Some(page) = scan.next().await.unwrap() {
@@ -65,7 +65,7 @@ async fn kill_midway(
 }
 
 /// Writes concurrent values, of which every second one expires.
-async fn write_siblings(client: &Client, key: String, count: usize) {
+pub async fn write_siblings(client: &Client, key: String, count: usize) {
     let context = client.get_with(key.clone(), &ReadOptions::default()).await.unwrap().context;
     for number in 0..count {
         let ttl = (number % 2 == 1).then_some(HOUR);

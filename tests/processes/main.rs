@@ -57,6 +57,7 @@ mod registers;
 mod restarts;
 mod reused_addresses;
 mod ring;
+mod selective_restore;
 mod shared_channel;
 mod shutdown;
 mod startup;

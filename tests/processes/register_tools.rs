@@ -48,7 +48,7 @@ fn load(
     RegisterLoadRequest { key, value, database, r#type: kind.into(), ..Default::default() }
 }
 
-async fn contents(cluster: &Cluster) -> Contents {
+pub async fn contents(cluster: &Cluster) -> Contents {
     let request =
         RegisterScanRequest { all_databases: true, stored_values: true, ..Default::default() };
     let scan = stub(cluster).await.scan(request).await;

@@ -1,0 +1,93 @@
+//! The reads of a restore that writes only missing keys.
+//!
+//! A key is missing if a strict read finds no value. Its values are then written with that read's
+//! context, so a write that the read did not see survives as a sibling. The restored value usually
+//! has the later timestamp and hides it. Such keys are found by reading back, and by any later run.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::entry::Entry;
+use super::online::{RETRY_PAUSE, is_transient};
+use super::restore_target::{Conflict, Restore, Restored};
+use crate::client::{BatchOptions, Error, Reading};
+use crate::proto::Sibling;
+
+/// Returns the entries to write, each with the context of its read. The others are counted.
+pub(super) async fn find_missing(
+    restore: &Restore,
+    mut entries: Vec<Entry>,
+    restored: &mut Restored,
+) -> Result<Vec<(Entry, Bytes)>, Error> {
+    let now_ms = restore.now_ms();
+    let expired = entries.extract_if(.., |entry| entry.live(now_ms).next().is_none());
+    restored.expired_values += expired.map(|entry| entry.values.len() as u64).sum::<u64>();
+    let readings = read(restore, &entries).await?;
+    let mut missing = Vec::new();
+    for (entry, reading) in entries.into_iter().zip(readings) {
+        if reading.value.is_none() {
+            missing.push((entry, reading.context));
+            continue;
+        }
+        restored.existing_keys += 1;
+        // A value that is older than the backup was not written by an earlier run.
+        if let Some(conflict) = conflict(&entry, &reading.all, restore.backup_ms, now_ms) {
+            restored.add_conflict(&entry, conflict);
+        }
+    }
+    Ok(missing)
+}
+
+/// Reads the keys that were just written, and records their conflicts.
+pub(super) async fn read_back(
+    restore: &Restore,
+    entries: &[Entry],
+    restored: &mut Restored,
+) -> Result<(), Error> {
+    for (entry, reading) in entries.iter().zip(read(restore, entries).await?) {
+        if let Some(conflict) = conflict(entry, &reading.all, 0, restore.now_ms()) {
+            restored.add_conflict(entry, conflict);
+        }
+    }
+    Ok(())
+}
+
+/// Reads every key strictly, and fails after the restore's patience without progress.
+async fn read(restore: &Restore, entries: &[Entry]) -> Result<Vec<Reading>, Error> {
+    let options =
+        BatchOptions { strict: Some(true), all_siblings: true, ..BatchOptions::default() };
+    let (mut readings, mut progressed) = (vec![None; entries.len()], Instant::now());
+    loop {
+        let open: Vec<usize> = (0..entries.len()).filter(|&at| readings[at].is_none()).collect();
+        let keys: Vec<Bytes> = open.iter().map(|&at| entries[at].key.bytes().clone()).collect();
+        let mut failure = None;
+        for (at, result) in open.into_iter().zip(restore.client.get_many_with(keys, &options).await)
+        {
+            match result {
+                Ok(reading) => (readings[at], progressed) = (Some(reading), Instant::now()),
+                Err(error) if is_transient(&error) => failure = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        match failure {
+            None => return Ok(readings.into_iter().flatten().collect()),
+            Some(error) if progressed.elapsed() >= restore.patience => return Err(error),
+            Some(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// Compares a key's siblings, latest first, with its entry. A sibling counts as restored if the entry
+/// has its value, and it was written at `since_ms` or later.
+fn conflict(entry: &Entry, found: &[Sibling], since_ms: u64, now_ms: u64) -> Option<Conflict> {
+    let is_saved = |it: &Sibling| entry.values.iter().any(|value| value.bytes == it.value);
+    found.iter().find(|it| is_saved(it) && it.written_ms >= since_ms)?;
+    if !found.iter().all(is_saved) {
+        return Some(if is_saved(&found[0]) { Conflict::Hidden } else { Conflict::Visible });
+    }
+    // Siblings are restored oldest first.
+    let (newest, oldest) = (entry.live(now_ms).next()?, entry.live(now_ms).last()?);
+    let has_begun = found.iter().any(|it| it.value == oldest.bytes);
+    (has_begun && found[0].value != newest.bytes).then_some(Conflict::Incomplete)
+}

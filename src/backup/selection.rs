@@ -1,0 +1,51 @@
+//! The part of a backup that a restore covers.
+
+use bytes::Bytes;
+
+use super::entry::{Entry, KeySpace};
+use crate::item::item_of;
+
+/// The default selects everything.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// An entry must match one of these, if there are any.
+    pub patterns: Vec<Pattern>,
+    pub space: Option<KeySpace>,
+    /// Selects only registers.
+    pub database: Option<u8>,
+}
+
+/// Matches entries by name.
+#[derive(Clone, Debug)]
+pub enum Pattern {
+    /// As in a scan. An item's key starts with its group, so this matches the names of groups too.
+    Prefix(Bytes),
+    /// The items of exactly this group.
+    Group(Bytes),
+}
+
+impl Selection {
+    pub fn is_everything(&self) -> bool {
+        self.patterns.is_empty() && self.space.is_none() && self.database.is_none()
+    }
+
+    pub fn contains(&self, entry: &Entry) -> bool {
+        let database = (entry.space == KeySpace::Registers).then(|| entry.database());
+        self.space.is_none_or(|space| space == entry.space)
+            && (self.database.is_none() || self.database == database)
+            && (self.patterns.is_empty() || self.patterns.iter().any(|it| it.matches(entry)))
+    }
+}
+
+impl Pattern {
+    pub fn matches(&self, entry: &Entry) -> bool {
+        match self {
+            Self::Prefix(prefix) => entry.name().starts_with(prefix),
+            Self::Group(group) => {
+                entry.space == KeySpace::Ordinary
+                    && entry.name().starts_with(group)
+                    && item_of(entry.name()).is_some_and(|item| item.group == group)
+            }
+        }
+    }
+}
