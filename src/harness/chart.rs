@@ -12,8 +12,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::bench::row::Row;
-use super::bench::sizes::outcome::Outcome;
+use super::bench::outcome::Outcome;
 use super::bench::summary;
 use crate::term;
 
@@ -55,15 +54,15 @@ struct Decades {
 
 /// The picture of rows, of which there is at least one.
 #[must_use]
-pub fn svg(rows: &[Row]) -> String {
+pub fn svg(rows: &[Outcome]) -> String {
     let height = TOP + ROW * rows.len() as f64 + BOTTOM;
     let mut out = start(&format!("Throughput and latency of {} measurements", rows.len()), height);
     let decades = Decades::of(rows);
     head(&decades, height, &mut out);
-    let most = rows.iter().map(|row| row.summary.per_second).fold(1.0, f64::max);
+    let most = rows.iter().filter_map(|row| row.per_second).fold(1.0, f64::max);
     for (at, row) in rows.iter().enumerate() {
         let middle = TOP + ROW * (at as f64 + 0.5);
-        bar(row, row.summary.per_second / most, middle, &mut out);
+        bar(row, row.per_second.unwrap_or_default() / most, middle, &mut out);
         latencies(row, &decades, middle, &mut out);
     }
     out.push_str("</svg>\n");
@@ -105,8 +104,8 @@ fn panels(workloads: [&str; 2], outcomes: &[Outcome], mut y: f64, out: &mut Stri
             text(16.0, y, "", &size.to_string(), out);
         }
         text(LABELS - 12.0, y, "class=\"faint\" text-anchor=\"end\"", system, out);
-        let colour = match system.as_str() {
-            "echo" | "baseline" => "echo",
+        let colour = match system.split('-').next() {
+            Some("echo" | "baseline") => "echo",
             _ if is_other => "peer",
             _ => "own",
         };
@@ -161,8 +160,8 @@ fn head(decades: &Decades, height: f64, out: &mut String) {
     }
 }
 
-fn bar(row: &Row, part: f64, middle: f64, out: &mut String) {
-    let conditions = &row.conditions;
+fn bar(row: &Outcome, part: f64, middle: f64, out: &mut String) {
+    let Some(conditions) = &row.conditions else { return };
     let label = match conditions.n {
         0 => conditions.workload.to_owned(),
         _ => format!("{} · {}", conditions.workload, conditions.promise()),
@@ -174,23 +173,22 @@ fn bar(row: &Row, part: f64, middle: f64, out: &mut String) {
     text(LABELS - 12.0, middle + 12.0, &format!("class=\"faint\" {end}"), &load, out);
     let colour = if conditions.n == 0 { "echo" } else { "own" };
     let width = rect(LABELS, middle, BARS * part, colour, out);
-    let rate = format!("{:.0}", row.summary.per_second);
+    let rate = format!("{:.0}", row.per_second.unwrap_or_default());
     text(LABELS + width + 8.0, middle + 4.0, "", &rate, out);
 }
 
-fn latencies(row: &Row, decades: &Decades, middle: f64, out: &mut String) {
+fn latencies(row: &Outcome, decades: &Decades, middle: f64, out: &mut String) {
     let left = LABELS + BARS + GAP;
     let x = |micros: f64| left + LATENCIES * decades.part(micros);
-    let (from, to) = (x(row.summary.p50_us), x(row.summary.p999_us));
+    let [p50, p99, p999] = [row.p50_us, row.p99_us, row.p999_us].map(Option::unwrap_or_default);
+    let (from, to) = (x(p50), x(p999));
     let _ = writeln!(
         out,
         "<line x1=\"{from:.1}\" y1=\"{middle:.1}\" x2=\"{to:.1}\" y2=\"{middle:.1}\" \
          class=\"span\"/>"
     );
-    let colour = if row.conditions.n == 0 { "echo" } else { "own" };
-    for (micros, colour) in
-        [(row.summary.p50_us, colour), (row.summary.p99_us, colour), (row.summary.p999_us, "tail")]
-    {
+    let colour = if row.conditions.as_ref().is_some_and(|it| it.n == 0) { "echo" } else { "own" };
+    for (micros, colour) in [(p50, colour), (p99, colour), (p999, "tail")] {
         let _ = writeln!(
             out,
             "<circle cx=\"{:.1}\" cy=\"{middle:.1}\" r=\"5\" class=\"{colour}\">\
@@ -209,10 +207,11 @@ fn text(x: f64, y: f64, attributes: &str, content: &str, out: &mut String) {
 impl Decades {
     /// Those that hold every latency of the rows.
     #[expect(clippy::cast_possible_truncation, reason = "a latency has a few digits")]
-    fn of(rows: &[Row]) -> Self {
+    fn of(rows: &[Outcome]) -> Self {
         let power = |micros: f64| micros.max(1.0).log10();
-        let first = rows.iter().map(|row| power(row.summary.p50_us)).fold(f64::INFINITY, f64::min);
-        let last = rows.iter().map(|row| power(row.summary.p999_us)).fold(0.0, f64::max);
+        let first =
+            rows.iter().filter_map(|row| row.p50_us.map(power)).fold(f64::INFINITY, f64::min);
+        let last = rows.iter().filter_map(|row| row.p999_us.map(power)).fold(0.0, f64::max);
         let first = if first.is_finite() { first.floor() as i32 } else { 0 };
         Self { first, last: (last.ceil() as i32).max(first + 1) }
     }
@@ -227,14 +226,14 @@ impl Decades {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::bench::conditions::Conditions;
     use crate::harness::bench::request::Workload;
-    use crate::harness::bench::row::Conditions;
     use crate::harness::bench::target::tests::shape;
     use crate::harness::load::Measured;
 
-    fn row(millis: &[u64]) -> Row {
+    fn row(millis: &[u64]) -> Outcome {
         let measured = Measured::example(0, millis);
-        Row::of(Conditions::of_echo(3, None, Workload::Get, &shape()), &[measured])
+        Outcome::under(Conditions::of_echo(3, None, Workload::Get, &shape()), &[measured])
     }
 
     #[test]

@@ -193,6 +193,9 @@ async fn the_redis_row_of_bench_measures_four_workloads_without_errors() {
         assert_eq!(outcome["system"], "coterie-redis", "{outcome}");
         assert!(outcome["cpu_us"].is_f64() && outcome["memory_budget_bytes"].is_u64(), "{outcome}");
     }
+    let unfit = outcomes.iter().filter(|it| it["steady"] == false);
+    let unfit: Vec<_> = unfit.map(|it| it["workload"].as_str().unwrap()).collect();
+    assert_eq!(unfit, ["redis SET", set_many], "runs of a second include no compaction");
 }
 
 #[tokio::test]

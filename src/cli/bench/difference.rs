@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use anyhow::bail;
 use clap::ValueEnum;
 
 use crate::cli::args;
@@ -15,37 +17,38 @@ use crate::harness::load::draw::Distribution;
 const RATE_MAX: f64 = 10_000_000.0;
 
 /// In what B differs from A.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Difference {
-    /// `workload=`
-    Workload(Workload),
-    /// `consistency=`
-    Consistency(args::Consistency),
-    /// `durability=`, of a cluster of our own.
-    Durability(Durability),
-    /// `distribution=`
-    Distribution(Distribution),
-    /// `clients=`
-    Clients(u32),
-    /// `connections=`
-    Connections(u32),
-    /// `value-bytes=`
-    ValueBytes(u32),
-    /// `batch=`
-    Batch(u32),
-    /// `rate=`, of an open loop.
-    Rate(f64),
-    /// `addr=`: other nodes, separated by commas.
-    Addresses(Vec<String>),
-    /// `echo`, or `echo=` and how many threads each has: echo servers.
-    Echo {
-        /// Of each; none: one for each processor.
-        threads: Option<u16>,
-    },
-    /// `program=`: another binary, of a cluster of our own.
-    Program(PathBuf),
-    /// `secure=`: whether TLS and credentials are used.
-    Secure(bool),
+#[derive(Clone)]
+pub struct Difference {
+    /// `KEY=VALUE`, in one spelling.
+    pub text: String,
+    change: Change,
+}
+
+#[derive(Clone)]
+enum Change {
+    Any(Arc<dyn Fn(&mut Side) + Send + Sync>),
+    /// It needs a cluster that the benchmark starts.
+    Local(Arc<dyn Fn(&mut Own) + Send + Sync>),
+}
+
+impl Difference {
+    /// Another binary, for a cluster of our own.
+    pub fn program(path: PathBuf) -> Self {
+        let text = format!("program={}", path.display());
+        Self { text, change: Change::Local(Arc::new(move |own| own.program = Some(path.clone()))) }
+    }
+}
+
+/// `side`, but for the differences. Fails if one makes no sense for those who are measured.
+pub fn but_for(mut side: Side, differences: &[Difference]) -> anyhow::Result<Side> {
+    for Difference { text, change } in differences {
+        match (change, &mut side.who) {
+            (Change::Any(change), _) => change(&mut side),
+            (Change::Local(change), Who::Own(own)) => change(own),
+            (Change::Local(_), _) => bail!("{text} applies only to a cluster started with --local"),
+        }
+    }
+    Ok(side)
 }
 
 impl std::str::FromStr for Difference {
@@ -53,104 +56,66 @@ impl std::str::FromStr for Difference {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text.eq_ignore_ascii_case("echo") {
-            return Ok(Self::Echo { threads: None });
+            let change = set(None, |side, threads| side.who = Who::Echo { threads });
+            return Ok(Self { text: "echo".to_owned(), change });
         }
         let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE or echo")?;
-        let number = || value.parse::<u32>().map_err(|error| format!("{value}: {error}"));
-        let positive =
-            || number().and_then(|n| if n > 0 { Ok(n) } else { Err("must be at least 1".into()) });
-        match key.to_ascii_lowercase().as_str() {
-            "workload" => Workload::from_str(value, true).map(Self::Workload),
-            "consistency" => args::Consistency::from_str(value, true).map(Self::Consistency),
-            "durability" => Durability::from_str(value, true).map(Self::Durability),
-            "distribution" => Distribution::from_str(value, true).map(Self::Distribution),
-            "clients" => positive().map(Self::Clients),
-            "connections" => positive().map(Self::Connections),
-            "value-bytes" => args::size_within::<0, { u32::MAX }>(value).map(Self::ValueBytes),
-            "batch" => positive().map(Self::Batch),
-            "rate" => rate(value).map(Self::Rate),
+        let (key, lower) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
+        let count = |field: fn(&mut Side, usize)| match value.parse::<u32>() {
+            Ok(0) => Err("must be at least 1".to_owned()),
+            Ok(count) => Ok((count.to_string(), set(count as usize, field))),
+            Err(error) => Err(format!("{value}: {error}")),
+        };
+        let (shown, change) = match key.as_str() {
+            "workload" => Workload::from_str(value, true)
+                .map(|it| (it.name().to_owned(), set(it, |side, it| side.workload = it))),
+            "consistency" => args::Consistency::from_str(value, true).map(|it| {
+                (format!("{it:?}").to_lowercase(), set(it.into(), |side, it| side.consistency = it))
+            }),
+            "durability" => Durability::from_str(value, true)
+                .map(|it| (lower, Change::Local(Arc::new(move |own| own.durability = it)))),
+            "distribution" => Distribution::from_str(value, true)
+                .map(|it| (it.name().to_owned(), set(it, |side, it| side.shape.distribution = it))),
+            "clients" => count(|side, it| side.shape.clients = it),
+            "connections" => count(|side, it| side.shape.connections = it),
+            "batch" => count(|side, it| side.shape.batch = it),
+            "value-bytes" => args::size_within::<0, { u32::MAX }>(value).map(|it| {
+                (it.to_string(), set(it as usize, |side, it| side.shape.value_bytes = it))
+            }),
+            "rate" => rate(value)
+                .map(|it| (it.to_string(), set(Some(it), |side, it| side.shape.rate = it))),
             "addr" => {
-                let addresses = value.split(',').map(args::address);
-                addresses.collect::<Result<_, _>>().map(Self::Addresses)
+                let all: Vec<_> = value.split(',').map(args::address).collect::<Result<_, _>>()?;
+                Ok((all.join(","), set(all, |side, it| side.who = Who::Given(it))))
             }
-            "echo" => match value.parse() {
-                Ok(threads) if threads > 0 => Ok(Self::Echo { threads: Some(threads) }),
+            "echo" => match value.parse::<u16>() {
+                Ok(it @ 1..) => Ok((
+                    it.to_string(),
+                    set(Some(it), |side, threads| side.who = Who::Echo { threads }),
+                )),
                 _ => Err(format!("{value} is not a valid number of threads")),
             },
-            "secure" => match value.to_ascii_lowercase().parse() {
-                Ok(secure) => Ok(Self::Secure(secure)),
+            "secure" => match lower.parse() {
+                Ok(it) => Ok((lower, set(Some(it), |side, it| side.secure = it))),
                 Err(_) => Err("expected secure=true or secure=false".to_owned()),
             },
-            "program" => Ok(Self::Program(value.into())),
+            "program" => return Ok(Self::program(value.into())),
             _ => Err("unknown key; use workload, consistency, durability, distribution, clients, \
                       connections, value-bytes, batch, rate, addr, program, secure or echo"
                 .to_owned()),
-        }
+        }?;
+        Ok(Self { text: format!("{key}={shown}"), change })
     }
 }
 
-impl fmt::Display for Difference {
+impl fmt::Debug for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Workload(workload) => write!(f, "workload={}", workload.name()),
-            Self::Consistency(consistency) => {
-                write!(f, "consistency={}", format!("{consistency:?}").to_lowercase())
-            }
-            Self::Durability(durability) => write!(f, "durability={}", durability.as_str()),
-            Self::Distribution(distribution) => write!(f, "distribution={}", distribution.name()),
-            Self::Clients(clients) => write!(f, "clients={clients}"),
-            Self::Connections(connections) => write!(f, "connections={connections}"),
-            Self::ValueBytes(bytes) => write!(f, "value-bytes={bytes}"),
-            Self::Batch(keys) => write!(f, "batch={keys}"),
-            Self::Rate(rate) => write!(f, "rate={rate}"),
-            Self::Addresses(addresses) => write!(f, "addr={}", addresses.join(",")),
-            Self::Echo { threads: None } => f.write_str("echo"),
-            Self::Echo { threads: Some(threads) } => write!(f, "echo={threads}"),
-            Self::Secure(secure) => write!(f, "secure={secure}"),
-            Self::Program(program) => write!(f, "program={}", program.display()),
-        }
+        f.write_str(&self.text)
     }
 }
 
-/// `side`, but for the differences.
-///
-/// # Errors
-/// If one makes no sense for those who are measured.
-pub fn but_for(side: &Side, differences: &[Difference]) -> Result<Side, String> {
-    let mut side = side.clone();
-    for difference in differences {
-        match difference {
-            Difference::Workload(workload) => side.workload = *workload,
-            Difference::Consistency(consistency) => side.consistency = (*consistency).into(),
-            Difference::Distribution(distribution) => side.shape.distribution = *distribution,
-            Difference::Clients(clients) => side.shape.clients = *clients as usize,
-            Difference::Connections(count) => side.shape.connections = *count as usize,
-            Difference::ValueBytes(bytes) => side.shape.value_bytes = *bytes as usize,
-            Difference::Batch(keys) => side.shape.batch = *keys as usize,
-            Difference::Rate(rate) => side.shape.rate = Some(*rate),
-            Difference::Addresses(addresses) => side.who = Who::Given(addresses.clone()),
-            Difference::Echo { threads } => side.who = Who::Echo { threads: *threads },
-            // It is part of the access to a side.
-            Difference::Secure(_) => {}
-            Difference::Durability(durability) => {
-                own(&mut side, difference)?.durability = *durability;
-            }
-            Difference::Program(program) => {
-                own(&mut side, difference)?.program = Some(program.clone());
-            }
-        }
-    }
-    Ok(side)
-}
-
-/// The cluster that is started for it, which the difference is about.
-fn own<'a>(side: &'a mut Side, difference: &Difference) -> Result<&'a mut Own, String> {
-    match &mut side.who {
-        Who::Own(own) => Ok(own),
-        Who::Echo { .. } | Who::Given(_) => {
-            Err(format!("{difference} applies only to a cluster started with --local"))
-        }
-    }
+fn set<T: Clone + Send + Sync + 'static>(value: T, field: fn(&mut Side, T)) -> Change {
+    Change::Any(Arc::new(move |side| field(side, value.clone())))
 }
 
 /// A number of requests a second.
@@ -175,7 +140,7 @@ mod tests {
     fn side() -> Side {
         let own = Own { nodes: 3, port: 7400, durability: Durability::Fsync, program: None };
         let (workload, consistency) = (Workload::Get, Consistency::Quorum);
-        Side { who: Who::Own(own), shape: shape(), workload, consistency }
+        Side { who: Who::Own(own), shape: shape(), workload, consistency, secure: None }
     }
 
     #[test]
@@ -196,7 +161,7 @@ mod tests {
             "program=/bin/true",
             "secure=true",
         ] {
-            assert_eq!(text.parse::<Difference>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<Difference>().unwrap().text, text);
         }
         for wrong in
             ["", "clients", "clients=0", "clients=x", "rate=-1", "echo=0", "colour=red", "addr=x"]
@@ -209,11 +174,11 @@ mod tests {
     fn b_is_a_but_for_what_was_said() {
         let a = side();
         let differences = ["durability=buffered", "clients=7"].map(|text| text.parse().unwrap());
-        let b = but_for(&a, &differences).unwrap();
+        let b = but_for(side(), &differences).unwrap();
         let (Who::Own(of_a), Who::Own(of_b)) = (&a.who, &b.who) else { panic!("own clusters") };
         assert_eq!((of_a.durability, of_b.durability), (Durability::Fsync, Durability::Buffered));
         assert_eq!((b.shape.clients, b.shape.keys), (7, a.shape.keys));
         let given = Side { who: Who::Given(vec!["a:1".to_owned()]), ..side() };
-        assert!(but_for(&given, &differences).unwrap_err().contains("--local"));
+        assert!(but_for(given, &differences).unwrap_err().to_string().contains("--local"));
     }
 }

@@ -10,18 +10,20 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
+use serde_json::json;
 
 use super::args::{self, Consistency, Target as Addresses};
 use super::exit::{self, Coded, Exit};
 use crate::harness::bench::book::{SEQUENCE_BYTES, Verified};
-use crate::harness::bench::compare::{self, Comparison};
+use crate::harness::bench::compare::Comparison;
+use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::request::Workload;
-use crate::harness::bench::row::{self, Row};
 use crate::harness::bench::series;
-use crate::harness::bench::servers::Servers;
+use crate::harness::bench::servers::{self, Servers};
 use crate::harness::bench::side::{Access, Own, Side, Who};
 use crate::harness::bench::suite;
 use crate::harness::bench::summary::PAIRS_FOR_A_CLAIM;
+use crate::harness::bench::table;
 use crate::harness::bench::target::Shape;
 use crate::harness::chart;
 use crate::harness::cluster::Durability;
@@ -41,6 +43,10 @@ On one machine, the nodes and the load generator share the CPUs. Compare only ra
 run, as --suite and --compare print them. Rows with a different N, R, W or durability give different
 guarantees.
 
+With --data, the write rows measure whole compaction cycles of each system, which takes minutes.
+A --duration under 3s skips that, and marks them as not fit to publish. In a checkout,
+`cargo bench --bench counts` counts instructions, and `coterie-chaos` has `zones` and `sick-node`.
+
 The benchmark leaves its keys in a cluster given by --addr. They all start with `bench-`. On a
 secured cluster, the user needs the roles monitor, read:bench- and write:bench-.
 
@@ -55,7 +61,9 @@ Examples:
   coterie bench --local 3 --workload set --compare durability=buffered
   coterie bench --local 3 --workload get --compare secure=true      the cost of security
   coterie bench --local 3 --workload get --compare-with ./coterie-before
-  coterie bench --data bench-data --sizes 20k,1M      by data size, beside etcd and Valkey")]
+  coterie bench --data bench-data --sizes 20k,1M      by data size, beside etcd and Valkey
+  coterie bench --data bench-data --rows set,redis --sizes 1M --baseline ./coterie-before
+  coterie bench --data bench-data --rows failover,rebuild")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct BenchArgs {
     /// Workloads to run
@@ -163,11 +171,24 @@ pub struct BenchArgs {
 /// Everything that came of it, for programs.
 #[derive(Debug, Serialize)]
 struct Report {
-    rows: Vec<Row>,
+    #[serde(serialize_with = "released_rows")]
+    rows: Vec<Outcome>,
     #[serde(skip_serializing_if = "Option::is_none")]
     comparison: Option<Comparison>,
     #[serde(skip_serializing_if = "Option::is_none")]
     verified: Option<Verified>,
+}
+
+/// Writes outcomes as `rows` has them in JSON: with their conditions, and without empty figures.
+fn released_rows<S: serde::Serializer>(rows: &[Outcome], out: S) -> Result<S::Ok, S::Error> {
+    const FIGURES: &str =
+        "per_second per_second_peak p50_us p99_us p999_us cpu_us errors first_error to_echo";
+    out.collect_seq(rows.iter().map(|outcome| {
+        let (mut row, mut all) = (json!(outcome.conditions), json!(outcome));
+        all["to_echo"] = json!(outcome.to_echo);
+        FIGURES.split(' ').filter(|it| !all[it].is_null()).for_each(|it| row[it] = all[it].clone());
+        row
+    }))
 }
 
 /// Runs the command, on a runtime of as many threads as were asked for.
@@ -221,14 +242,13 @@ async fn compared(args: &BenchArgs, differences: &[Difference]) -> anyhow::Resul
     let a = args.side(args.workload[0], args.clients[0])?;
     let takes = series::takes(&a.shape, 2, args.pairs);
     term::note(format_args!("estimated run time: {}", term::span(takes)));
-    let b = difference::but_for(&a, differences).map_err(anyhow::Error::msg)?;
-    let secure = differences.iter().rev().find_map(|difference| match difference {
-        Difference::Secure(secure) => Some(*secure),
-        _ => None,
-    });
-    let access = [args.access(&a.who, None)?, args.access(&b.who, secure)?];
-    let differences = differences.iter().map(ToString::to_string).collect();
-    let comparison = compare::compare([&a, &b], &access, differences, args.pairs).await?;
+    let b = difference::but_for(a.clone(), differences)?;
+    let access = [args.access(&a.who, None)?, args.access(&b.who, b.secure)?];
+    let differences = differences.iter().map(|it| it.text.clone()).collect();
+    let sides = [("A", &a, &access[0]), ("B", &b, &access[1])];
+    let ran = servers::measure("compare", &sides, args.pairs).await?;
+    let conditions = [ran[0].0.clone(), ran[1].0.clone()];
+    let comparison = Comparison::of(conditions, [&ran[0].1, &ran[1].1], differences);
     let rows = comparison.rows.to_vec();
     Ok(Report { rows, comparison: Some(comparison), verified: None })
 }
@@ -238,14 +258,14 @@ async fn rows(args: &BenchArgs) -> anyhow::Result<Report> {
     let who = args.who()?;
     let access = args.access(&who, None)?;
     let servers = Servers::start(&who, &shape, &access).await?;
-    let target = servers.target(&shape, &access).await?;
+    let target = servers.target(&shape).await?;
     let mut rows = Vec::new();
     for &workload in &args.workload {
         for &clients in &args.clients {
             let side = args.side(workload, clients)?;
             term::note(format_args!("measuring {} …", workload.name()));
             let measured = target.drive(&side.shape, workload, side.consistency).await?;
-            rows.push(Row::of(servers.conditions(&side, &access), &[measured]));
+            rows.push(Outcome::under(servers.conditions(&side, &access), &[measured]));
         }
     }
     Ok(Report { rows, comparison: None, verified: target.read_back().await })
@@ -270,7 +290,7 @@ impl BenchArgs {
 
     fn side(&self, workload: Workload, clients: u32) -> anyhow::Result<Side> {
         let (shape, consistency) = (self.shape(clients), self.consistency.into());
-        Ok(Side { who: self.who()?, shape, workload, consistency })
+        Ok(Side { who: self.who()?, shape, workload, consistency, secure: None })
     }
 
     fn who(&self) -> anyhow::Result<Who> {
@@ -300,7 +320,7 @@ impl BenchArgs {
     }
 
     fn differences(&self) -> Vec<Difference> {
-        let program = self.compare_with.iter().cloned().map(Difference::Program);
+        let program = self.compare_with.iter().cloned().map(Difference::program);
         self.compare.iter().cloned().chain(program).collect()
     }
 
@@ -330,11 +350,11 @@ impl BenchArgs {
 impl Report {
     fn is_sound(&self) -> bool {
         let verified = self.verified.is_none_or(|verified| verified.holds());
-        verified && self.rows.iter().all(|row| row.summary.errors == 0)
+        verified && self.rows.iter().all(|row| row.errors == 0)
     }
 
     fn print(&self) -> anyhow::Result<()> {
-        if let Some(Row { conditions, .. }) = self.rows.first() {
+        if let Some(conditions) = self.rows.first().and_then(|row| row.conditions.as_ref()) {
             let open = conditions.offered_per_second.is_some();
             let batches = match conditions.batch {
                 1 => String::new(),
@@ -350,10 +370,10 @@ impl Report {
                 if open { "open loop" } else { "closed loop" },
             ))?;
         }
-        term::line(row::render(&self.rows))?;
+        term::line(table::render(&self.rows.iter().collect::<Vec<_>>()))?;
         for row in &self.rows {
-            if let Some(error) = &row.summary.first_error {
-                term::note(format_args!("{}: {error}", row.conditions.workload));
+            if let Some(error) = &row.first_error {
+                term::note(format_args!("{}: {error}", row.workload));
             }
         }
         if let Some(comparison) = &self.comparison {
@@ -419,7 +439,7 @@ mod tests {
             assert!(parse(flags).is_err(), "accepted {flags:?}");
         }
         let args = parse(&["--local", "3", "--workload", "get", "--compare-with", "x"]).unwrap();
-        assert_eq!(args.differences(), [Difference::Program("x".into())]);
+        assert_eq!(args.differences()[0].text, "program=x");
         assert_eq!(parse(&["--clients", "1,50"]).unwrap().clients, [1, 50]);
         assert_eq!(parse(&["--rate", "1500"]).unwrap().shape(50).rate, Some(1500.0));
     }

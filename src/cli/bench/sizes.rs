@@ -7,15 +7,14 @@ use clap::Args;
 
 use crate::cli::args;
 use crate::cli::exit::{self, Coded, Exit};
-use crate::harness::bench::sizes::options::{Options, Peer, Row, Size};
-use crate::harness::bench::sizes::run;
+use crate::harness::bench::size::Size;
+use crate::harness::bench::sizes::options::{Options, Peer, Row};
+use crate::harness::bench::sizes::{BASELINES, run};
 use crate::harness::bench::target::Shape;
 use crate::harness::cluster::this_program;
 use crate::term::{self, Output};
 
-const HEADING: &str = "By data size";
-/// The rate of the open loops if `--rate` is not given.
-const RATE: f64 = 2_000.0;
+const HEADING: &str = "Rows";
 /// The systems use up to 500 ports from `--port` on.
 const PORT_MAX: u16 = 65_000;
 
@@ -26,17 +25,17 @@ const PORT_MAX: u16 = 65_000;
     "context",
 ])]
 pub struct SizesArgs {
-    /// Measure local clusters at several data sizes, beside etcd and Valkey. This directory keeps
-    /// the results, and the data sets for later runs
+    /// Run --rows on local clusters, beside etcd and Valkey. This directory keeps the results, and
+    /// the data sets for later runs
     #[arg(long, value_name = "DIR", help_heading = HEADING)]
     pub data: Option<PathBuf>,
-    /// Workloads to run at each size
+    /// Benchmarks to run at each size. Those with sizes in parentheses exit with 1 if they miss a goal
     #[arg(long, value_enum, value_delimiter = ',', default_value = "get,scan,set")]
     #[arg(help_heading = HEADING)]
     rows: Vec<Row>,
-    /// Data sets: a number of records with 128-byte values, or the number, an x and a value size
-    #[arg(long, value_delimiter = ',', default_value = "20k,1M,10M,20kx64KiB")]
-    #[arg(help_heading = HEADING)]
+    /// Data sets: a number of records with 128-byte values, or the number, an x and a value size.
+    /// The default is 20k,1M,10M,20kx64KiB, unless the row names its own
+    #[arg(long, value_delimiter = ',', help_heading = HEADING)]
     sizes: Vec<Size>,
     /// Other stores to measure, if etcd or valkey-server is on the PATH
     #[arg(long, value_enum, value_delimiter = ',', default_value = "etcd,valkey")]
@@ -45,9 +44,16 @@ pub struct SizesArgs {
     /// Run the nodes from this binary instead of the current one
     #[arg(long, value_name = "PATH", help_heading = HEADING)]
     program: Option<PathBuf>,
-    /// Also measure the nodes of this binary, like a peer
+    /// Also measure the nodes of this binary, like a peer; up to three times
     #[arg(long, value_name = "PATH", help_heading = HEADING)]
-    baseline: Option<PathBuf>,
+    baseline: Vec<PathBuf>,
+    /// Cluster sizes of the nodes row
+    #[arg(long, value_delimiter = ',', default_value = "3,12,48,100", help_heading = HEADING)]
+    #[arg(value_parser = clap::value_parser!(u16).range(3..=100))]
+    nodes: Vec<u16>,
+    /// Also print the latencies of the resize row for every two seconds
+    #[arg(long, help_heading = HEADING)]
+    timeline: bool,
     /// The longest wait for a start, a compaction, a scan, a join or the return of disk space
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = args::some_time)]
     #[arg(help_heading = HEADING)]
@@ -67,8 +73,12 @@ impl SizesArgs {
             let why = format!("with --data, --port must be from 1 to {PORT_MAX}");
             return Err(Coded::error(Exit::Usage, why));
         }
-        let Self { rows, sizes, peers, program, baseline, patience, .. } = self.clone();
-        let (dir, rate) = (std::path::absolute(dir)?, shape.rate.unwrap_or(RATE));
+        let Self { rows, sizes, peers, program, baseline, nodes, timeline, patience, .. } =
+            self.clone();
+        if baseline.len() > BASELINES.len() {
+            return Err(Coded::error(Exit::Usage, "--baseline can be given at most three times"));
+        }
+        let dir = std::path::absolute(dir)?;
         let program = program.map_or_else(this_program, Ok)?;
         Ok(Options {
             dir,
@@ -76,9 +86,10 @@ impl SizesArgs {
             sizes,
             peers,
             program,
-            baseline,
+            baselines: baseline,
             shape,
-            rate,
+            nodes,
+            timeline,
             pairs,
             port,
             patience,

@@ -16,7 +16,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Bytes of a sequence within a value.
 pub const SEQUENCE_BYTES: usize = 8;
@@ -153,13 +156,10 @@ pub fn value(key: &[u8], sequence: u64, bytes: usize) -> Bytes {
     let mut value = BytesMut::with_capacity(bytes.max(key.len() + SEQUENCE_BYTES));
     value.put_slice(key);
     value.put_u64(sequence);
-    let filling = sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
-    let mut rest = bytes.saturating_sub(value.len());
-    while rest > 0 {
-        let part = rest.min(filling.len());
-        value.put_slice(&filling[..part]);
-        rest -= part;
-    }
+    // Random bytes, which no compression makes cheaper.
+    let filled = value.len();
+    value.resize(bytes.max(filled), 0);
+    SmallRng::seed_from_u64(xxh3_64_with_seed(key, sequence)).fill_bytes(&mut value[filled..]);
     value.freeze()
 }
 

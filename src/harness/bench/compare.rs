@@ -2,9 +2,8 @@
 
 use serde::Serialize;
 
-use super::row::{Conditions, Row};
-use super::servers;
-use super::side::{Access, Side};
+use super::conditions::Conditions;
+use super::outcome::Outcome;
 use super::summary::{Figure, Ratio};
 use crate::harness::load::Measured;
 
@@ -13,7 +12,7 @@ use crate::harness::load::Measured;
 pub struct Comparison {
     /// A, then B; told beside the comparison.
     #[serde(skip)]
-    pub rows: [Row; 2],
+    pub rows: [Outcome; 2],
     /// In what B differs.
     pub differences: Vec<String>,
     /// B's requests a second to A's.
@@ -29,30 +28,20 @@ pub struct Comparison {
     pub doubts: Vec<String>,
 }
 
-/// Measures A and B in `count` pairs. `differences` describes how B differs.
-///
-/// # Errors
-/// If servers do not start, or a run fails altogether.
-pub async fn compare(
-    [a, b]: [&Side; 2],
-    [for_a, for_b]: &[Access; 2],
-    differences: Vec<String>,
-    count: u32,
-) -> anyhow::Result<Comparison> {
-    let measured = servers::measure("compare", &[("A", a, for_a), ("B", b, for_b)], count).await?;
-    let (a, b) = (&measured[0], &measured[1]);
-    Ok(Comparison::of([a.0.clone(), b.0.clone()], [&a.1, &b.1], differences))
-}
-
 impl Comparison {
-    fn of(conditions: [Conditions; 2], [a, b]: [&[Measured]; 2], differences: Vec<String>) -> Self {
+    /// Compares the runs of A and B. `differences` describes how B differs.
+    pub fn of(
+        conditions: [Conditions; 2],
+        [a, b]: [&[Measured]; 2],
+        differences: Vec<String>,
+    ) -> Self {
         let ratio = |figure| Ratio::of_runs(b, a, figure);
         let per_second = ratio(Figure::Rate);
         let mut doubts: Vec<String> = per_second.iter().filter_map(Ratio::doubt).collect();
         doubts.extend(promise(&conditions));
         let [of_a, of_b] = conditions;
         Self {
-            rows: [Row::of(of_a, a), Row::of(of_b, b)],
+            rows: [Outcome::under(of_a, a), Outcome::under(of_b, b)],
             differences,
             per_second,
             p50: ratio(Figure::P50),

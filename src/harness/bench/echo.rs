@@ -30,8 +30,6 @@ pub struct EchoServers {
     children: Vec<Child>,
     /// Where they listen.
     pub addresses: Vec<String>,
-    /// Of each, if that was said.
-    pub threads: Option<u16>,
 }
 
 impl EchoServers {
@@ -44,7 +42,7 @@ impl EchoServers {
         threads: Option<u16>,
         value_bytes: usize,
     ) -> anyhow::Result<Self> {
-        let mut servers = Self { children: Vec::new(), addresses: Vec::new(), threads };
+        let mut servers = Self { children: Vec::new(), addresses: Vec::new() };
         for _ in 0..count {
             let mut child = Command::new(this_program()?)
                 .arg("bench-echo-serve")

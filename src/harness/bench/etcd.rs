@@ -29,8 +29,24 @@ struct RangeRequest {
 
 #[derive(Clone, PartialEq, Message)]
 struct RangeResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     kvs: Vec<KeyValue>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResponseHeader {
+    #[prost(int64, tag = "3")]
+    revision: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct CompactionRequest {
+    #[prost(int64, tag = "1")]
+    revision: i64,
+    #[prost(bool, tag = "2")]
+    physical: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -85,7 +101,7 @@ impl Etcd {
 
     /// Reads a key.
     pub async fn get(&mut self, key: Bytes) -> Result<Option<Bytes>, Status> {
-        Ok(self.range(key, Bytes::new()).await?.pop().map(|found| found.value))
+        Ok(self.range(key, Bytes::new()).await?.kvs.pop().map(|found| found.value))
     }
 
     /// Reads the records with a prefix that does not end in 0xff, and returns their number.
@@ -94,13 +110,13 @@ impl Etcd {
         if let Some(last) = end.last_mut() {
             *last += 1;
         }
-        Ok(self.range(prefix, end.into()).await?.len())
+        Ok(self.range(prefix, end.into()).await?.kvs.len())
     }
 
     /// Reads consecutive keys as one range, and returns how many exist.
     pub async fn get_consecutive(&mut self, keys: &[Bytes]) -> Result<usize, Status> {
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(0) };
-        Ok(self.range(first.clone(), [last, &b"\0"[..]].concat().into()).await?.len())
+        Ok(self.range(first.clone(), [last, &b"\0"[..]].concat().into()).await?.kvs.len())
     }
 
     /// Writes a key.
@@ -115,10 +131,15 @@ impl Etcd {
         self.call("/etcdserverpb.KV/Txn", TxnRequest { success }).await
     }
 
-    async fn range(&mut self, key: Bytes, range_end: Bytes) -> Result<Vec<KeyValue>, Status> {
-        let request = RangeRequest { key, range_end };
-        let response: RangeResponse = self.call("/etcdserverpb.KV/Range", request).await?;
-        Ok(response.kvs)
+    /// Discards the history on all members, and waits until this one has removed it from its disk.
+    pub async fn compact(mut self) -> Result<(), Status> {
+        let header = self.range("probe".into(), Bytes::new()).await?.header.unwrap_or_default();
+        let request = CompactionRequest { revision: header.revision, physical: true };
+        self.call("/etcdserverpb.KV/Compact", request).await
+    }
+
+    async fn range(&mut self, key: Bytes, range_end: Bytes) -> Result<RangeResponse, Status> {
+        self.call("/etcdserverpb.KV/Range", RangeRequest { key, range_end }).await
     }
 
     async fn call<M, R>(&mut self, path: &'static str, message: M) -> Result<R, Status>

@@ -6,7 +6,7 @@ use tonic::Status;
 use super::etcd::Etcd;
 use super::resp::Pool;
 use super::valkey;
-use crate::client::{Client, Connection};
+use crate::client::{Client, Connection, SetEntry};
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, Consistency, batch_get_result, batch_set_result};
 
@@ -15,7 +15,7 @@ use crate::proto::{self, Consistency, batch_get_result, batch_set_result};
 pub enum Link {
     /// The generated client without retries, so that one stack drives nodes and echo servers.
     Grpc(KvClient<Connection>),
-    /// The Rust client, which chooses the node. It supports single gets and sets.
+    /// The Rust client, which chooses the node. It supports single gets, and sets.
     Client(Client),
     /// One etcd member.
     Etcd(Etcd),
@@ -119,7 +119,12 @@ impl Link {
             Self::Etcd(etcd) => return etcd.put_many(records).await,
             Self::Valkey(pool) => return valkey::set_many(pool, &records).await,
             Self::Redis(pool) => return pool.set_many(&records).await,
-            Self::Grpc(_) | Self::Client(_) => self.kv()?,
+            Self::Client(client) => {
+                let entries = records.into_iter().map(|(key, value)| SetEntry::set(key, value));
+                let results = Box::pin(client.set_many(entries.collect::<Vec<_>>())).await;
+                return results.into_iter().try_for_each(|it| it.map(drop).map_err(failed));
+            }
+            Self::Grpc(kv) => kv,
         };
         let entry = |(key, value)| proto::BatchSetEntry { key, value, ..Default::default() };
         let entries: Vec<_> = records.into_iter().map(entry).collect();

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use futures_util::future::BoxFuture;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use tonic::{Code, Status};
@@ -71,7 +72,7 @@ pub struct Data {
     value_bytes: usize,
     choice: Choice,
     noise: Bytes,
-    /// Acknowledged writes of [`Requests`], including those of a warm-up.
+    /// Acknowledged writes of [`Requests`] and of batches, including those of a warm-up.
     writes: AtomicU64,
     /// What was written, if it is to be verified.
     pub book: Option<Book>,
@@ -91,6 +92,29 @@ pub struct Requests {
     pub consistency: Consistency,
     /// Keys that one request is about; 1: a call of its own for each.
     pub batch: usize,
+}
+
+/// A client that makes any request, for the rows that [`Workload`] does not describe.
+#[derive(Clone)]
+pub struct Call(Arc<dyn Fn() -> BoxFuture<'static, anyhow::Result<Done>> + Send + Sync>);
+
+impl Call {
+    /// Each request gets a copy of `state`.
+    pub fn new<T, F>(state: T, request: impl Fn(T) -> F + Send + Sync + 'static) -> Self
+    where
+        T: Clone + Send + Sync + 'static,
+        F: Future<Output = anyhow::Result<Done>> + Send + 'static,
+    {
+        Self(Arc::new(move || Box::pin(request(state.clone()))))
+    }
+}
+
+impl Operation for Call {
+    type Output = Done;
+
+    async fn request(&mut self) -> Result<Done, String> {
+        self.0().await.map_err(|error| format!("{error:#}"))
+    }
 }
 
 impl Data {
@@ -122,7 +146,12 @@ impl Data {
 
     /// The bytes of the keys and values that runs have written so far.
     pub fn payload_bytes(&self) -> u64 {
-        self.writes.load(Relaxed) * self.record_bytes() as u64
+        self.writes() * self.record_bytes() as u64
+    }
+
+    /// The number of those writes.
+    pub fn writes(&self) -> u64 {
+        self.writes.load(Relaxed)
     }
 
     /// The key with this number.
@@ -139,7 +168,13 @@ impl Data {
 
     /// A random value.
     pub fn value(&self) -> Bytes {
-        let start = rand::random_range(0..NOISE_BYTES);
+        self.value_of(rand::random_range(0..NOISE_BYTES))
+    }
+
+    /// The value that a batch gives to the key with this number.
+    pub fn value_of(&self, at: usize) -> Bytes {
+        // The factor is odd, so every start is used, and neighbouring keys get distant ones.
+        let start = at.wrapping_mul(0x9e37_79b1) % NOISE_BYTES;
         self.noise.slice(start..start + self.value_bytes)
     }
 
@@ -193,8 +228,10 @@ impl Data {
         // A batch names a key once.
         keys.sort_unstable();
         keys.dedup();
-        let records = keys.iter().map(|at| (self.key(*at), self.value())).collect();
-        link.set_many(records, level).await.map(|()| keys.len() as u64)
+        let records = keys.iter().map(|at| (self.key(*at), self.value_of(*at))).collect();
+        link.set_many(records, level).await?;
+        self.writes.fetch_add(keys.len() as u64, Relaxed);
+        Ok(keys.len() as u64)
     }
 
     /// Reads the ten records of a random prefix.
@@ -234,8 +271,8 @@ impl Operation for Requests {
                 data.set_many(link, keys, *consistency).await.map(Done::Wrote)
             }
         };
-        if let Ok(Done::Wrote(keys)) = done {
-            data.writes.fetch_add(keys, Relaxed);
+        if let (1, Ok(Done::Wrote(keys))) = (*batch, &done) {
+            data.writes.fetch_add(*keys, Relaxed);
         }
         done.map_err(|status| described(&status))
     }

@@ -66,31 +66,54 @@ impl Pool {
         self.pipeline(&sets, drop).await
     }
 
+    /// Sends `count` inline commands as one pipeline. Fails if any reply is an error.
+    pub async fn send(&self, commands: &str, count: usize) -> Result<(), Status> {
+        let write = |buffer: &mut Vec<u8>| buffer.extend_from_slice(commands.as_bytes());
+        self.exchange(write, count, drop).await?
+    }
+
     /// Sends every command once, also after an error reply, and returns the first such error.
     async fn pipeline<'a>(
         &self,
         commands: &[impl AsRef<[&'a [u8]]>],
         mut on_reply: impl FnMut(Reply),
     ) -> Result<(), Status> {
+        let mut result = Ok(());
+        for commands in commands.chunks(PIPELINE_MAX) {
+            let write = |buffer: &mut Vec<u8>| {
+                commands.iter().for_each(|command| encode(command.as_ref(), buffer));
+            };
+            result = result.and(self.exchange(write, commands.len(), &mut on_reply).await?);
+        }
+        result
+    }
+
+    /// Sends what `write` encodes, and reads `count` replies. Returns the first error among them.
+    async fn exchange(
+        &self,
+        write: impl FnOnce(&mut Vec<u8>),
+        count: usize,
+        mut on_reply: impl FnMut(Reply),
+    ) -> io::Result<Result<(), Status>> {
         let idle = lock(&self.idle).pop();
         let mut connection = match idle {
             Some(connection) => connection,
             None => Connection::open(&self.address).await?,
         };
-        let mut first_error = None;
-        for commands in commands.chunks(PIPELINE_MAX) {
-            connection.send(commands).await?;
-            let mut parsed = 0;
-            for _ in commands {
-                match connection.receive(&mut parsed).await? {
-                    Reply::Error(error) => drop(first_error.get_or_insert(error)),
-                    reply => on_reply(reply),
-                }
+        write(&mut connection.buffer);
+        connection.stream.write_all(&connection.buffer).await?;
+        connection.buffer.clear();
+        let (mut parsed, mut first_error) = (0, None);
+        for _ in 0..count {
+            match connection.receive(&mut parsed).await? {
+                Reply::Error(error) => drop(first_error.get_or_insert(error)),
+                reply => on_reply(reply),
             }
         }
         // A connection that failed or was cancelled has unread replies, and never gets here.
         lock(&self.idle).push(connection);
-        first_error.map_or(Ok(()), |it| Err(Status::unknown(format!("the server replied: {it}"))))
+        Ok(first_error
+            .map_or(Ok(()), |it| Err(Status::unknown(format!("the server replied: {it}")))))
     }
 }
 
@@ -99,15 +122,6 @@ impl Connection {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, buffer: Vec::new(), parser: Parser::default() })
-    }
-
-    async fn send<'a>(&mut self, commands: &[impl AsRef<[&'a [u8]]>]) -> io::Result<()> {
-        for command in commands {
-            encode(command.as_ref(), &mut self.buffer);
-        }
-        self.stream.write_all(&self.buffer).await?;
-        self.buffer.clear();
-        Ok(())
     }
 
     /// Returns the next reply. `parsed` counts the bytes of the buffer that earlier ones took.

@@ -6,6 +6,8 @@
 //!
 //! A ratio compares the two runs of one case with the two runs of another in the same pair.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::target::{Shape, Target};
@@ -30,7 +32,7 @@ pub struct Series<'a> {
     pub is_strict: bool,
 }
 
-/// The runs of one case, and what its servers wrote from their start until they were idle again.
+/// The runs of one case, and what its servers wrote during the runs and in the pauses before them.
 #[derive(Default)]
 pub struct Runs {
     pub measured: Vec<Measured>,
@@ -41,21 +43,30 @@ pub struct Runs {
     pub tables: Tables,
 }
 
+/// The bytes that a case's servers had written, and their table files, after their last run.
+type Mark = (u64, BTreeSet<PathBuf>);
+
 impl Series<'_> {
     /// Calls `run` with the index of each case, twice per pair.
     pub async fn run(
         &self,
-        run: impl AsyncFn(usize) -> anyhow::Result<Measured>,
+        mut run: impl AsyncFnMut(usize) -> anyhow::Result<Measured>,
     ) -> Vec<anyhow::Result<Runs>> {
         let total = u64::from(self.pairs) * 2 * self.cases.len() as u64;
         let progress = Progress::start(self.title, Some(total), "runs");
         let mut all: Vec<_> = self.cases.iter().map(|_| Ok(Runs::default())).collect();
+        let mut marks: Vec<Mark> = self.cases.iter().map(|case| mark(case.1)).collect();
         for (done, at) in (1..).zip(order(self.cases.len(), self.pairs)) {
             let Ok(runs) = &mut all[at] else { continue };
-            if let Err(error) = runs.add(self.cases[at], Box::pin(run(at))).await {
+            if let Err(error) = runs.add(self.cases[at], &marks[at], Box::pin(run(at))).await {
                 all[at] = Err(error);
                 if self.is_strict {
                     break;
+                }
+            }
+            for (case, its) in self.cases.iter().zip(&mut marks) {
+                if case.1.processes() == self.cases[at].1.processes() {
+                    *its = mark(case.1);
                 }
             }
             progress.show(done, "runs");
@@ -70,22 +81,26 @@ impl Runs {
     async fn add(
         &mut self,
         (name, target): Case<'_>,
+        (written, tables): &Mark,
         run: impl Future<Output = anyhow::Result<Measured>>,
     ) -> anyhow::Result<()> {
         let (processes, data) = (target.processes(), target.data());
-        let (written, payload) = (usage::written_bytes(processes), data.payload_bytes());
-        let tables = target.nodes.table_files();
+        let payload = data.payload_bytes();
         let measured = run.await;
         let only_read = measured.as_ref().is_ok_and(|it| it.writes.count() + it.errors == 0);
         if !only_read && !usage::settle(processes, IDLE_WINDOW, IDLE_WITHIN).await {
             term::note(format_args!("warning: {name} is still busy as the next run starts"));
         }
         self.measured.push(measured?);
-        self.written_bytes += usage::written_bytes(processes).saturating_sub(written);
+        self.written_bytes += usage::written_bytes(processes).saturating_sub(*written);
         self.payload_bytes += data.payload_bytes() - payload;
-        self.tables.count(&tables, &target.nodes.table_files());
+        self.tables.count(tables, &target.nodes.table_files());
         Ok(())
     }
+}
+
+fn mark(target: &Target) -> Mark {
+    (usage::written_bytes(target.processes()), target.nodes.table_files())
 }
 
 /// About how long a series takes.

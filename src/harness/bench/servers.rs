@@ -1,13 +1,13 @@
 //! Who is measured: a cluster of our own, one that runs already, or echo servers.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use tempfile::TempDir;
 
+use super::conditions::Conditions;
 use super::echo::EchoServers;
-use super::row::Conditions;
 use super::series::Series;
 use super::side::{Access, Side, Who};
 use super::target::{Shape, Target};
@@ -22,13 +22,13 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const ECHO_SERVERS: usize = 3;
 
 /// Running servers. Those that were started for the benchmark are killed when this is dropped.
-pub enum Servers {
-    /// Echo servers.
-    Echo(EchoServers),
-    /// A local cluster, its status, and its directory.
-    Own(Box<Cluster>, StatusResponse, #[expect(dead_code, reason = "removed on drop")] TempDir),
-    /// An existing cluster, and its status.
-    Given(Vec<String>, StatusResponse),
+pub struct Servers {
+    addresses: Vec<String>,
+    processes: Vec<u32>,
+    dialer: Dialer,
+    /// Echo servers have none.
+    status: Option<StatusResponse>,
+    _started: Box<dyn Any>,
 }
 
 /// Measures named sides in interleaved pairs. Sides share servers and keys where they can.
@@ -54,7 +54,7 @@ pub async fn measure(
         }
         let loader = (0..at).filter(shares).find(|to| data(sides[*to].1) == data(side));
         if loader.is_none() {
-            targets.insert(at, servers[&owner].target(&side.shape, access).await?);
+            targets.insert(at, servers[&owner].target(&side.shape).await?);
         }
         conditions.push(servers[&owner].conditions(side, access));
         target_of.push(loader.unwrap_or(at));
@@ -75,10 +75,10 @@ impl Servers {
     /// # Errors
     /// If they do not start, or cannot be reached.
     pub async fn start(who: &Who, shape: &Shape, access: &Access) -> anyhow::Result<Self> {
-        match who {
+        let (addresses, processes, client, started): (_, _, _, Box<dyn Any>) = match who {
             Who::Echo { threads } => {
                 let echo = EchoServers::start(ECHO_SERVERS, *threads, shape.value_bytes).await?;
-                Ok(Self::Echo(echo))
+                (echo.addresses.clone(), echo.processes(), None, Box::new(echo))
             }
             Who::Own(own) => {
                 let dir = temporary_dir("bench")?;
@@ -87,40 +87,38 @@ impl Servers {
                 plan.secure = access.secure;
                 let mut cluster = Cluster::start(plan.on_free_ports()?)?;
                 cluster.wait_ready(READY_WITHIN).await?;
-                let status = cluster.status_client().status(&cluster.address(0)).await;
-                let status = status.context("cannot get the status of node-0")?;
-                Ok(Self::Own(Box::new(cluster), status, dir))
+                let processes = cluster.places().filter_map(|(_, id)| id).collect();
+                (
+                    cluster.addresses(),
+                    processes,
+                    Some(cluster.status_client()),
+                    Box::new((cluster, dir)),
+                )
             }
             Who::Given(addresses) => {
                 let client =
                     Client::dial(access.dialer.clone(), addresses.clone(), Options::default())?;
-                let status = client.status(&addresses[0]).await.map_err(|error| {
-                    let what = if error.is_an_answer() { "get the status of" } else { "reach" };
-                    anyhow::Error::from(error).context(format!("cannot {what} {}", addresses[0]))
-                })?;
-                Ok(Self::Given(addresses.clone(), status))
+                (addresses.clone(), Vec::new(), Some(client), Box::new(()))
             }
+        };
+        let (mut dialer, mut status) = (Dialer::default(), None);
+        if let Some(client) = client {
+            dialer = client.dialer().clone();
+            status = Some(client.status(&addresses[0]).await.map_err(|error| {
+                let what = if error.is_an_answer() { "get the status of" } else { "reach" };
+                anyhow::Error::from(error).context(format!("cannot {what} {}", addresses[0]))
+            })?);
         }
+        Ok(Self { addresses, processes, dialer, status, _started: started })
     }
 
     /// Connects to them and writes every key once.
     ///
     /// # Errors
     /// If one cannot be reached, or a write fails.
-    pub async fn target(&self, shape: &Shape, access: &Access) -> anyhow::Result<Target> {
-        let dialer = match self {
-            Self::Echo(_) => Dialer::default(),
-            Self::Own(cluster, ..) => cluster.status_client().dialer().clone(),
-            Self::Given(..) => access.dialer.clone(),
-        };
-        let (addresses, processes) = match self {
-            Self::Echo(echo) => (echo.addresses.clone(), echo.processes()),
-            Self::Own(cluster, ..) => {
-                (cluster.addresses(), cluster.places().filter_map(|(_, id)| id).collect())
-            }
-            Self::Given(addresses, _) => (addresses.clone(), Vec::new()),
-        };
-        let target = Target::connect(&addresses, processes, shape, &dialer).await?;
+    pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
+        let target =
+            Target::connect(&self.addresses, self.processes.clone(), shape, &self.dialer).await?;
         target.preload(shape).await?;
         Ok(target)
     }
@@ -129,17 +127,12 @@ impl Servers {
     #[must_use]
     pub fn conditions(&self, side: &Side, access: &Access) -> Conditions {
         let Side { workload, consistency, ref shape, .. } = *side;
-        match self {
-            Self::Echo(echo) => {
-                let (servers, threads) = (echo.addresses.len(), echo.threads);
-                Conditions::of_echo(servers, threads, workload, shape)
-            }
-            Self::Own(_, status, _) | Self::Given(_, status) => {
-                let conditions = Conditions::of_cluster(status, workload, consistency, shape);
-                let served_by =
-                    if access.secure { "secured cluster" } else { conditions.served_by };
-                Conditions { served_by, ..conditions }
-            }
-        }
+        let Some(status) = &self.status else {
+            let threads = if let Who::Echo { threads } = side.who { threads } else { None };
+            return Conditions::of_echo(self.addresses.len(), threads, workload, shape);
+        };
+        let conditions = Conditions::of_cluster(status, workload, consistency, shape);
+        let served_by = if access.secure { "secured cluster" } else { conditions.served_by };
+        Conditions { served_by, ..conditions }
     }
 }

@@ -55,4 +55,6 @@ pub struct Side {
     pub workload: Workload,
     /// R or W.
     pub consistency: Consistency,
+    /// The value of `--compare secure=`.
+    pub secure: Option<bool>,
 }

@@ -6,8 +6,9 @@
 //!
 //! Each ratio compares a case with the echo servers in the same pair.
 
+use super::conditions::Conditions;
+use super::outcome::Outcome;
 use super::request::Workload;
-use super::row::{Conditions, Row};
 use super::servers;
 use super::side::{Access, Own, Side, Who};
 use super::summary::{Figure, Ratio};
@@ -26,14 +27,14 @@ const MANY_CLIENTS: usize = 256;
 ///
 /// # Errors
 /// If servers do not start or a case fails altogether.
-pub async fn suite(shape: &Shape, port: u16, count: u32) -> anyhow::Result<Vec<Row>> {
+pub async fn suite(shape: &Shape, port: u16, count: u32) -> anyhow::Result<Vec<Outcome>> {
     let (cases, access) = (cases(shape, port), Access::default());
     let sides = cases.each_ref().map(|case| (case.workload.name(), case, &access));
     let measured = servers::measure("suite", &sides, count).await?;
-    let row = |(case, (conditions, runs)): (&Side, &(Conditions, Vec<_>))| Row {
+    let row = |(case, (conditions, runs)): (&Side, &(Conditions, Vec<_>))| Outcome {
         to_echo: echo_of(&cases, case)
             .and_then(|echo| Ratio::of_runs(runs, &measured[echo].1, Figure::Rate)),
-        ..Row::of(conditions.clone(), runs)
+        ..Outcome::under(conditions.clone(), runs)
     };
     Ok(cases.iter().zip(&measured).map(row).collect())
 }
@@ -50,6 +51,7 @@ fn cases(shape: &Shape, port: u16) -> [Side; CASES as usize] {
         workload,
         consistency,
         shape: *shape,
+        secure: None,
     };
     [
         case(&echo, Workload::Set, Consistency::Quorum, shape),

@@ -10,7 +10,7 @@ pub const PAIRS_FOR_A_CLAIM: usize = 5;
 /// A ratio, over several pairs of runs.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Ratio {
-    /// The median.
+    /// The median or, in a steady state, the ratio of the totals.
     pub median: f64,
     /// The least.
     pub least: f64,
@@ -30,26 +30,6 @@ pub enum Figure {
     Cpu,
 }
 
-/// The medians of the runs of one case. With batches, rates and CPU times are per key.
-#[derive(Clone, Debug, Serialize)]
-pub struct Summary {
-    /// Successful requests per second.
-    pub per_second: f64,
-    /// That of the best run.
-    pub per_second_peak: f64,
-    pub p50_us: f64,
-    pub p99_us: f64,
-    pub p999_us: f64,
-    /// CPU time of all servers per request, if they are ours.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cpu_us: Option<f64>,
-    /// Requests that failed, in all runs.
-    pub errors: u64,
-    /// The first of them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub first_error: Option<String>,
-}
-
 impl Figure {
     /// The median over the runs. Times are in microseconds, and an unknown CPU time is NaN.
     pub fn of(self, runs: &[Measured]) -> f64 {
@@ -61,22 +41,6 @@ impl Figure {
             Self::Cpu => run.cpu_micros().unwrap_or(f64::NAN),
         };
         median(runs.iter().map(of_run).collect())
-    }
-}
-
-impl Summary {
-    /// Summarises at least one run.
-    pub fn of(runs: &[Measured]) -> Self {
-        Self {
-            per_second: Figure::Rate.of(runs),
-            per_second_peak: runs.iter().map(Measured::rate).fold(0.0, f64::max),
-            p50_us: Figure::P50.of(runs),
-            p99_us: Figure::P99.of(runs),
-            p999_us: Figure::P999.of(runs),
-            cpu_us: Some(Figure::Cpu.of(runs)).filter(|micros| micros.is_finite()),
-            errors: runs.iter().map(|run| run.errors).sum(),
-            first_error: runs.iter().find_map(|run| run.first_error.clone()),
-        }
     }
 }
 
@@ -123,6 +87,20 @@ impl Ratio {
     }
 }
 
+/// The runs as one.
+pub fn total(runs: &[Measured]) -> Measured {
+    let mut total = Measured { cpu: runs.iter().map(|run| run.cpu).sum(), ..Measured::default() };
+    for run in runs {
+        total.reads.add(&run.reads);
+        total.writes.add(&run.writes);
+        total.keys += run.keys;
+        total.span += run.span;
+        total.errors += run.errors;
+        total.first_error = total.first_error.or_else(|| run.first_error.clone());
+    }
+    total
+}
+
 /// A rate for people, such as `28,900/s`.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "rates are small")]
 pub fn rate(per_second: f64) -> String {
@@ -138,7 +116,7 @@ pub fn time(micros: f64) -> String {
 }
 
 /// The middle value, or the mean of the two in the middle; 0 of none.
-fn median(mut values: Vec<f64>) -> f64 {
+pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match (values.len() / 2, values.len() % 2) {
         (0, 0) => 0.0,

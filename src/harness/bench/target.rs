@@ -1,5 +1,6 @@
 //! Drives the load generator against one set of servers, over a few shared connections.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,12 +15,11 @@ use tonic::transport::Endpoint;
 
 use super::book::{Book, Verified};
 use super::link::Link;
-use super::request::{Data, Requests, Workload};
-use super::usage::Nodes;
-use crate::client::{Connection, Dialer, Overload as _, Throttle};
+use super::request::{Call, Data, Requests, Workload};
+use super::usage::{Nodes, cpu_time};
+use crate::client::{Client, Connection, Dialer, Overload as _, Throttle};
 use crate::harness::load::draw::{Choice, Distribution};
-use crate::harness::load::{Load, Measured, Phases, concurrently};
-use crate::metrics::cpu_time;
+use crate::harness::load::{Done, Load, Measured, Operation, Phases, concurrently};
 use crate::proto;
 
 /// Flow-control windows that never stall small values.
@@ -71,11 +71,14 @@ pub struct Shape {
 }
 
 /// Connections to the nodes, and the keys.
+#[derive(Clone)]
 pub struct Target {
     links: Vec<Link>,
     data: Arc<Data>,
     processes: Vec<u32>,
     pub nodes: Nodes,
+    /// The directory of all servers, if they are those of a row.
+    pub dir: PathBuf,
 }
 
 /// Requests that are still not answered so long after the measurement count as failed.
@@ -127,7 +130,19 @@ impl Target {
         let choice = Choice::new(shape.distribution, shape.keys);
         let book = shape.verify.then(|| Book::new(shape.keys));
         let data = Data::new(shape.keys, shape.key_bytes, shape.value_bytes, choice, book);
-        Self { links, data: Arc::new(data), processes, nodes: Nodes::default() }
+        Self {
+            links,
+            data: Arc::new(data),
+            processes,
+            nodes: Nodes::default(),
+            dir: PathBuf::new(),
+        }
+    }
+
+    /// The same servers and keys, through one Rust client.
+    #[must_use]
+    pub fn through(&self, client: Client) -> Self {
+        Self { links: vec![Link::Client(client)], ..self.clone() }
     }
 
     /// The keys and values.
@@ -208,15 +223,39 @@ impl Target {
         consistency: proto::Consistency,
         work: impl Future<Output = T>,
     ) -> anyhow::Result<(Measured, T)> {
-        let (links, data, batch) = (self.links.clone(), self.data.clone(), shape.batch);
+        self.measure(shape, self.clients(workload, consistency, shape.batch), work).await
+    }
+
+    /// Like [`Target::drive`], for a request that is no [`Workload`].
+    pub async fn call(&self, shape: &Shape, call: Call) -> anyhow::Result<Measured> {
+        let measure = async { tokio::time::sleep(shape.measure).await };
+        Ok(self.measure(shape, move || call.clone(), measure).await?.0)
+    }
+
+    /// Makes the clients of a load.
+    pub fn clients(
+        &self,
+        workload: Workload,
+        consistency: proto::Consistency,
+        batch: usize,
+    ) -> impl FnMut() -> Requests + use<> {
+        let (links, data) = (self.links.clone(), self.data.clone());
         let mut number = 0;
-        let client = move || {
+        move || {
             let link = links[number % links.len()].clone();
             // With fixed seeds, each run would ask for the keys that the last one left in the caches.
             let random = SmallRng::seed_from_u64(rand::random());
             number += 1;
             Requests { link, random, data: data.clone(), workload, consistency, batch }
-        };
+        }
+    }
+
+    async fn measure<O: Operation<Output = Done>, T>(
+        &self,
+        shape: &Shape,
+        client: impl FnMut() -> O + Send + 'static,
+        work: impl Future<Output = T>,
+    ) -> anyhow::Result<(Measured, T)> {
         let load: Load<_, Phases> = match shape.rate {
             None => Load::closed(std::iter::repeat_with(client).take(shape.clients)),
             Some(rate) => Load::open(rate, client)?,
@@ -307,7 +346,8 @@ impl Target {
         batches.filter_map(std::future::ready).take(FAILED_BATCHES_MAX).collect().await
     }
 
-    fn link(&self, client: usize) -> Link {
+    /// The link of the client with this number.
+    pub fn link(&self, client: usize) -> Link {
         self.links[client % self.links.len()].clone()
     }
 }

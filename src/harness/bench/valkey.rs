@@ -26,9 +26,11 @@ pub fn flags(index: usize, ports: &[u16], data: &Path) -> Vec<String> {
     flags.split(' ').chain(["--save", "", "--dir", &data]).map(str::to_owned).collect()
 }
 
-/// Succeeds once both replicas sync writes.
-pub async fn probe(pool: &Pool) -> Result<(), Status> {
-    synced(&pool.call(&[&[b"SET", b"probe", b""], &[b"WAITAOF", b"1", b"2", b"500"]]).await?, 2)
+/// Succeeds once this many replicas sync writes.
+pub async fn probe(pool: &Pool, replicas: u16) -> Result<(), Status> {
+    let count = replicas.to_string();
+    let wait: &[&[u8]] = &[b"WAITAOF", b"1", count.as_bytes(), b"500"];
+    synced(&pool.call(&[&[b"SET", b"probe", b""], wait]).await?, replicas.into())
 }
 
 /// Sends a write, and waits until two servers have synced it.

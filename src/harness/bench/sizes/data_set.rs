@@ -2,6 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::iter::StepBy;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -13,13 +15,13 @@ use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{ChildStdin, Command};
 
-use super::options::{Options, Size};
-use super::outcome::Outcome;
+use super::options::Options;
 use super::system::{Kind, Running, System};
+use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::request::Data;
+use crate::harness::bench::size::Size;
 use crate::harness::bench::target::FAILED_BATCHES_MAX;
 use crate::harness::bench::{summary, usage};
-use crate::metrics::cpu_time;
 use crate::term;
 
 /// How much input is generated for `coterie import` at a time.
@@ -37,6 +39,25 @@ pub struct DataSet<'a> {
     pub options: &'a Options,
     pub system: &'a System,
     pub size: Size,
+}
+
+/// The records of one import.
+#[derive(Clone)]
+pub struct Input {
+    /// The field of each line that selects the key space: `key` or `register`.
+    pub space: &'static str,
+    pub numbers: StepBy<Range<usize>>,
+    /// Values are cut off at this size.
+    pub value_bytes_max: usize,
+    pub ttl: Option<Duration>,
+}
+
+impl Input {
+    /// Every record, as a key without a TTL.
+    pub fn all(data: &Data) -> Self {
+        let numbers = (0..data.len()).step_by(1);
+        Self { space: "key", numbers, value_bytes_max: usize::MAX, ttl: None }
+    }
 }
 
 /// The part of the summary of `coterie import` that the benchmark reads.
@@ -103,10 +124,11 @@ impl DataSet<'_> {
         let Self { options, system, size } = *self;
         let (target, processes) =
             (running.target(&options.shape(size)).await?, running.processes());
-        let (cpu, written) = (cpu_time(&processes), usage::written_bytes(&processes));
+        let (cpu, written) = (usage::cpu_time(&processes), usage::written_bytes(&processes));
         let began = Instant::now();
-        let imported = if matches!(system.kind, Kind::Coterie | Kind::Baseline) {
-            import(&system.program, &running.addresses, target.data(), None).await?
+        let imported = if system.kind == Kind::Coterie {
+            import(&system.program, &running.addresses, target.data(), Input::all(target.data()))
+                .await?
         } else {
             let failures: Vec<_> =
                 target.load().await.iter().map(|it| it.message().to_owned()).collect();
@@ -120,7 +142,9 @@ impl DataSet<'_> {
         let seconds = began.elapsed().as_secs_f64();
         // The compactions that a load leaves behind are part of its cost.
         running.settle(options.patience).await;
-        let cpu = cpu_time(&processes).zip(cpu).map(|(after, before)| after.saturating_sub(before));
+        let cpu = usage::cpu_time(&processes)
+            .zip(cpu)
+            .map(|(after, before)| after.saturating_sub(before));
         let written = usage::written_bytes(&processes).saturating_sub(written) as f64;
         let records = size.records as f64;
         let payload = records * target.data().record_bytes() as f64;
@@ -134,16 +158,18 @@ impl DataSet<'_> {
             peak_memory_bytes: usage::peak_memory_bytes(&processes),
             memory_budget_bytes: target.nodes.memory_budget_bytes,
             written_per_payload: Some(written / processes.len() as f64 / payload),
-            ..Outcome::new("import", system.name, size)
+            ..Outcome::new("import", &system.name, size)
         })
     }
 
     fn path(&self) -> PathBuf {
-        let System { kind, servers, port, .. } = self.system;
+        let System { kind, servers, port, baseline, .. } = self.system;
+        // A build cannot open the data of a later one, so each baseline has its own.
+        let build =
+            baseline.map_or_else(|| "coterie".to_owned(), |it| format!("baseline-{it:016x}"));
         let name = match kind {
-            Kind::Coterie => format!("coterie-{servers}"),
-            Kind::Baseline => format!("baseline-{servers}"),
-            Kind::RedisPort => format!("coterie-redis-{servers}"),
+            Kind::Coterie => format!("{build}-{servers}"),
+            Kind::RedisPort => format!("{build}-redis-{servers}"),
             // The members' addresses are part of etcd's data.
             Kind::Etcd => format!("etcd-{port}"),
             Kind::Valkey => "valkey".to_owned(),
@@ -158,7 +184,7 @@ pub fn running_dir(options: &Options) -> PathBuf {
     options.dir.join("running")
 }
 
-/// Pipes every record of `data` into `program import`, which runs with its default flags.
+/// Pipes records of `data` into `program import`, which runs with its default flags.
 ///
 /// # Errors
 /// If the command stops before the last record.
@@ -166,40 +192,43 @@ pub async fn import(
     program: &Path,
     addresses: &[String],
     data: &Data,
-    ttl: Option<Duration>,
+    input: Input,
 ) -> anyhow::Result<Imported> {
+    let count = input.numbers.len() as u64;
     let mut command = Command::new(program);
     command.args(["import", "-", "--format=ndjson", "--output=json", "--addr"]);
     // The environment may hold the credentials of a real cluster.
     command.arg(addresses.join(",")).env_clear().kill_on_drop(true);
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut child = child.with_context(|| format!("cannot start {}", program.display()))?;
-    let input = child.stdin.take().context("the import has no standard input")?;
+    let stdin = child.stdin.take().context("the import has no standard input")?;
     // If feeding fails, the import has stopped, and its summary says why.
-    let (_, output) = tokio::join!(feed(input, data, ttl), child.wait_with_output());
+    let (_, output) = tokio::join!(feed(stdin, data, input), child.wait_with_output());
     let summary = serde_json::from_slice(&output?.stdout);
     let summary: Imported = summary.context("the import ended without a summary")?;
     let Imported { written, expired, failed, failures } = &summary;
-    let is_complete = written + expired + failed == data.len() as u64;
+    let is_complete = written + expired + failed == count;
     ensure!(is_complete, "the import stopped after {written} records: {}", failures.join("; "));
     Ok(summary)
 }
 
-async fn feed(mut input: ChildStdin, data: &Data, ttl: Option<Duration>) -> io::Result<()> {
-    let mut chunk = Vec::new();
-    for at in 0..data.len() {
-        let (key, value) = (data.key(at), STANDARD.encode(data.value()));
-        write!(chunk, r#"{{"key":"{}","value_b64":"{value}""#, String::from_utf8_lossy(&key))?;
+async fn feed(mut stdin: ChildStdin, data: &Data, input: Input) -> io::Result<()> {
+    let (Input { space, numbers, value_bytes_max, ttl }, mut chunk) = (input, Vec::new());
+    for at in numbers {
+        let (key, mut value) = (data.key(at), data.value());
+        value.truncate(value_bytes_max);
+        let (key, value) = (String::from_utf8_lossy(&key), STANDARD.encode(value));
+        write!(chunk, r#"{{"{space}":"{key}","value_b64":"{value}""#)?;
         if let Some(ttl) = ttl {
             write!(chunk, r#","expires_ms":{}"#, u128::from(term::now_ms()) + ttl.as_millis())?;
         }
         chunk.extend_from_slice(b"}\n");
-        if chunk.len() >= CHUNK_BYTES || at + 1 == data.len() {
-            input.write_all(&chunk).await?;
+        if chunk.len() >= CHUNK_BYTES {
+            stdin.write_all(&chunk).await?;
             chunk.clear();
         }
     }
-    Ok(())
+    stdin.write_all(&chunk).await
 }
 
 fn empty(dir: &Path) -> anyhow::Result<()> {

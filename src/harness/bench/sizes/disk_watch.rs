@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
 use crate::harness::bench::usage;
 use crate::harness::cluster::Place;
+use crate::sync::lock;
 
 /// Shorter than a compaction of a few tables.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -55,9 +56,7 @@ impl DiskWatch {
 
     /// The samples of each node so far. Each has at least one.
     pub fn samples(&self) -> Vec<Vec<Sample>> {
-        let copy =
-            |node: &Mutex<Vec<_>>| node.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        self.nodes.iter().map(|node| copy(node)).collect()
+        self.nodes.iter().map(|node| lock(node).clone()).collect()
     }
 }
 
@@ -66,7 +65,7 @@ fn keep_sampling(data: &Path, admin: SocketAddr, samples: &Weak<Mutex<Vec<Sample
         let began = Instant::now();
         // A busy node may miss a scrape. The result states the longest gap.
         if let Ok(sample) = sample(data, admin) {
-            samples.lock().unwrap_or_else(PoisonError::into_inner).push(sample);
+            lock(&samples).push(sample);
         }
         std::thread::sleep(INTERVAL.saturating_sub(began.elapsed()));
     }

@@ -8,15 +8,19 @@
 //! ```
 //!
 //! [`run`] goes through the sizes. [`system`] starts servers, [`data_set`] loads and copies their
-//! data, and [`rows`] measures them. [`space`] is the row that measures disk use, from
-//! the samples of [`disk_watch`].
+//! data, and [`rows`] measures them. [`steady`] makes a write row include compactions. [`space`] is
+//! the row that measures disk use, from the samples of [`disk_watch`]. [`operations`] has the rows
+//! that restart, resize and back up clusters.
 
 mod data_set;
 mod disk_watch;
+mod operations;
 pub mod options;
-pub mod outcome;
 pub mod results;
 mod rows;
 pub mod run;
 mod space;
+mod steady;
 mod system;
+
+pub use system::BASELINES;

@@ -1,18 +1,12 @@
 //! What to measure.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
 
-use crate::config::units;
+use crate::harness::bench::size::Size;
 use crate::harness::bench::target::Shape;
-use crate::term;
-
-/// The value size of a [`Size`] that names none.
-const VALUE_BYTES: u64 = 128;
 
 /// One invocation.
 #[derive(Debug)]
@@ -21,18 +15,20 @@ pub struct Options {
     pub dir: PathBuf,
     /// Each row runs at each size.
     pub rows: Vec<Row>,
-    /// The data sets.
+    /// The data sets. If there is none, each row has its own.
     pub sizes: Vec<Size>,
     /// The other stores, if they are installed.
     pub peers: Vec<Peer>,
     /// The binary of the nodes.
     pub program: PathBuf,
-    /// Another binary that is measured like a peer.
-    pub baseline: Option<PathBuf>,
-    /// The closed loop. A size replaces its keys and values.
+    /// Other binaries that are measured like peers.
+    pub baselines: Vec<PathBuf>,
+    /// The load. A size replaces its keys and values, and only open loops use its rate.
     pub shape: Shape,
-    /// Requests per second of an open loop.
-    pub rate: f64,
+    /// The cluster sizes of the nodes row.
+    pub nodes: Vec<u16>,
+    /// Whether the resize row also prints its latencies over time.
+    pub timeline: bool,
     /// Pairs of runs.
     pub pairs: u32,
     /// The first of 500 ports.
@@ -41,8 +37,9 @@ pub struct Options {
     pub patience: Duration,
 }
 
-/// A workload. Rows run in this order, so that writes do not disturb the reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+/// A workload. Rows run in this order, so that writes do not disturb the reads. Those after
+/// [`Row::Redis`] start their own nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, ValueEnum)]
 pub enum Row {
     /// Load the data set again, even if it exists
     Import,
@@ -52,7 +49,7 @@ pub enum Row {
     Scan,
     /// Reads, then writes, in an open loop at --rate
     Latency,
-    /// Overwrites in a closed loop
+    /// Overwrites in a closed loop, with their share of compactions
     Set,
     /// Reads, then writes, at three times the rate of the closed loop
     Overload,
@@ -70,6 +67,28 @@ pub enum Row {
     Expiry,
     /// Disk use and temporary space under steady overwrites, and after deletes
     Space,
+    /// Restart a killed node, then wipe and rebuild it (1M and 300kx1KiB)
+    Rebuild,
+    /// Replay the hints of a node that missed ten writes to each key (100k)
+    Hints,
+    /// Pause, kill and stop one of three nodes at --rate (1k)
+    Failover,
+    /// Grow from three nodes to six and back at --rate, with a kill during each change (100k)
+    Resize,
+    /// Backup beside export, and restore beside import, also with a tenth of the data (1M)
+    Backup,
+    /// Uniform and mixed Redis pipelines, beside one Valkey server (1k)
+    Pipelines,
+    /// The bytes that restarts, catch-up and GC read, also with a tenth of the data (102400x4KiB)
+    Background,
+    /// Queries of sorted groups beside Gets and etcd, and by group and cluster size (1M)
+    Groups,
+    /// What each node costs, and how soon the cluster is healthy, for each of --nodes (1k)
+    Nodes,
+    /// Whether 24 nodes recover as soon as an overload ends (1k)
+    Burst,
+    /// Overwrites and TTLs through restarts and a kill, for 600 times --duration (82kx64KiB)
+    Soak,
 }
 
 /// Another store.
@@ -80,63 +99,31 @@ pub enum Peer {
     None,
 }
 
-/// The size of a data set. Sizes sort by value size, then by records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Size {
-    /// Bytes of each value.
-    pub value_bytes: usize,
-    /// The number of records.
-    pub records: usize,
+impl Row {
+    /// As `--rows` spells it.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
 }
 
 impl Options {
+    /// The sizes at which a row runs.
+    pub fn sizes_of(&self, row: Row) -> Vec<Size> {
+        let own = match row {
+            _ if !self.sizes.is_empty() => return self.sizes.clone(),
+            Row::Failover | Row::Pipelines | Row::Nodes | Row::Burst => "1k",
+            Row::Hints | Row::Resize => "100k",
+            Row::Backup | Row::Groups => "1M",
+            Row::Rebuild => "1M,300kx1KiB",
+            Row::Background => "102400x4KiB",
+            Row::Soak => "82kx64KiB",
+            _ => "20k,1M,10M,20kx64KiB",
+        };
+        own.split(',').map(|size| size.parse().expect("a valid size")).collect()
+    }
+
     /// The closed loop over a data set.
     pub fn shape(&self, size: Size) -> Shape {
         Shape { keys: size.records, value_bytes: size.value_bytes, rate: None, ..self.shape }
-    }
-}
-
-impl std::str::FromStr for Size {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (records, value_bytes) = match text.split_once(['x', 'X']) {
-            Some((records, bytes)) => (units::size(records), units::size(bytes)),
-            None => (units::size(text), Some(VALUE_BYTES)),
-        };
-        let within = |number: Option<u64>, least, most| {
-            usize::try_from(number?).ok().filter(|number| (least..=most).contains(number))
-        };
-        match (within(records, 100, 1_000_000_000), within(value_bytes, 1, 1 << 20)) {
-            (Some(records), Some(value_bytes)) => Ok(Self { value_bytes, records }),
-            _ => Err("expected RECORDS or RECORDSxBYTES, such as 1M or 20kx64KiB, with 100 to 1G \
-                      records and values of 1 B to 1 MiB"
-                .to_owned()),
-        }
-    }
-}
-
-impl fmt::Display for Size {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let records = term::grouped(self.records as u64);
-        match self.value_bytes {
-            bytes if bytes % 1024 == 0 => write!(f, "{records} × {} KiB", bytes / 1024),
-            bytes => write!(f, "{records} × {bytes} B"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_size_is_records_and_an_optional_value_size() {
-        let shown = |text: &str| text.parse::<Size>().map(|size| size.to_string());
-        assert_eq!(shown("10M").unwrap(), "10,000,000 × 128 B");
-        assert_eq!(shown("20kx64KiB").unwrap(), "20,000 × 64 KiB");
-        for wrong in ["", "many", "99", "1Mx", "x128", "1Mx0", "1Mx2MiB", "2G"] {
-            assert!(shown(wrong).is_err(), "accepted {wrong}");
-        }
     }
 }

@@ -6,15 +6,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::data_set::{self, DataSet};
-use super::options::{Options, Size};
-use super::outcome::Outcome;
-use super::system::{PORTS_APART, Running, SERVERS, System};
-use crate::client::{Client, ClientBuilder};
+use super::data_set::{self, DataSet, Input};
+use super::options::Options;
+use super::steady::{self, Cycles};
+use super::system::{Running, SERVERS, System};
+use crate::client::Client;
 use crate::harness::bench::echo::EchoServers;
-use crate::harness::bench::link::Link;
+use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::request::Workload;
-use crate::harness::bench::series::{Case, Series};
+use crate::harness::bench::series::{Case, Runs, Series};
+use crate::harness::bench::size::Size;
 use crate::harness::bench::summary::{self, Figure, Ratio};
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
@@ -23,6 +24,10 @@ use crate::harness::load::Measured;
 use crate::proto::Consistency;
 
 const QUORUM: Consistency = Consistency::Quorum;
+/// The rate of the open loops if `--rate` is not given.
+const RATE: f64 = 2_000.0;
+/// Shorter runs are a quick look, for which a write row does not wait for compactions.
+const STEADY_RUN_MIN: Duration = Duration::from_secs(3);
 /// The load of the overload row, as a multiple of the closed loop's throughput.
 const OVERLOAD: f64 = 3.0;
 /// The connections of the Redis row's second SET workload.
@@ -63,7 +68,7 @@ impl Rows<'_> {
 
     /// A closed loop of writes.
     pub async fn set(self, cases: &[Case<'_>]) -> Vec<Outcome> {
-        self.drive("set", Figure::Rate, cases, Workload::Set, None).await
+        self.overwrite(cases, &[("set", self.shape().clients)]).await
     }
 
     /// Prefix scans, one at a time.
@@ -78,7 +83,7 @@ impl Rows<'_> {
 
     /// An open loop of reads, then one of writes.
     pub async fn latency(self, cases: &[Case<'_>]) -> Vec<Outcome> {
-        let (rate, mut outcomes) = (self.options.rate, Vec::new());
+        let (rate, mut outcomes) = (self.options.shape.rate.unwrap_or(RATE), Vec::new());
         for workload in [Workload::Get, Workload::Set] {
             let name = format!("{} at {}", workload.name(), summary::rate(rate));
             outcomes.extend(self.drive(&name, Figure::P99, cases, workload, Some(rate)).await);
@@ -103,51 +108,53 @@ impl Rows<'_> {
     }
 
     /// Closed loops whose callers share one Rust client, with and without automatic batching.
-    pub async fn batching(self, running: &Running) -> anyhow::Result<Vec<Outcome>> {
-        let target = |is_on| self.client(running, Client::builder().auto_batch(is_on));
-        let (batched, single) = (target(true)?, target(false)?);
+    pub async fn batching(
+        self,
+        running: &Running,
+        target: &Target,
+    ) -> anyhow::Result<Vec<Outcome>> {
+        let client =
+            |of: &Running, is_on| Client::builder().auto_batch(is_on).connect(&of.addresses);
+        let batched = target.through(client(running, true)?);
+        let mut single = target.through(client(running, false)?);
         let cases = [("batched", &batched), ("unbatched", &single)];
-        let mut outcomes = Vec::new();
-        for workload in [Workload::Get, Workload::Set] {
-            let name = format!("Rust client {}", workload.name());
-            outcomes.extend(self.drive(&name, Figure::Rate, &cases, workload, None).await);
+        let mut outcomes =
+            self.drive("Rust client get", Figure::Rate, &cases, Workload::Get, None).await;
+        // On one cluster, the compactions of each case would fall into the runs of the other.
+        let twin;
+        if !self.is_quick() {
+            twin = self.data_set(&running.system.twin()).start().await?;
+            let target = twin.target(&self.shape()).await?;
+            twin.warm(&target).await?;
+            single = target.through(client(&twin, false)?);
         }
+        let cases = [("batched", &batched), ("unbatched", &single)];
+        let sets = [("Rust client set", self.shape().clients)];
+        outcomes.extend(self.overwrite(&cases, &sets).await);
         Ok(outcomes)
     }
 
     /// Closed loops over RESP. Each client has its own connection.
-    pub async fn redis(self, cases: &[Case<'_>]) -> anyhow::Result<Vec<Outcome>> {
+    pub async fn redis(self, cases: &[Case<'_>]) -> Vec<Outcome> {
         // The connections to two systems exceed the usual soft limit of 1,024 files. If it cannot
         // be raised, the requests report that.
         let files = getrlimit(Resource::Nofile);
         let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
-        let (shape, mut outcomes) = (self.shape(), Vec::new());
+        let mut outcomes = self.drive("redis GET", Figure::Rate, cases, Workload::Get, None).await;
+        let incr = self.drive("redis INCR of one key", Figure::Rate, cases, Workload::Incr, None);
+        outcomes.extend(incr.await);
         let many = format!("redis SET, {MANY_CONNECTIONS} connections");
-        for (name, workload, clients) in [
-            ("redis GET", Workload::Get, shape.clients),
-            ("redis INCR of one key", Workload::Incr, shape.clients),
-            ("redis SET", Workload::Set, shape.clients),
-            (many.as_str(), Workload::Set, MANY_CONNECTIONS),
-        ] {
-            // A GET reads one copy, so only writes warm the caches of the other replicas.
-            for (system, target) in cases.iter().filter(|_| name == "redis SET") {
-                if let Some(failure) = target.load().await.first() {
-                    anyhow::bail!("cannot warm the caches of {system}: {}", failure.message());
-                }
-            }
-            let shape = Shape { clients, ..shape };
-            let run = async |at: usize| cases[at].1.drive(&shape, workload, QUORUM).await;
-            outcomes.extend(self.series(name, Figure::Rate, cases, run).await);
-        }
-        Ok(outcomes)
+        let sets = [("redis SET", self.shape().clients), (&many, MANY_CONNECTIONS)];
+        outcomes.extend(self.overwrite(cases, &sets).await);
+        outcomes
     }
 
     /// Cached reads beside cold ones, on a copy with a slow disk and on one without.
     pub async fn cold(self, system: &System) -> anyhow::Result<Vec<Outcome>> {
-        let slow = system.with(&[("COTERIE_READ_DELAY", "1ms")]);
-        let slow = System { port: system.port + 4 * PORTS_APART, ..slow };
+        let slow = system.with(&[("COTERIE_READ_DELAY", "1ms")]).twin();
         let clusters = [self.data_set(&slow).start().await?, self.data_set(system).start().await?];
-        let at_rate = |share: f64| Shape { rate: Some(self.options.rate * share), ..self.shape() };
+        let rate = self.options.shape.rate.unwrap_or(RATE);
+        let at_rate = |share: f64| Shape { rate: Some(rate * share), ..self.shape() };
         let keys = HOT_KEYS.min(self.size.records / 20);
         let (hot, cold) = (Shape { keys, ..at_rate(1.0 - COLD_SHARE) }, at_rate(COLD_SHARE));
         let mut targets = Vec::new();
@@ -178,9 +185,10 @@ impl Rows<'_> {
     /// Reads through the Rust client, with and without ring-aware routing.
     pub async fn ring(self, system: &System) -> anyhow::Result<Vec<Outcome>> {
         let running = self.data_set(system).start().await?;
-        running.warm(&running.target(&self.shape()).await?).await?;
-        let target = |is_aware| self.client(&running, Client::builder().ring_aware(is_aware));
-        let (aware, any) = (target(true)?, target(false)?);
+        let target = running.target(&self.shape()).await?;
+        running.warm(&target).await?;
+        let client = |is_aware| Client::builder().ring_aware(is_aware).connect(&running.addresses);
+        let (aware, any) = (target.through(client(true)?), target.through(client(false)?));
         let cases = [("ring-aware client", &aware), ("any node", &any)];
         let name = format!("get on {} nodes", system.servers);
         Ok(self.drive(&name, Figure::Cpu, &cases, Workload::Get, None).await)
@@ -196,7 +204,7 @@ impl Rows<'_> {
         let (run, took) = target.drive_while(&shape, Workload::Mixed, QUORUM, join).await?;
         let took = took.context("the join did not finish within --patience")??;
         let runs = [Measured { cpu: None, ..run }];
-        let outcome = Outcome::of("join", (system.name, &target), self.size, Figure::P99, &runs);
+        let outcome = Outcome::of("join", (&system.name, &target), self.size, Figure::P99, &runs);
         Ok(vec![Outcome {
             headline: format!("{}, {}", crate::term::span(took), outcome.headline),
             seconds: Some(took.as_secs_f64()),
@@ -211,8 +219,9 @@ impl Rows<'_> {
         let running = system.with(HURRY_GC).start(&dir, patience).await?;
         let (target, program) = (running.target(&self.shape()).await?, this_program()?);
         let mut expire = std::pin::pin!(async {
-            let import = data_set::import(&program, &running.addresses, target.data(), Some(TTL));
-            let imported = import.await?;
+            let input = Input { ttl: Some(TTL), ..Input::all(target.data()) };
+            let imported =
+                data_set::import(&program, &running.addresses, target.data(), input).await?;
             tokio::time::sleep(TTL).await;
             anyhow::Ok(imported)
         });
@@ -242,7 +251,7 @@ impl Rows<'_> {
             errors: imported.failed,
             first_error: imported.failures.into_iter().next(),
             peak_memory_bytes: usage::peak_memory_bytes(&running.processes()),
-            ..Outcome::new("disk left after expiry", system.name, self.size)
+            ..Outcome::new("disk left after expiry", &system.name, self.size)
         }])
     }
 
@@ -254,6 +263,60 @@ impl Rows<'_> {
     /// The closed loop at this size.
     pub fn shape(self) -> Shape {
         self.options.shape(self.size)
+    }
+
+    fn is_quick(self) -> bool {
+        self.options.shape.measure < STEADY_RUN_MIN
+    }
+
+    /// Closed loops of writes in the steady state, each with a name and a number of clients.
+    async fn overwrite(self, cases: &[Case<'_>], loads: &[(&str, usize)]) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
+        if self.is_quick() {
+            for &(name, clients) in loads {
+                let shape = Shape { clients, ..self.shape() };
+                let run = async |at: usize| cases[at].1.drive(&shape, Workload::Set, QUORUM).await;
+                outcomes.extend(self.series(name, Figure::Rate, cases, run).await);
+            }
+            return outcomes.into_iter().map(|it| Outcome { steady: Some(false), ..it }).collect();
+        }
+        let measure = async {
+            let mut all = Vec::new();
+            for &case in cases {
+                all.push(Cycles::after_aging(case, self.options).await);
+            }
+            for &(name, clients) in loads {
+                // A warm-up could hide a compaction.
+                let shape = Shape { clients, warm_up: Duration::ZERO, ..self.shape() };
+                outcomes.extend(self.cycles(name, cases, &mut all, &shape).await);
+            }
+        };
+        steady::while_busy(cases, Box::pin(measure)).await;
+        outcomes
+    }
+
+    /// Interleaves whole cycles. The figures are totals, because most runs have no compaction.
+    async fn cycles(
+        self,
+        name: &str,
+        cases: &[Case<'_>],
+        all: &mut [anyhow::Result<Cycles<'_>>],
+        shape: &Shape,
+    ) -> Vec<Outcome> {
+        all.iter_mut().flatten().for_each(Cycles::begin);
+        let run = async |at: usize| match &mut all[at] {
+            Ok(cycles) => cycles.run(shape).await,
+            Err(error) => anyhow::bail!("cannot overwrite the data set: {error:#}"),
+        };
+        let runs = self.interleave(name, cases, run).await;
+        let mut outcomes = self.outcomes(name, Figure::Rate, cases, &runs, true);
+        for (outcome, cycles) in outcomes.iter_mut().zip(all) {
+            if let (None, Ok(cycles)) = (&outcome.failure, cycles) {
+                (outcome.steady, outcome.compactions) =
+                    (Some(cycles.are_whole()), Some(cycles.done()));
+            }
+        }
+        outcomes
     }
 
     async fn drive(
@@ -270,23 +333,49 @@ impl Rows<'_> {
     }
 
     /// Interleaves the cases, and compares the first with each of the others.
-    async fn series(
+    pub async fn series(
         self,
         workload: &str,
         figure: Figure,
         cases: &[Case<'_>],
         run: impl AsyncFn(usize) -> anyhow::Result<Measured>,
     ) -> Vec<Outcome> {
-        crate::term::note(format_args!("measuring {workload}, {} …", self.size));
-        let series = Series { title: workload, cases, pairs: self.options.pairs, is_strict: false };
-        let all = series.run(run).await;
+        self.outcomes(workload, figure, cases, &self.interleave(workload, cases, run).await, false)
+    }
+
+    async fn interleave(
+        self,
+        title: &str,
+        cases: &[Case<'_>],
+        run: impl AsyncFnMut(usize) -> anyhow::Result<Measured>,
+    ) -> Vec<anyhow::Result<Runs>> {
+        crate::term::note(format_args!("measuring {title}, {} …", self.size));
+        Series { title, cases, pairs: self.options.pairs, is_strict: false }.run(run).await
+    }
+
+    /// The medians or the totals of each case, and the ratio of the first to each of the others.
+    fn outcomes(
+        self,
+        workload: &str,
+        figure: Figure,
+        cases: &[Case<'_>],
+        all: &[anyhow::Result<Runs>],
+        as_totals: bool,
+    ) -> Vec<Outcome> {
+        let counted =
+            |runs: &[Measured]| if as_totals { vec![summary::total(runs)] } else { runs.to_vec() };
         let outcome = |(at, &(name, target)): (usize, &Case<'_>)| {
             let runs = match &all[at] {
                 Ok(runs) => runs,
                 Err(error) => return Outcome::new(workload, name, self.size).failed(error),
             };
             let first = all[0].as_ref().ok().filter(|_| at > 0);
-            let ratio = first.and_then(|it| Ratio::of_runs(&it.measured, &runs.measured, figure));
+            let own = counted(&runs.measured);
+            let ratio = first.and_then(|first| {
+                let pairs = Ratio::of_runs(&first.measured, &runs.measured, figure)?;
+                let totals = || figure.of(&counted(&first.measured)) / figure.of(&own);
+                Some(if as_totals { Ratio { median: totals(), ..pairs } } else { pairs })
+            });
             let payload = runs.payload_bytes as f64 * target.processes().len() as f64;
             Outcome {
                 ratio,
@@ -294,35 +383,27 @@ impl Rows<'_> {
                 written_per_payload: (payload > 0.0).then(|| runs.written_bytes as f64 / payload),
                 tables: (payload > 0.0 && !target.nodes.data_dirs.is_empty())
                     .then_some(runs.tables),
-                ..Outcome::of(workload, (name, target), self.size, figure, &runs.measured)
+                ..Outcome::of(workload, (name, target), self.size, figure, &own)
             }
         };
         cases.iter().enumerate().map(outcome).collect()
-    }
-
-    /// A target whose callers share one Rust client.
-    fn client(self, running: &Running, builder: ClientBuilder) -> anyhow::Result<Target> {
-        running.target_on(vec![Link::Client(builder.connect(&running.addresses)?)], &self.shape())
     }
 }
 
 /// Adds a node. Returns the time from the start of the ring change until its old version is retired.
 async fn join(running: &mut Running) -> anyhow::Result<Duration> {
-    let address = running.addresses[0].clone();
-    let options = crate::client::Options { pinned: true, ..Default::default() };
-    let client = Client::connect([&address], options)?;
     let versions =
-        async || anyhow::Ok(client.status(&address).await?.change.unwrap_or_default().live);
-    let before = versions().await?;
+        async |running: &mut Running| Some(running.cluster().status(0).await?.change?.live);
+    let before = versions(running).await.context("node-0 does not report its ring")?;
     ensure!(before.len() == 1, "the ring is already changing");
     running.add_node()?;
     let mut began = Instant::now();
     loop {
         tokio::time::sleep(JOIN_POLL_INTERVAL).await;
-        match versions().await {
-            Ok(live) if live == before => began = Instant::now(),
-            Ok(live) if live.len() == 1 => return Ok(began.elapsed()),
-            Ok(_) | Err(_) => {}
+        match versions(running).await {
+            Some(live) if live == before => began = Instant::now(),
+            Some(live) if live.len() == 1 => return Ok(began.elapsed()),
+            Some(_) | None => {}
         }
     }
 }

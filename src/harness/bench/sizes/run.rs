@@ -5,12 +5,14 @@ use anyhow::Context as _;
 use clap::ValueEnum as _;
 
 use super::data_set::running_dir;
+use super::operations::lab::Lab;
+use super::operations::{self as ops, faults, repair};
 use super::options::{Options, Row};
-use super::outcome::Outcome;
 use super::results::Results;
 use super::rows::Rows;
 use super::space;
 use super::system::{Kind, Running, SERVERS, System};
+use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::target::Target;
 
 /// The rows that share one running copy of each system.
@@ -28,28 +30,31 @@ const RING_NODES: u16 = 6;
 pub async fn run(options: &Options) -> anyhow::Result<Results> {
     let results = Results::open(&options.dir, nodes(options));
     let mut results = results.with_context(|| format!("cannot use {}", options.dir.display()))?;
-    let systems = System::all(options);
-    for &size in &options.sizes {
+    let systems = System::all(options)?;
+    for size in options.sizes_of(Row::Get) {
         let rows = Rows { options, size };
         let reload = options.rows.contains(&Row::Import);
         shared_rows(rows, &SHARED, &systems, reload, &mut results).await?;
         if options.rows.contains(&Row::Redis) {
-            let port =
-                System { name: "coterie-redis", kind: Kind::RedisPort, ..systems[0].clone() };
+            let mut over_redis = Vec::new();
+            for system in systems.iter().filter(|it| it.has_nodes()).map(System::over_redis) {
+                if !reload || load(rows, &system, true, &mut results).await? {
+                    over_redis.push(system);
+                }
+            }
             // Valkey's data set was loaded again above.
-            if !reload || load(rows, &port, true, &mut results).await? {
-                let valkey = systems.iter().filter(|it| it.kind == Kind::Valkey).cloned();
-                let systems: Vec<_> = [port].into_iter().chain(valkey).collect();
-                shared_rows(rows, &[Row::Redis], &systems, false, &mut results).await?;
-            }
+            over_redis.extend(systems.iter().filter(|it| it.kind == Kind::Valkey).cloned());
+            shared_rows(rows, &[Row::Redis], &over_redis, false, &mut results).await?;
         }
-        for row in selected(options, &[Row::Cold, Row::Ring, Row::Join, Row::Expiry, Row::Space]) {
-            let servers = if row == Row::Ring { RING_NODES } else { SERVERS };
-            let system = System { servers, ..systems[0].clone() };
-            let starts_empty = matches!(row, Row::Expiry | Row::Space);
-            if starts_empty || load(rows, &system, false, &mut results).await? {
-                report(rows, row, Box::pin(own_row(rows, row, &system)).await, &mut results)?;
-            }
+    }
+    for &row in
+        Row::value_variants().iter().filter(|it| **it > Row::Redis && options.rows.contains(it))
+    {
+        for size in options.sizes_of(row) {
+            let (rows, title) = (Rows { options, size }, row.name());
+            let lab = &mut Lab { rows, systems: &systems, title, results: &mut results };
+            let outcomes = Box::pin(own_row(lab, row)).await;
+            report(rows, row, outcomes, &mut results)?;
         }
     }
     // After a problem, the logs in the copies are still needed.
@@ -67,12 +72,13 @@ async fn shared_rows(
     reload: bool,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let selected = selected(rows.options, among);
+    let selected: Vec<_> =
+        among.iter().copied().filter(|it| rows.options.rows.contains(it)).collect();
     let is_alone = selected.iter().all(|row| ALONE.contains(row));
     // No other system runs during a load.
     let mut loaded = Vec::new();
     for system in systems {
-        let is_used = !selected.is_empty() && (!is_alone || system.kind == Kind::Coterie);
+        let is_used = !selected.is_empty() && (!is_alone || system.port == systems[0].port);
         if !is_used && !reload {
             continue;
         }
@@ -98,23 +104,22 @@ async fn shared_rows(
             Err(error) => Err(error),
         };
         if let Err(error) = ready {
-            results.add(Outcome::new("start", system.name, rows.size).failed(&error))?;
+            results.add(Outcome::new("start", &system.name, rows.size).failed(&error))?;
         }
     }
     for row in selected {
-        if ALONE.contains(&row) {
-            started.retain(|(running, _)| running.system.kind == Kind::Coterie);
-        }
+        started
+            .retain(|(running, _)| !ALONE.contains(&row) || running.system.port == systems[0].port);
         let Some((first, target)) = started.first() else { break };
-        let cases: Vec<_> = started.iter().map(|(it, target)| (it.system.name, target)).collect();
+        let cases: Vec<_> = started.iter().map(|(it, target)| (&*it.system.name, target)).collect();
         let outcomes = match row {
             Row::Get => rows.get(&cases).await,
             Row::Scan => Ok(rows.scan(&cases).await),
             Row::Latency => Ok(rows.latency(&cases).await),
             Row::Set => Ok(rows.set(&cases).await),
             Row::Overload => rows.overload(target).await,
-            Row::Batching => rows.batching(first).await,
-            Row::Redis => rows.redis(&cases).await,
+            Row::Batching => rows.batching(first, target).await,
+            Row::Redis => Ok(rows.redis(&cases).await),
             _ => continue,
         };
         report(rows, row, outcomes, results)?;
@@ -122,15 +127,32 @@ async fn shared_rows(
     Ok(())
 }
 
-/// A row that starts its own nodes.
-async fn own_row(rows: Rows<'_>, row: Row, system: &System) -> anyhow::Result<Vec<Outcome>> {
-    match row {
-        Row::Cold => rows.cold(system).await,
-        Row::Ring => rows.ring(system).await,
-        Row::Join => rows.join(system).await,
-        Row::Space => space::measure(rows, system).await,
-        _ => rows.expiry(system).await,
-    }
+/// A row that starts its own nodes. Returns the outcomes that it has not added itself.
+async fn own_row(lab: &mut Lab<'_>, row: Row) -> anyhow::Result<Vec<Outcome>> {
+    let servers = if row == Row::Ring { RING_NODES } else { SERVERS };
+    let (rows, system) = (lab.rows, &System { servers, ..lab.systems[0].clone() });
+    let ran = match row {
+        Row::Cold | Row::Ring | Row::Join if !load(rows, system, false, lab.results).await? => {
+            Ok(())
+        }
+        Row::Cold => return rows.cold(system).await,
+        Row::Ring => return rows.ring(system).await,
+        Row::Join => return rows.join(system).await,
+        Row::Expiry => return rows.expiry(system).await,
+        Row::Space => return space::measure(rows, system).await,
+        Row::Rebuild => repair::rebuild(lab).await,
+        Row::Hints => repair::hints(lab).await,
+        Row::Failover => faults::failover(lab).await,
+        Row::Resize => faults::resize(lab).await,
+        Row::Backup => ops::backup::measure(lab).await,
+        Row::Pipelines => ops::pipelines::measure(lab).await,
+        Row::Background => ops::background::measure(lab).await,
+        Row::Groups => ops::groups::measure(lab).await,
+        Row::Nodes => ops::nodes::measure(lab).await,
+        Row::Burst => ops::nodes::burst(lab).await,
+        _ => ops::soak::measure(lab).await,
+    };
+    ran.map(|()| Vec::new())
 }
 
 /// Loads a data set if it is missing or `reload` is set. Returns whether it can be used.
@@ -144,7 +166,7 @@ async fn load(
     if data_set.exists() && !reload {
         return Ok(true);
     }
-    let failed = |error| Outcome::new("import", system.name, rows.size).failed(&error);
+    let failed = |error| Outcome::new("import", &system.name, rows.size).failed(&error);
     let mut outcome = Box::pin(data_set.load()).await.unwrap_or_else(failed);
     if system.servers != SERVERS {
         outcome.workload = format!("import on {} nodes", system.servers);
@@ -159,15 +181,8 @@ fn report(
     outcomes: anyhow::Result<Vec<Outcome>>,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let failed = |error| {
-        let name = row.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default();
-        vec![Outcome::new(&name, "coterie", rows.size).failed(&error)]
-    };
+    let failed = |error| vec![Outcome::new(&row.name(), "coterie", rows.size).failed(&error)];
     outcomes.unwrap_or_else(failed).into_iter().try_for_each(|outcome| results.add(outcome))
-}
-
-fn selected(options: &Options, among: &[Row]) -> Vec<Row> {
-    among.iter().copied().filter(|row| options.rows.contains(row)).collect()
 }
 
 /// The nodes' binary, after the settings that they inherit.

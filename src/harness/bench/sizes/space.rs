@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use futures_util::StreamExt as _;
 
-use super::data_set;
+use super::data_set::{self, Input};
 use super::disk_watch::{DiskWatch, Sample};
-use super::outcome::{Outcome, Temporary};
 use super::rows::Rows;
 use super::system::System;
 use crate::client::Client;
+use crate::harness::bench::outcome::{Outcome, Temporary};
 use crate::harness::bench::request::{Data, Workload};
 use crate::harness::bench::summary::Figure;
 use crate::harness::bench::target::{Shape, Target};
@@ -52,11 +52,10 @@ pub async fn measure(rows: Rows<'_>, system: &System) -> anyhow::Result<Vec<Outc
         ..rows.shape()
     };
     let (target, watch) = (running.target(&shape).await?, DiskWatch::start(running.places())?);
-    let row = SpaceRow { rows, system: system.name, target: &target, watch: &watch };
+    let row = SpaceRow { rows, system: &system.name, target: &target, watch: &watch };
     let outcomes = Box::pin(row.run(&running.addresses, &shape)).await;
     // An exit explains any other failure.
-    running.ensure_no_exit()?;
-    outcomes
+    running.cluster().unexpected_exit().map_or(outcomes, |exit| Err(anyhow::Error::msg(exit)))
 }
 
 #[derive(Clone, Copy)]
@@ -71,7 +70,8 @@ impl SpaceRow<'_> {
     async fn run(self, addresses: &[String], shape: &Shape) -> anyhow::Result<Vec<Outcome>> {
         term::note(format_args!("loading {} …", self.rows.size));
         let data = self.target.data();
-        let imported = data_set::import(&this_program()?, addresses, data, None).await?;
+        let imported =
+            data_set::import(&this_program()?, addresses, data, Input::all(data)).await?;
         ensure!(imported.failed == 0, "the load failed: {}", imported.failures.join("; "));
         let [overwrites, level] = self.overwrite(shape).await?;
         let deletes = self.delete_half(addresses).await?;

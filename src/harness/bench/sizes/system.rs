@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::options::{Options, Peer};
 use crate::client::{Connection, Dialer};
@@ -24,7 +25,9 @@ use crate::term;
 /// The servers of a system, unless a row needs more.
 pub const SERVERS: u16 = 3;
 /// The distance between the first ports of two systems.
-pub const PORTS_APART: u16 = 100;
+const PORTS_APART: u16 = 100;
+/// The names of the baselines. They share one range of ports.
+pub const BASELINES: [&str; 3] = ["baseline", "baseline-2", "baseline-3"];
 /// A new cluster reaches its feature level within this, unless a setting holds it back.
 const LEVEL_WITHIN: Duration = Duration::from_secs(20);
 /// After a start or a load, servers must be idle for this long.
@@ -36,10 +39,7 @@ const PROBE_WITHIN: Duration = Duration::from_secs(2);
 /// Which store a system is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nodes that inherit the settings in the environment.
     Coterie,
-    /// Nodes that do not, because another build may not know those settings.
-    Baseline,
     /// Like [`Kind::Coterie`], but the load goes to the nodes' Redis ports.
     RedisPort,
     Etcd,
@@ -50,9 +50,12 @@ pub enum Kind {
 #[derive(Clone, Debug)]
 pub struct System {
     /// Its name in the results.
-    pub name: &'static str,
+    pub name: String,
     pub kind: Kind,
     pub program: PathBuf,
+    /// The hash of the program, if it is a baseline. Its nodes do not inherit the settings in the
+    /// environment, because another build may not know them.
+    pub baseline: Option<u64>,
     /// The client port of its first server.
     pub port: u16,
     pub servers: u16,
@@ -65,6 +68,7 @@ pub struct Running {
     pub system: System,
     /// Where they serve clients.
     pub addresses: Vec<String>,
+    dir: PathBuf,
     /// Coterie's nodes.
     cluster: Option<Cluster>,
     /// A peer's servers, or a node that was added.
@@ -72,14 +76,33 @@ pub struct Running {
 }
 
 impl System {
-    /// Coterie, then the baseline and the peers. Reports the peers that are not installed.
-    pub fn all(options: &Options) -> Vec<Self> {
-        let system = |slot: u16, name, kind, program| {
-            let port = options.port + slot * PORTS_APART;
-            Self { name, kind, program, port, servers: SERVERS, environment: Vec::new() }
+    /// Coterie, then the baselines and the peers. Reports the peers that are not installed.
+    pub fn all(options: &Options) -> anyhow::Result<Vec<Self>> {
+        let system = |slot: u16, name: &str, kind, program| {
+            let (name, port) = (name.to_owned(), options.port + slot * PORTS_APART);
+            Self {
+                name,
+                kind,
+                program,
+                baseline: None,
+                port,
+                servers: SERVERS,
+                environment: Vec::new(),
+            }
         };
         let mut all = vec![system(0, "coterie", Kind::Coterie, options.program.clone())];
-        all.extend(options.baseline.clone().map(|it| system(1, "baseline", Kind::Baseline, it)));
+        for ((index, name), program) in (0..).zip(BASELINES).zip(&options.baselines) {
+            // Like any command, it may be on the PATH.
+            let found =
+                Some(program).filter(|it| it.is_file()).cloned().or_else(|| on_path(program));
+            let program = std::path::absolute(found.as_ref().unwrap_or(program))?;
+            let bytes = std::fs::read(&program);
+            let bytes = bytes.with_context(|| format!("cannot read {}", program.display()))?;
+            term::note(format_args!("{name} is {}", program.display()));
+            let first = system(1, name, Kind::Coterie, program);
+            let port = first.port + index * 10 * SERVERS;
+            all.push(Self { baseline: Some(xxh3_64(&bytes)), port, ..first });
+        }
         for (peer, slot, name, kind, command) in [
             (Peer::Etcd, 2, "etcd", Kind::Etcd, "etcd"),
             (Peer::Valkey, 3, "valkey", Kind::Valkey, "valkey-server"),
@@ -90,7 +113,19 @@ impl System {
                 None => {}
             }
         }
-        all
+        Ok(all)
+    }
+
+    /// These nodes, with the load on their Redis ports.
+    #[must_use]
+    pub fn over_redis(&self) -> Self {
+        Self { name: format!("{}-redis", self.name), kind: Kind::RedisPort, ..self.clone() }
+    }
+
+    /// A second cluster like this one, on the last 100 ports.
+    #[must_use]
+    pub fn twin(&self) -> Self {
+        Self { port: self.port + 4 * PORTS_APART, ..self.clone() }
     }
 
     /// This system with more variables for its nodes.
@@ -101,7 +136,7 @@ impl System {
 
     /// Whether its servers are Coterie's nodes.
     pub fn has_nodes(&self) -> bool {
-        matches!(self.kind, Kind::Coterie | Kind::Baseline | Kind::RedisPort)
+        matches!(self.kind, Kind::Coterie | Kind::RedisPort)
     }
 
     /// Starts the servers on the data in `dir`, and waits until they are ready and idle.
@@ -118,15 +153,24 @@ impl System {
         Ok(running)
     }
 
-    async fn start_nodes(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
+    /// Coterie's nodes, of which none runs yet.
+    pub fn planned(&self, dir: &Path) -> anyhow::Result<Running> {
         let plan = self.plan(dir, self.servers)?;
         plan.check_ports()?;
         ensure_free(redis_addresses(&plan).map(|address| address.port()))?;
         let mut cluster = Cluster::new(plan)?;
-        for node in 0..cluster.size() {
-            self.configure(cluster.place_mut(node));
-            cluster.spawn(node)?;
-        }
+        (0..cluster.size()).for_each(|node| self.configure(cluster.place_mut(node)));
+        Ok(self.running(dir, cluster.addresses(), Some(cluster)))
+    }
+
+    fn running(&self, dir: &Path, addresses: Vec<String>, cluster: Option<Cluster>) -> Running {
+        Running { system: self.clone(), addresses, dir: dir.into(), cluster, others: Vec::new() }
+    }
+
+    async fn start_nodes(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
+        let mut running = self.planned(dir)?;
+        let cluster = running.cluster();
+        (0..cluster.size()).try_for_each(|node| cluster.spawn(node))?;
         cluster.wait_ready(patience).await?;
         let (client, addresses) = (cluster.status_client(), cluster.addresses());
         let began = Instant::now();
@@ -142,15 +186,14 @@ impl System {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        Ok(Running { system: self.clone(), addresses, cluster: Some(cluster), others: Vec::new() })
+        Ok(running)
     }
 
     async fn start_peer(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
         let ports: Vec<u16> = (0..self.servers).map(|index| self.port + 10 * index).collect();
         ensure_free(ports.iter().flat_map(|port| [*port, port + 1]))?;
         let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let mut running =
-            Running { system: self.clone(), addresses, cluster: None, others: Vec::new() };
+        let mut running = self.running(dir, addresses, None);
         let flags = if self.kind == Kind::Etcd { etcd::flags } else { valkey::flags };
         for index in 0..ports.len() {
             let data = dir.join(format!("server-{index}"));
@@ -179,13 +222,14 @@ impl System {
         let plan = Plan::new(nodes, dir.to_owned(), self.port, Durability::Fsync)?;
         let mut extras = plan.extras;
         if self.kind == Kind::RedisPort {
-            extras.redis = RedisPorts::Auto;
+            // Older builds do not know `auto`.
+            extras.redis = RedisPorts::From((Ipv4Addr::LOCALHOST, self.port + 3).into());
         }
         Ok(Plan { program: self.program.clone(), extras, ..plan })
     }
 
     fn configure(&self, place: &mut Place) {
-        place.isolated = self.kind == Kind::Baseline;
+        place.isolated = self.baseline.is_some();
         place.environment = self.environment.iter().map(|it| (it.0, it.1.into())).collect();
     }
 }
@@ -197,36 +241,26 @@ impl Running {
         nodes.chain(self.others.iter().map(Process::id)).collect()
     }
 
+    /// Coterie's nodes. Panics for a peer.
+    pub fn cluster(&mut self) -> &mut Cluster {
+        self.cluster.as_mut().expect("only Coterie has nodes")
+    }
+
     /// The directories and addresses of Coterie's nodes.
     pub fn places(&self) -> impl Iterator<Item = &Place> {
         self.cluster.iter().flat_map(Cluster::places).map(|(place, _)| place)
     }
 
-    /// Checks that Coterie's nodes are still running.
-    ///
-    /// # Errors
-    /// If one has exited, with the end of its log.
-    pub fn ensure_no_exit(&mut self) -> anyhow::Result<()> {
-        let exit = self.cluster.as_mut().and_then(Cluster::unexpected_exit);
-        exit.map_or(Ok(()), |exit| Err(anyhow::Error::msg(exit)))
-    }
-
     /// Connects the load generator.
     ///
     /// # Errors
-    /// If a server cannot be reached.
+    /// If a server cannot be reached, or a node's metrics cannot be read.
     pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
-        self.target_on(self.links(shape.connections).await?, shape)
-    }
-
-    /// A target that reaches the servers through these links.
-    ///
-    /// # Errors
-    /// If a node's metrics cannot be read.
-    pub fn target_on(&self, links: Vec<Link>, shape: &Shape) -> anyhow::Result<Target> {
+        let links = self.links(shape.connections).await?;
         let budget = self.places().next().map(|place| usage::gauges(place.admin, [BUDGET]));
         let budget = budget.transpose().with_context(|| format!("cannot read {BUDGET}"))?;
         let mut target = Target::new(links, self.processes(), shape);
+        target.dir.clone_from(&self.dir);
         target.nodes = Nodes {
             data_dirs: self.places().map(|place| place.data.clone()).collect(),
             memory_budget_bytes: budget.and_then(|[bytes]| bytes),
@@ -258,8 +292,7 @@ impl Running {
     /// # Errors
     /// If its ports are in use, or it cannot be started.
     pub fn add_node(&mut self) -> anyhow::Result<()> {
-        let Self { system, cluster, others, .. } = self;
-        let dir = &cluster.as_ref().context("only Coterie has nodes")?.layout().dir;
+        let Self { system, dir, others, .. } = self;
         let mut place =
             system.plan(dir, system.servers + 1)?.places().remove(system.servers.into());
         let busy = place.busy_ports();
@@ -286,7 +319,7 @@ impl Running {
                 return Ok(addresses.map(link).collect());
             }
             Kind::Etcd => |connection| Link::Etcd(Etcd::new(connection)),
-            Kind::Coterie | Kind::Baseline => Link::grpc,
+            Kind::Coterie => Link::grpc,
         };
         let connections = connections(&self.addresses, count, &Dialer::default()).await?;
         Ok(connections.into_iter().map(link).collect())
@@ -296,7 +329,7 @@ impl Running {
     async fn probe(&self) -> anyhow::Result<()> {
         for link in self.links(self.addresses.len()).await? {
             match link {
-                Link::Valkey(pool) => valkey::probe(&pool).await?,
+                Link::Valkey(pool) => valkey::probe(&pool, self.system.servers - 1).await?,
                 mut member => drop(member.get("probe".into(), Consistency::Quorum).await?),
             }
         }
@@ -317,7 +350,7 @@ fn ensure_free(ports: impl Iterator<Item = u16>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn on_path(command: &str) -> Option<PathBuf> {
+fn on_path(command: impl AsRef<Path>) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(command)).find(|file| file.is_file())
+    std::env::split_paths(&path).map(|dir| dir.join(&command)).find(|file| file.is_file())
 }

@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::options::Size;
-use crate::harness::bench::series::Case;
-use crate::harness::bench::summary::{Figure, Ratio, Summary, rate, time};
-use crate::harness::bench::usage::{self, Tables};
+use super::conditions::Conditions;
+use super::series::Case;
+use super::size::Size;
+use super::summary::{Figure, Ratio, rate, time};
+use super::usage::{self, Tables};
 use crate::harness::load::Measured;
 
 /// One line of `results.ndjson`. A figure that does not apply is null.
@@ -26,10 +27,14 @@ pub struct Outcome {
     pub ratio_of: Option<String>,
     /// Successful operations per second.
     pub per_second: Option<f64>,
+    /// Those of the best run.
+    pub per_second_peak: Option<f64>,
     /// Median latency in microseconds.
     pub p50_us: Option<f64>,
     /// 99th percentile latency in microseconds.
     pub p99_us: Option<f64>,
+    /// 99.9th percentile latency in microseconds.
+    pub p999_us: Option<f64>,
     /// CPU time of all servers per operation, in microseconds.
     pub cpu_us: Option<f64>,
     /// Operations that failed.
@@ -44,6 +49,12 @@ pub struct Outcome {
     pub memory_budget_bytes: Option<u64>,
     /// The flushes and compactions of Coterie's nodes, in a workload that writes.
     pub tables: Option<Tables>,
+    /// Whether a write row measured whole compaction cycles. Only then is it fit to publish.
+    pub steady: Option<bool>,
+    /// The compactions that its figures include.
+    pub compactions: Option<Compactions>,
+    /// What the row has to reach.
+    pub goal: Option<Goal>,
     /// The bytes that the average server wrote, divided by those of the keys and values.
     pub written_per_payload: Option<f64>,
     /// How long an import or a join took, or disk space took to return.
@@ -60,6 +71,54 @@ pub struct Outcome {
     pub ended_ms: u64,
     /// The binary of the nodes, and the settings that they took from the environment.
     pub nodes: String,
+    /// What was measured, without `--data`.
+    #[serde(skip)]
+    pub conditions: Option<Conditions>,
+    /// In `--suite`, the rate divided by that of the echo servers.
+    #[serde(skip)]
+    pub to_echo: Option<Ratio>,
+}
+
+/// The compactions of one system during a write row.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Compactions {
+    /// What ends a cycle in this system, such as `AOF rewrite`.
+    pub kind: String,
+    /// The cycles that ended. Each compacts every server once.
+    pub cycles: u64,
+    /// The snapshots of one etcd member.
+    pub snapshots: Option<u64>,
+    /// The writes of all runs.
+    pub writes: u64,
+    /// The CPU time of compactions between the runs, which was charged to them.
+    pub charged_cpu_seconds: f64,
+}
+
+/// A figure beside what it has to reach.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Goal {
+    pub measured: Option<f64>,
+    pub bound: Bound,
+    pub met: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Bound {
+    AtMost(f64),
+    AtLeast(f64),
+}
+
+impl Bound {
+    /// A figure that is not a number misses its goal.
+    pub fn judge(self, measured: f64) -> Goal {
+        let met = match self {
+            Self::AtMost(most) => measured <= most,
+            Self::AtLeast(least) => measured >= least,
+        };
+        Goal { measured: Some(measured), bound: self, met }
+    }
 }
 
 /// The disk space of one node in unfinished or replaced tables.
@@ -94,7 +153,21 @@ impl Outcome {
         figure: Figure,
         runs: &[Measured],
     ) -> Self {
-        let (summary, value) = (Summary::of(runs), figure.of(runs));
+        Self {
+            peak_memory_bytes: usage::peak_memory_bytes(target.processes()),
+            memory_budget_bytes: target.nodes.memory_budget_bytes,
+            ..Self::new(workload, system, size).with(figure, runs)
+        }
+    }
+
+    /// The medians of runs under these conditions.
+    pub fn under(conditions: Conditions, runs: &[Measured]) -> Self {
+        let named = Self::new(conditions.workload, &conditions.servers(), Size::default());
+        Self { conditions: Some(conditions), ..named.with(Figure::Rate, runs) }
+    }
+
+    fn with(self, figure: Figure, runs: &[Measured]) -> Self {
+        let value = figure.of(runs);
         Self {
             headline: match figure {
                 Figure::Rate => rate(value),
@@ -103,15 +176,15 @@ impl Outcome {
                 Figure::P999 => format!("p99.9 {}", time(value)),
                 Figure::Cpu => format!("{} of CPU", time(value)),
             },
-            per_second: Some(summary.per_second),
-            p50_us: Some(summary.p50_us),
-            p99_us: Some(summary.p99_us),
-            cpu_us: summary.cpu_us,
-            errors: summary.errors,
-            first_error: summary.first_error,
-            peak_memory_bytes: usage::peak_memory_bytes(target.processes()),
-            memory_budget_bytes: target.nodes.memory_budget_bytes,
-            ..Self::new(workload, system, size)
+            per_second: Some(Figure::Rate.of(runs)),
+            per_second_peak: runs.iter().map(Measured::rate).reduce(f64::max),
+            p50_us: Some(Figure::P50.of(runs)),
+            p99_us: Some(Figure::P99.of(runs)),
+            p999_us: Some(Figure::P999.of(runs)),
+            cpu_us: Some(Figure::Cpu.of(runs)).filter(|micros| micros.is_finite()),
+            errors: runs.iter().map(|run| run.errors).sum(),
+            first_error: runs.iter().find_map(|run| run.first_error.clone()),
+            ..self
         }
     }
 
@@ -121,9 +194,10 @@ impl Outcome {
         Self { failure: Some(format!("{error:#}")), ..self }
     }
 
-    /// Whether it was measured, without unexpected errors, and within the reserved space.
+    /// Whether it was measured, without unexpected errors, and within its goal or reserved space.
     pub fn is_sound(&self) -> bool {
-        let is_within_reserve = self.temporary.is_none_or(|it| it.samples_over == 0);
-        self.failure.is_none() && (self.errors == 0 || self.overloaded) && is_within_reserve
+        let is_within = self.temporary.is_none_or(|it| it.samples_over == 0)
+            && self.goal.is_none_or(|it| it.met);
+        self.failure.is_none() && (self.errors == 0 || self.overloaded) && is_within
     }
 }

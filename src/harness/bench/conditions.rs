@@ -1,14 +1,10 @@
-//! Rows of results: what was measured, under which conditions.
+//! The conditions of a measurement that the flags describe, without `--data`.
 
 use serde::Serialize;
 
 use super::request::Workload;
-use super::summary::{Ratio, Summary, time};
 use super::target::Shape;
-use crate::harness::load::Measured;
 use crate::proto::{Consistency, StatusResponse};
-use crate::term;
-use crate::term::table;
 
 /// The conditions that rows must share to be compared.
 #[derive(Clone, Debug, Serialize, PartialEq)]
@@ -48,20 +44,6 @@ pub struct Conditions {
     pub key_bytes: usize,
     /// Bytes of a value.
     pub value_bytes: usize,
-}
-
-/// One line of the table.
-#[derive(Clone, Debug, Serialize)]
-pub struct Row {
-    /// What was measured.
-    #[serde(flatten)]
-    pub conditions: Conditions,
-    /// Its figures.
-    #[serde(flatten)]
-    pub summary: Summary,
-    /// The rate divided by that of the echo servers with as many requests under way.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub to_echo: Option<Ratio>,
 }
 
 impl Conditions {
@@ -160,52 +142,6 @@ impl Conditions {
     }
 }
 
-impl Row {
-    /// The medians of runs under the same conditions, at least one.
-    #[must_use]
-    pub fn of(conditions: Conditions, runs: &[Measured]) -> Self {
-        Self { conditions, summary: Summary::of(runs), to_echo: None }
-    }
-}
-
-/// The table of all rows.
-#[must_use]
-pub fn render(rows: &[Row]) -> String {
-    let mut table = table(&[
-        "",
-        "SERVED BY",
-        "REPLICAS",
-        "OK MEANS",
-        "LOAD",
-        "REQ/S",
-        "PEAK",
-        "P50",
-        "P99",
-        "P99.9",
-        "CPU/REQ",
-        "ERRORS",
-        "OF ECHO",
-    ]);
-    for Row { conditions, summary, to_echo } in rows {
-        table.add_row([
-            conditions.workload.to_owned(),
-            conditions.servers(),
-            conditions.quorum(),
-            conditions.durability.clone(),
-            conditions.load(),
-            format!("{:.0}", summary.per_second),
-            format!("{:.0}", summary.per_second_peak),
-            time(summary.p50_us),
-            time(summary.p99_us),
-            time(summary.p999_us),
-            summary.cpu_us.map_or_else(|| "-".to_owned(), time),
-            term::grouped(summary.errors),
-            to_echo.map(|ratio| ratio.cell()).unwrap_or_default(),
-        ]);
-    }
-    table.to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,7 +163,6 @@ mod tests {
         assert_eq!(of(Workload::Mixed, Consistency::All), "N=3 R=3 W=3");
         let conditions =
             Conditions::of_cluster(&status, Workload::Set, Consistency::Quorum, &shape);
-        let text = render(&[Row::of(conditions, &[Measured::default()])]);
-        assert!(text.contains("fsync") && text.contains("N=3 W=2"), "{text}");
+        assert_eq!(conditions.promise(), "N=3 W=2 fsync");
     }
 }
