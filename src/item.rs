@@ -38,7 +38,7 @@ const TERMINATOR: [u8; 2] = [0x00, 0x01];
 const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
 const STEERING_BYTES: usize = 16;
 /// In a shorter or longer key, the last word would be part of two products.
-const KEY_BYTES_MIN: usize = 40;
+pub(crate) const KEY_BYTES_MIN: usize = 40;
 pub(crate) const KEY_BYTES_MAX: usize = 239;
 /// XXH3 has one routine up to this length, and another above it.
 const SHORT_BYTES_MAX: usize = 128;
@@ -133,6 +133,20 @@ pub(crate) fn group_prefix(group: &[u8]) -> Vec<u8> {
     escape(group, &mut prefix);
     prefix.extend(TERMINATOR);
     prefix
+}
+
+/// The length of an item's [`group_prefix`]. It is cheaper than [`decode`], but also accepts an ordinary
+/// key that starts like an item and has the same word before its last.
+pub(crate) fn group_prefix_len(key: &[u8]) -> Option<usize> {
+    let [first, _] = if key.len() <= SHORT_BYTES_MAX { SHORT_SECRET } else { LONG_SECRET };
+    let (name, steering) = key.split_last_chunk::<STEERING_BYTES>()?;
+    let end = || name.windows(TERMINATOR.len()).position(|it| it == TERMINATOR);
+    Some(steering.starts_with(&(first ^ 1).to_le_bytes()).then(end)?? + TERMINATOR.len())
+}
+
+/// The group of a position that starts with a [`group_prefix`].
+pub(crate) fn group_of(position: &Bytes) -> Option<Bytes> {
+    take_part(&mut position.clone())
 }
 
 /// The keys of a group's items whose sort keys start with `prefix`.

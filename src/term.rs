@@ -96,6 +96,11 @@ pub fn shown(bytes: &[u8]) -> String {
     }
 }
 
+/// A key as a cell of a table. It stays on one line, also in a pipe.
+pub(crate) fn cell(bytes: &[u8]) -> String {
+    escape(bytes, Layout::Escape)
+}
+
 /// Whether what is told goes to a terminal.
 #[must_use]
 pub fn is_watched() -> bool {

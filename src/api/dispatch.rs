@@ -25,6 +25,7 @@ use super::data::registers::RegisterService;
 use super::node::NodeApi;
 use super::operator::admin::AdminService;
 use super::operator::cluster::ClusterService;
+use super::operator::diagnostics::DiagnosticsService;
 use super::operator::fencing::FencingService;
 use super::operator::health::HealthService;
 use super::operator::register_admin::RegisterAdminService;
@@ -37,6 +38,7 @@ use crate::metrics::Limit;
 use crate::proto;
 use crate::proto::admin_server::AdminServer;
 use crate::proto::cluster_server::ClusterServer;
+use crate::proto::diagnostics_server::DiagnosticsServer;
 use crate::proto::fencing_server::FencingServer;
 use crate::proto::groups_server::{Groups as _, GroupsServer};
 use crate::proto::identity::FINGERPRINT;
@@ -90,6 +92,7 @@ impl<B: NodeApi> Dispatch<B> {
             .add_service(ClusterServer::new(ClusterService(backend.clone())))
             .add_service(RegisterAdminServer::new(RegisterAdminService(backend.clone())))
             .add_service(FencingServer::new(FencingService(backend.clone())))
+            .add_service(DiagnosticsServer::new(DiagnosticsService(backend.clone())))
             .add_service(health);
         Self {
             keys,

@@ -11,6 +11,8 @@ use tokio::sync::{Notify, Semaphore};
 use super::backend::{HintsHeld, NodeStatus};
 use super::calls::Calls;
 use super::full_reply::FullReply;
+use crate::health::top::merge::Reports;
+use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
@@ -109,6 +111,11 @@ pub(crate) trait DataPath: ClusterState {
     ) -> impl Future<Output = Vec<Partition>> + Send;
     /// The bytes that scans may read ahead. `None` unless all replicas serve bounded pages.
     fn scan_pool(&self) -> Option<Arc<Semaphore>>;
+    /// Where requests are counted by key. The methods above count the reads and writes of ordinary keys.
+    /// Their callers count queries and registers, of which one request can take several calls, or share one.
+    fn traffic(&self) -> Option<&Traffic> {
+        None
+    }
 }
 
 /// Whether clients should use a node. Probes ask often.
@@ -148,6 +155,11 @@ pub(crate) trait Administration: ClusterState {
         request: CollectRequest,
         max_age: Option<Duration>,
     ) -> impl Future<Output = Option<ClusterView>> + Send;
+    /// Asks every node about its keys and requests. The reports name keys that the caller may not read.
+    fn top(&self) -> impl Future<Output = Arc<Reports>> + Send {
+        let own = (self.status().name, Err("this backend records no keys".to_owned()));
+        std::future::ready(Arc::new(vec![own]))
+    }
     fn permissive_nodes(&self) -> Vec<String>;
     fn gossip(&self) -> serde_json::Value;
 }

@@ -56,6 +56,7 @@ mod settings;
 mod shutdown;
 mod sim;
 mod status;
+mod top;
 mod zone_lookup;
 
 use std::ffi::OsString;
@@ -120,6 +121,7 @@ enum Command {
     Restore(restore::RestoreArgs),
     Salvage(salvage::SalvageArgs),
     Status(status::StatusArgs),
+    Top(top::TopArgs),
     Members(status::MembersArgs),
     Probe(probe::ProbeArgs),
     Ring(ring::RingArgs),
@@ -217,6 +219,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Restore(args) => on_one_thread(restore::restore(args)),
         Command::Salvage(args) => salvage::salvage(&args),
         Command::Status(args) => on_one_thread(status::status(args)),
+        Command::Top(args) => on_one_thread(top::top(args)),
         Command::Members(args) => on_one_thread(status::members(args)),
         Command::Probe(args) => on_one_thread(probe::probe(args)),
         Command::Ring(args) => on_one_thread(ring::ring(args)),

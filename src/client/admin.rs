@@ -238,6 +238,20 @@ impl Client {
             .await
     }
 
+    /// Asks the node at `address` for the cluster's busiest and largest keys and its slow requests.
+    pub(crate) async fn top(&self, address: &str, limit: u32) -> Result<proto::TopResponse, Error> {
+        let channel = self.channel_to(address)?;
+        let mut stub = proto::diagnostics_client::DiagnosticsClient::new(channel.clone());
+        let rpc = |_, request| async move {
+            stub.top(request).await.map_err(|status| {
+                let old = "the node runs an older build, which records no keys; upgrade it";
+                if is_first_release(&status) { Status::unimplemented(old) } else { status }
+            })
+        };
+        let message = proto::TopRequest { limit };
+        transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
+    }
+
     /// Asks the node at `address` what the replicas of a register store.
     pub(crate) async fn inspect_register(
         &self,

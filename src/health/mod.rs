@@ -34,6 +34,7 @@ mod security;
 mod skew;
 mod slow;
 mod tolerance;
+pub(crate) mod top;
 mod under_way;
 mod view;
 pub(crate) mod vitals;

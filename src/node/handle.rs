@@ -24,7 +24,10 @@ use super::requests::window::Window;
 use super::requests::{Requests, micros};
 use super::requests::{inspect, inspect_register};
 use super::telemetry::metrics::{self, Meters, OldestHint};
+use super::top::collect;
+use super::top::recorder::Recorder;
 use crate::api::backend::{HintsHeld, MemberStatus, NodeStatus};
+use crate::api::cache::Cache;
 use crate::api::calls::Calls;
 use crate::api::full_reply::FullReply;
 use crate::api::node::{
@@ -33,6 +36,8 @@ use crate::api::node::{
 use crate::api::operator::admin;
 use crate::config::{Config, Seed};
 use crate::gossip::{ControlCore, Outlet};
+use crate::health::top::merge;
+use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
@@ -76,6 +81,7 @@ struct Shared<W, K> {
     counting: tokio::sync::Mutex<()>,
     window: Window,
     scan_pool: Arc<Semaphore>,
+    top: Cache<Arc<merge::Reports>>,
     majority: MajorityLatch,
     quorums: QuorumCache,
     cut_off: CutOff,
@@ -104,6 +110,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         let scan_bytes = settings.memory.scan_pool(settings.limits.in_flight);
         Self(Arc::new(Shared {
             scan_pool: Arc::new(Semaphore::new(scan_bytes)),
+            top: Cache::default(),
             settings,
             security,
             node,
@@ -221,9 +228,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     }
 
     fn requests(&self, timeout: Duration) -> Requests<'_, W> {
+        let start = Instant::now();
         // An `Instant` cannot hold every duration.
-        let deadline = Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()));
-        Requests { host: &self.0.node.host, window: &self.0.window, deadline }
+        let deadline = start + timeout.min(Duration::from_secs(u32::MAX.into()));
+        Requests { host: &self.0.node.host, window: &self.0.window, deadline, start }
     }
 
     pub(super) fn core(&self) -> MutexGuard<'_, K> {
@@ -247,6 +255,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
 
     fn store(&self) -> Arc<dyn Store> {
         self.0.store.clone()
+    }
+
+    fn recorder(&self) -> Arc<Recorder> {
+        self.host().recorder().clone()
     }
 
     fn own_vitals(&self) -> Vitals {
@@ -411,6 +423,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
         self.0.node.host.probe(query, micros(timeout)).await
     }
 
+    fn traffic(&self) -> Option<&Traffic> {
+        Some(&self.host().recorder().traffic)
+    }
+
     fn scan_pool(&self) -> Option<Arc<Semaphore>> {
         (self.view()?.feature_level() >= FeatureLevel::RESILIENCE).then(|| self.0.scan_pool.clone())
     }
@@ -498,6 +514,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> Administration for NodeHandle<W,
         max_age: Option<Duration>,
     ) -> Option<ClusterView> {
         Some(collector::view(self, request, max_age).await)
+    }
+
+    async fn top(&self) -> Arc<merge::Reports> {
+        collect::all(self, &self.0.top).await
     }
 
     fn permissive_nodes(&self) -> Vec<String> {

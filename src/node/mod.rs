@@ -25,6 +25,7 @@ mod requests;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod top;
 
 pub use compat::{Cores, RealCores, Serve, Services, Start, run, serve};
 pub use handle::NodeHandle;

@@ -28,6 +28,6 @@ mod table;
 mod unsupported;
 
 pub(crate) use self::port::{Announcement, Host, Server};
-pub(crate) use self::program::INTERPRETER;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::program::check_stored;
+pub(crate) use self::program::{INTERPRETER, first_command};

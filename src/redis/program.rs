@@ -143,6 +143,24 @@ pub(super) fn encode_ordered<'a>(
     code.into()
 }
 
+/// The name of a program's first command, as the command table spells it.
+pub(crate) fn first_command(code: &Bytes) -> Option<&'static str> {
+    let mut code = Reader::new(code.clone());
+    let (_value_bytes, _script_time) = (code.varint().ok()?, code.varint().ok()?);
+    let mut tag = code.u8().ok()?;
+    if tag == ORDERED {
+        let _messages = (code.u64().ok()?, code.varint().ok()?, decode_list(&mut code).ok()?);
+        tag = code.u8().ok()?;
+    }
+    match tag {
+        0 => {}
+        4 => drop(decode_list(&mut code).ok()?),
+        _ => return None,
+    }
+    let (_protocol, _watched, _count) = (code.u8().ok()?, code.varint().ok()?, code.varint().ok()?);
+    Some(Command::named(decode_list(&mut code).ok()?.first()?)?.name)
+}
+
 fn encode_list(list: &[Bytes], code: &mut Vec<u8>) {
     code.varint(list.len() as u64);
     list.iter().for_each(|bytes| code.bytes(bytes));

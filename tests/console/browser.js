@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { chromium } from "playwright-core";
 
-export const VIEWS = ["Overview", "Gossip", "Ring", "Repair", "Key"];
+export const VIEWS = ["Overview", "Gossip", "Ring", "Repair", "Top", "Key"];
 
 /** Opens a page that closes with the test `t`. Call `finish` on it as the test's last step. */
 export async function openPage(t, options = {}) {

@@ -207,6 +207,40 @@ test("keys stay text, and the keyboard reaches everything", async (t) => {
   assert.throws(finish, /TrustedHTML/, "a violation of the policy fails a test");
 });
 
+test("the Top view shows busy, large and slow keys as text, and names a missing node", async (t) => {
+  const { page, sees, screenshot, finish } = await openPage(t);
+  const cluster = await startCluster(t);
+  const [controls, binary] = ["a\0\u001b[2J\n\u202eb", Buffer.from([0x3c, 0xff, 0xfe]).toString("base64")];
+  const names = [{ key: MARKUP.slice(0, 60) }, { register: controls }, { key_b64: binary }, { group: "<b>cart", sort: "s" }, { key: "k".repeat(4096) }];
+  const lines = names.map((name) => `${JSON.stringify({ ...name, value: "v".repeat(5000) })}\n`).join("");
+  const shown = [MARKUP.slice(0, 60), "a\\u{0}\\u{1b}[2J\\u{a}\\u{202e}b", binary, "<b>cart", `${"k".repeat(60)}…`].sort();
+  const listed = async (title) => (await page.getByRole("region", { name: title }).locator("code").allTextContents()).sort();
+  await page.goto(`${cluster.url}#top`);
+  await sees(".card", "No key stands out");
+  for (const deadline = Date.now() + 60_000; (await listed("Busiest")).length < names.length; ) {
+    assert.ok(Date.now() < deadline, await page.innerText("main"));
+    await cluster.run(["import", "-"], lines);
+  }
+  assert.deepEqual(await listed("Busiest"), shown);
+  assert.deepEqual(await listed("Largest"), shown);
+  await sees("tr", /base64key4\.9 KiB–node-\d, node-\d, node-\d/);
+
+  cluster.signal(2, "SIGSTOP");
+  try {
+    await assert.rejects(cluster.run(["get", "<i>\u202eslow", "--consistency", "all", "--timeout", "1s"]));
+    await sees("tr", /^<i>\\u\{202e\}slowkeyget.*timeoutnode-\dnode-2/);
+    await sees("p", "partial the figures leave out node-2");
+    await screenshot("top");
+  } finally {
+    cluster.signal(2, "SIGCONT");
+  }
+  assert.equal(await page.locator("main :is(img, script, b, i)").count(), 0);
+  assert.doesNotMatch(await page.textContent("#view"), /[\p{Cc}\p{Cf}]/u);
+  await page.setViewportSize({ width: 360, height: 640 });
+  assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
+  finish();
+});
+
 test("a join and a rebuild show their progress", async (t) => {
   const { page, sees, screenshot, finish } = await openPage(t);
   // Slow transfers last long enough to be seen.
@@ -256,6 +290,10 @@ test("a secured cluster asks for a token and obeys its roles", async (t) => {
   await page.reload();
   await sees(".verdict", "the only node is healthy");
   assert.match(await explain("app/key"), /user ops needs a read role/);
+  await cluster.run(["set", "app/large", "v".repeat(2048)]);
+  await go("Top");
+  await sees("tr", /hidden: no read role.*2 KiB/);
+  assert.doesNotMatch(await page.innerHTML("#view"), /app\//);
   await page.getByRole("button", { name: "Sign out" }).click();
   await sees("#sign-in", "This cluster requires a token");
   assert.doesNotMatch(await page.innerText("body"), /node-0/);

@@ -60,6 +60,19 @@ async fn who_owns_what_and_who_holds_what() {
         session.run(line).await;
     }
     session.is("ring");
+    // What is busy or slow depends on the machine.
+    let mut session = Session::of(&cluster);
+    for line in [
+        "head -c2048 /dev/zero | coterie set large - >/dev/null",
+        "coterie top | grep -A2 ^Largest",
+        "coterie top -o json | grep -A12 '\"largest\"' | grep -E 'bytes|key'",
+        "coterie top --scan",
+        "coterie top --scan --prefix large -o json",
+        "coterie top --limit 31",
+    ] {
+        session.run(line).await;
+    }
+    session.is("top");
     cluster.assert_running();
 }
 

@@ -24,6 +24,7 @@ async fn a_cluster_that_is_not_there_is_named() {
         "coterie locate key",
         "coterie explain key",
         "coterie hints",
+        "coterie top",
         "coterie repair",
     ] {
         session.run(line).await;

@@ -156,6 +156,9 @@ impl Selection {
             }
         }
         let partition = first.partition(partitions);
+        if let Some(traffic) = backend.traffic() {
+            traffic.count_ops(Instant::now(), &[Op::get(first, consistency)]);
+        }
         Ok(Self { cluster, partition, consistency, direction, prefix, fingerprint, keys })
     }
 

@@ -110,6 +110,7 @@ impl<B: NodeApi> RegisterService<B> {
             return Err(fields.into_status());
         };
         let _place = Gate::enter(&self.watches, 1)?;
+        self.count(&key, false);
         // The wait ends early enough for a last read before the caller's deadline.
         let limit = request::timeout(&call.metadata, 2 * WATCH_MAX);
         let (start, reserve) = (Instant::now(), (limit / 4).min(Duration::from_secs(1)));
@@ -134,7 +135,8 @@ impl<B: NodeApi> RegisterService<B> {
             } else if Instant::now() >= end {
                 // An unchanged value may have been left out.
                 let timeout = call.timeout.min(limit.saturating_sub(start.elapsed()));
-                return self.run(call, key, Operation::Get, timeout).await.map(state);
+                let result = self.attempt(call, key, Operation::Get, timeout).await?;
+                return result.map(state).map_err(|it| register_failed(it, &self.keys.backend));
             }
         }
     }
@@ -185,8 +187,15 @@ impl<B: NodeApi> RegisterService<B> {
         operation: Operation,
         timeout: Duration,
     ) -> Result<Answer, Status> {
+        self.count(&key, operation.is_write());
         let result = self.attempt(call, key, operation, timeout).await?;
         result.map_err(|error| register_failed(error, &self.keys.backend))
+    }
+
+    fn count(&self, key: &RegisterKey, is_write: bool) {
+        if let Some(traffic) = self.keys.backend.traffic() {
+            traffic.count_register(std::time::Instant::now(), key, is_write);
+        }
     }
 
     async fn attempt(

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 mod changes;
 pub(crate) mod cluster;
+pub(crate) mod diagnostics;
 mod discovery;
 pub(super) mod fencing;
 pub(super) mod health;

@@ -21,10 +21,10 @@ use crate::api::admission::access::{Grant, Route, Rule};
 use crate::api::cache::Cache;
 use crate::api::node::NodeApi;
 use crate::api::operator::admin::locate;
-use crate::api::operator::register_admin;
+use crate::api::operator::{diagnostics, register_admin};
 use crate::health::explain::document::Document;
 use crate::health::explain::register::Explanation;
-use crate::health::{console, explain};
+use crate::health::{console, explain, top};
 use crate::item;
 use crate::metrics::LATENCIES;
 use crate::proto::CollectRequest;
@@ -33,6 +33,7 @@ use crate::types::Key;
 
 const STATE: &str = "/ui/api/state";
 const KEY: &str = "/ui/api/key";
+const TOP: &str = "/ui/api/top";
 const SLASH: &str = "/ui/";
 
 /// A little less than the time between two polls, so that each poll gets a new state.
@@ -65,6 +66,7 @@ const FILES: &[(&str, &str, &str)] = &[
     asset!("register.js", SCRIPT),
     asset!("repair.js", SCRIPT),
     asset!("ring.js", SCRIPT),
+    asset!("top.js", SCRIPT),
 ];
 
 /// Trusted Types without a policy make the browser refuse every string that would become markup.
@@ -92,7 +94,12 @@ struct KeyQuery {
 /// The access rule of each route.
 pub(super) fn rules() -> impl Iterator<Item = Route> {
     let files = FILES.iter().map(|file| (file.0, Rule::Tls));
-    files.chain([(SLASH, Rule::Tls), (STATE, Rule::Monitor), (KEY, Rule::Read)])
+    files.chain([
+        (SLASH, Rule::Tls),
+        (STATE, Rule::Monitor),
+        (TOP, Rule::Monitor),
+        (KEY, Rule::Read),
+    ])
 }
 
 pub(super) fn router<B: NodeApi>() -> Router<B> {
@@ -100,6 +107,7 @@ pub(super) fn router<B: NodeApi>() -> Router<B> {
     let mut router = Router::new()
         .route(SLASH, get(|| async { Redirect::temporary("../ui") }))
         .route(STATE, get(move |State(backend): State<B>| state(backend, cache)))
+        .route(TOP, get(top::<B>))
         .route(KEY, get(key::<B>));
     for &(path, kind, content) in FILES {
         router = router
@@ -145,6 +153,12 @@ async fn encoded_state(backend: &impl NodeApi) -> Option<Bytes> {
         LATENCIES,
     );
     serde_json::to_vec(&state).ok().map(Bytes::from)
+}
+
+async fn top<B: NodeApi>(State(backend): State<B>, grant: Option<Extension<Grant>>) -> Response {
+    let grant = grant.map(|grant| grant.0).unwrap_or_default();
+    let found = diagnostics::top(&backend, diagnostics::DEFAULT_ROWS, &grant).await;
+    Json(top::document::document(&found)).into_response()
 }
 
 async fn key<B: NodeApi>(

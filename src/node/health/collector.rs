@@ -21,6 +21,7 @@ use crate::health::refusals::RecentRefusals;
 use crate::health::vitals::Vitals;
 use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::node::telemetry::membership_log::Timeline;
+use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
 use crate::protocol::control::GossipReport;
@@ -36,6 +37,7 @@ pub(crate) trait LocalNode: NodeApi {
     fn collector(&self) -> &Collector;
     fn outlet(&self) -> &impl Outlet;
     fn store(&self) -> Arc<dyn Store>;
+    fn recorder(&self) -> Arc<Recorder>;
     fn own_vitals(&self) -> Vitals;
 }
 

@@ -1,4 +1,4 @@
-//! Answers the peers that collect a cluster view or inspect a register.
+//! Answers the peers that collect a cluster view or the top keys, or inspect a register.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use super::links;
 use super::peer_calls::Answer;
 use crate::health::ANSWER_WITHIN;
 use crate::node::requests::inspect_register;
+use crate::node::top::collect;
 
 /// Calls from peers that are answered at a time. Those that count hints wait for each other.
 const ANSWERING_MAX: usize = 64;
@@ -29,6 +30,7 @@ pub(crate) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
                         Some(name) => {
                             inspect_register::own(&node, name).await.map(Answer::Register)
                         }
+                        None if call.wants_top => Ok(Answer::Top(collect::own(&node).await)),
                         None => links::report(
                             &node,
                             &node.collector().calls,

@@ -24,6 +24,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
+use crate::health::top::report::NodeTop;
 use crate::health::vitals::Vitals;
 use crate::proto::{CollectRequest, NodeReport, RegisterReplica};
 use crate::protocol::control::peer_call_probe;
@@ -46,6 +47,7 @@ const HEARD_WITHIN: Duration = Duration::from_secs(8);
 pub(crate) enum Answer {
     Report(Box<NodeReport>),
     Register(RegisterReplica),
+    Top(NodeTop),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -72,6 +74,9 @@ struct Frame {
     /// Needs feature level 5.
     #[prost(message, optional, tag = "9")]
     announcement: Option<Announcement>,
+    /// An empty one with a request asks for the node's own. Needs feature level 5.
+    #[prost(message, optional, tag = "10")]
+    top: Option<NodeTop>,
 }
 
 /// A call from a peer.
@@ -80,6 +85,7 @@ pub(crate) struct Call {
     id: u64,
     pub(crate) request: CollectRequest,
     pub(crate) register: Option<Bytes>,
+    pub(crate) wants_top: bool,
 }
 
 /// The calls between this node and its peers.
@@ -248,7 +254,8 @@ impl PeerCalls {
             None => state.announcements.remove(&from),
         };
         if let Some(request) = frame.request {
-            let _ = self.incoming.try_send(Call { from, id, request, register: frame.register });
+            let (register, wants_top) = (frame.register, frame.top.is_some());
+            let _ = self.incoming.try_send(Call { from, id, request, register, wants_top });
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
             state.vitals.insert(from, std::mem::take(&mut frame.vitals));
             let _ = caller.send(frame);
@@ -279,6 +286,18 @@ impl PeerCalls {
         let frame = Frame { request, register: Some(key), ..Frame::default() };
         let answer = self.exchange(outlet, peer, frame).await?;
         answer.replica.ok_or(answer.error)
+    }
+
+    /// Asks a peer for its busiest and largest keys and its slow requests.
+    pub(crate) async fn call_top(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+    ) -> Result<NodeTop, String> {
+        let (request, top) = (Some(CollectRequest::default()), Some(NodeTop::default()));
+        let answer =
+            self.exchange(outlet, peer, Frame { request, top, ..Frame::default() }).await?;
+        answer.top.ok_or_else(|| "older build".to_owned())
     }
 
     async fn exchange(
@@ -318,6 +337,7 @@ impl PeerCalls {
         let frame = match answer {
             Ok(Answer::Report(report)) => Frame { report: Some(*report), ..Frame::default() },
             Ok(Answer::Register(replica)) => Frame { replica: Some(replica), ..Frame::default() },
+            Ok(Answer::Top(top)) => Frame { top: Some(top), ..Frame::default() },
             Err(error) => Frame { error, ..Frame::default() },
         };
         let vitals = serde_json::to_vec(vitals).unwrap_or_default().into();

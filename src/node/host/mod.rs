@@ -42,6 +42,7 @@ pub(super) use self::turn::Attempt;
 use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
 pub use super::compat::DataCore;
 use super::telemetry::slow_nodes::SlowNodes;
+use super::top::recorder::Recorder;
 use crate::api::full_reply::FullReply;
 use crate::config::budget::Threads;
 use crate::peers::bus::Bus;
@@ -114,6 +115,7 @@ impl<C: HostedWorker> Host<C> {
             publisher: Publisher::default(),
             quiet: Quiet::default(),
             slow: SlowNodes::default(),
+            recorder: Arc::new(Recorder::new()),
             unchecked: AtomicU64::new(0),
         }))
     }
@@ -467,6 +469,10 @@ impl<C: HostedWorker> Host<C> {
     pub(super) fn register_stats(&self) -> RegisterStats {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
         states.fold(RegisterStats::default(), |sum, state| sum + state.core.register_stats())
+    }
+
+    pub(super) fn recorder(&self) -> &Arc<Recorder> {
+        &self.0.recorder
     }
 
     pub(super) fn slow_nodes(&self) -> &SlowNodes {

@@ -19,6 +19,8 @@ use crate::metrics::Limit;
 use crate::node::telemetry::events;
 use crate::node::telemetry::slow_nodes::SlowNodes;
 use crate::node::telemetry::spans::Spans;
+use crate::node::top::recorder::Recorder;
+use crate::node::top::slow::SlowRequests;
 use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
 use crate::protocol::allowance::Oversized;
@@ -64,6 +66,7 @@ pub(super) struct Shared<C> {
     pub publisher: Publisher,
     pub quiet: Quiet,
     pub slow: SlowNodes,
+    pub recorder: Arc<Recorder>,
     /// Writes that this node's clients were told are unchecked.
     pub unchecked: AtomicU64,
 }
@@ -122,6 +125,7 @@ impl<C: HostedWorker> Shared<C> {
         let Ok(found) = catch_unwind(AssertUnwindSafe(|| around.store.get(space, key))) else {
             return around.ending.defect("a read of the store has panicked");
         };
+        self.recorder.sizes.note(space, key, found.as_ref().ok().and_then(Option::as_ref));
         let answer = WorkerInput::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
         self.post(index, answer);
     }
@@ -178,6 +182,7 @@ pub(super) struct State<C> {
     /// Whether the worker knows that this node has forgotten nothing.
     pub confirmed: bool,
     spans: Spans,
+    slow: SlowRequests,
 }
 
 /// Who waits for an answer.
@@ -202,6 +207,7 @@ impl<C> State<C> {
             placement: PlacementTag::default(),
             confirmed: false,
             spans: Spans::new(traces),
+            slow: SlowRequests::new(),
         }
     }
 
@@ -261,6 +267,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     pub fn input(&mut self, input: WorkerInput) {
         let mut effects = std::mem::take(&mut self.state.effects);
         self.state.spans.before(self.now.mono, &input);
+        self.state.slow.on_input(self.now.mono, &input);
         self.state.core.handle(self.now, input, &mut effects);
         loop {
             effects.drain(..).for_each(|effect| self.carry_out(effect));
@@ -272,6 +279,9 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn carry_out(&mut self, effect: WorkerEffect) {
+        let (host, State { core, slow, .. }) = (self.host, &mut *self.state);
+        let cluster = || (host.view.read().ok().and_then(|it| it.clone()), core.distance_micros());
+        slow.on_effect(self.now.mono, &effect, &host.recorder.slow, &cluster);
         let around = &self.host.around;
         match effect {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
@@ -297,16 +307,23 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::Run(id, job) => self.wakeups.jobs.push((id, job)),
             WorkerEffect::Read { token, space, key } => self.read(token, space, key),
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
-                self.scan(token, move |store| store.scan(space, &prefix, &after, bytes_max));
+                self.scan(token, space, move |store| store.scan(space, &prefix, &after, bytes_max));
             }
             WorkerEffect::ScanRange(token, scan) => {
-                self.scan(token, move |store| store.scan_range(Space::Records, &scan));
+                self.scan(token, Space::Records, move |store| {
+                    store.scan_range(Space::Records, &scan)
+                });
             }
-            WorkerEffect::Seek { token, prefixes } => self.scan(token, move |store| {
-                store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
-            }),
+            WorkerEffect::Seek { token, prefixes } => {
+                self.scan(token, Space::Records, move |store| {
+                    store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
+                })
+            }
             WorkerEffect::Commit { id, changes, clock } => {
                 self.state.spans.committing(id, &changes);
+                for change in &changes {
+                    self.host.recorder.sizes.note(change.space, &change.key, change.value.as_ref());
+                }
                 around.commits.queue(self.index, id.0, changes, clock);
                 self.wakeups.committer = true;
             }
@@ -393,7 +410,9 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
 
     fn read(&mut self, token: Token, space: Space, key: Bytes) {
         let found = match self.host.around.store.try_get(space, &key) {
-            Some(found) => found,
+            Some(found) => {
+                found.inspect(|stored| self.host.recorder.sizes.note(space, &key, stored.as_ref()))
+            }
             None => {
                 let (host, index) = (self.host.clone(), self.index);
                 self.wakeups.readers = true;
@@ -411,11 +430,15 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     fn scan(
         &self,
         token: Token,
+        space: Space,
         read: impl FnOnce(&dyn Store) -> Result<Page, StoreError> + Send + 'static,
     ) {
         let (host, index) = (self.host.clone(), self.index);
         self.host.around.runtime.spawn_blocking(move || {
             let page = read(&*host.around.store);
+            for (key, stored) in page.iter().flat_map(|page| &page.entries) {
+                host.recorder.sizes.note(space, key, Some(stored));
+            }
             let page: Result<Page, ReadFailed> = page.map_err(|error| host.read_failed(&error));
             host.turn(index, |turn| turn.input(WorkerInput::Scanned(token, page)));
         });

@@ -34,6 +34,7 @@ pub(super) struct Requests<'a, W> {
     pub host: &'a Host<W>,
     pub window: &'a Window,
     pub deadline: Instant,
+    pub start: Instant,
 }
 
 impl<W> Clone for Requests<'_, W> {
@@ -46,6 +47,7 @@ impl<W> Copy for Requests<'_, W> {}
 
 impl<'a, W: HostedWorker> Requests<'a, W> {
     pub async fn one(self, op: Op, trace: Trace) -> FullReply {
+        self.count(std::slice::from_ref(&op));
         let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
         let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace).await;
         drop(turn);
@@ -54,6 +56,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
 
     /// Returns the replies in order.
     pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<FullReply> {
+        self.count(&ops);
         let Some(turn) = self.enter(&ops).await else {
             return ops.iter().map(|_| overloaded()).collect();
         };
@@ -92,6 +95,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         ops: Vec<Op>,
         trace: Trace,
     ) -> Vec<impl Future<Output = FullReply> + use<'a, W>> {
+        self.count(&ops);
         let turn = self.window.enter_reads(ops.len());
         let begun =
             self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
@@ -229,6 +233,10 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
             Err(size) if request.operation.is_watch() => Err(size.into()),
             Err(_) => Err(RegisterError::NotStarted(Refusal::Overloaded)),
         }
+    }
+
+    fn count(self, ops: &[Op]) {
+        self.host.recorder().traffic.count_ops(self.start, ops);
     }
 
     fn left(self) -> Duration {

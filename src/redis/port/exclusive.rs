@@ -46,6 +46,14 @@ struct Requests<'a, B> {
 }
 
 impl Exclusive {
+    /// Counts the command for each key that it names.
+    pub(super) fn count<B: NodeApi>(&self, node: &Node<B>) {
+        let names = self.command.keys_in(&self.args);
+        for key in names.filter_map(|name| RegisterKey::in_database(self.database, name)) {
+            node.count(self.began, &key, self.command.writes());
+        }
+    }
+
     pub(super) async fn run<B: NodeApi>(
         &self,
         node: &Node<B>,

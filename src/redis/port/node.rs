@@ -1,7 +1,7 @@
 //! What all connections of a node share, and their way to its core.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -23,7 +23,7 @@ use crate::metrics::{CommandMeters, Limit, Reason, RequestResult, Tally};
 use crate::peers::bus::Bus;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{
-    Answer, Program, Refusal, RegisterError, RegisterResult, Request, Time,
+    Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
 };
 use crate::redis::commands::WRONG_TYPE;
 use crate::redis::program::Limits;
@@ -151,6 +151,13 @@ impl<B: NodeApi> Node<B> {
             failure.error.kind = ErrorKind::ClusterDown;
         }
         failure
+    }
+
+    /// Counts a command for `coterie top`.
+    pub(super) fn count(&self, now: Instant, key: &RegisterKey, is_write: bool) {
+        if let Some(traffic) = self.backend.traffic() {
+            traffic.count_register(now, key, is_write);
+        }
     }
 
     /// Runs one request. Its span is named after `command`.

@@ -114,12 +114,16 @@ impl<'a, B: NodeApi> Session<'a, B> {
         if let Some(transaction) = &mut self.transaction {
             transaction.is_pipelined |= !self.pipeline.is_empty();
         }
-        plan.counted = named.map(|command| (command, Instant::now()));
+        let now = Instant::now();
+        plan.counted = named.map(|command| (command, now));
         plan.shape = match self.dispatch(named, args, has_memory, is_last, &mut plan) {
             Ok(Some(shape)) => shape,
             Ok(None) => return,
             Err(error) => Shape::Failed(self.note_refusal(run, &watched, error).into()),
         };
+        for task in &plan.tasks {
+            task.key.iter().for_each(|key| self.node.count(now, key, task.writes));
+        }
         self.pipeline.push(plan);
     }
 
@@ -206,6 +210,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         } else if let Some(exclusive) = self.exclusive.take() {
             let mut plan = Plan::new(self.client.protocol);
             plan.counted = Some((exclusive.command, exclusive.began));
+            exclusive.count(self.node);
             plan.shape = if exclusive.command.is_subscription() {
                 let Exclusive { command, args, grant, .. } = &exclusive;
                 let replies = self.subscriptions.change(command, args, grant, self.client.protocol);

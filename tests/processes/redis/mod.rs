@@ -9,6 +9,7 @@ mod pipelines;
 mod pubsub;
 mod refusals;
 mod security;
+mod top;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

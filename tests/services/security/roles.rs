@@ -64,6 +64,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Cluster/Health"
         | "Cluster/CanRestart"
         | "Cluster/Collect"
+        | "Diagnostics/Top"
         | "Upgrade/FeatureLevel"
         | "/"
         | "/metrics"
@@ -71,6 +72,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/debug/gossip"
         | "/debug/ring"
         | "/debug/hints"
+        | "/ui/api/top"
         | "/ui/api/state" => &["monitor"],
         // The console's files. They need TLS, unlike the probes.
         file if file.starts_with("/ui") && !file.starts_with("/ui/api/") => return None,

@@ -10,13 +10,17 @@ import { overview } from "./overview.js";
 import { badge } from "./parts.js";
 import { repair } from "./repair.js";
 import { ring } from "./ring.js";
+import { top } from "./top.js";
 
-/** @import { Content, State } from "./types" */
+/** @import { Reply } from "./api.js" */
+/** @import { Content, State, Top } from "./types" */
 
 const POLL_EVERY_MS = 1_000;
+/** Each request makes every node read its largest keys. */
+const TOP_EVERY_MS = 3_000;
 
 /** @type {Record<string, (state: State, history: History) => Content>} */
-const VIEWS = { "#overview": overview, "#gossip": gossip, "#ring": ring, "#repair": repair };
+const VIEWS = { "#overview": overview, "#gossip": gossip, "#ring": ring, "#repair": repair, "#top": drawTop };
 
 const links = [...document.querySelectorAll("nav a")];
 const pause = byId("pause", HTMLInputElement);
@@ -37,6 +41,9 @@ class Session {
   /** The result of the last key lookup. @type {Element | null} */
   explanation = null;
   lookups = 0;
+  /** The last answer for the Top view. @type {Reply | null} */
+  top = null;
+  isPollingTop = false;
   isPolling = false;
   /** Whether polls were skipped since `latest`, because the tab was in the background. */
   hasSlept = false;
@@ -64,6 +71,7 @@ async function poll() {
     own.history.add(own.latest.state, performance.now());
     own.failure = null;
     own.hasSlept = false;
+    void pollTop(own);
   }
   // All consoles poll on the full second, so the node wakes up once for all of them.
   setTimeout(() => {
@@ -73,6 +81,24 @@ async function poll() {
     render();
   }, POLL_EVERY_MS - (Date.now() % POLL_EVERY_MS));
   render();
+}
+
+/** Asks only while the Top view is open. @type {(own: Session) => Promise<void>} */
+async function pollTop(own) {
+  if (location.hash !== "#top") own.top = null;
+  if (location.hash !== "#top" || own.isPollingTop) return;
+  own.isPollingTop = true;
+  const reply = await fetchJson("top");
+  if (!pause.checked) own.top = reply;
+  setTimeout(() => (own.isPollingTop = false), TOP_EVERY_MS - POLL_EVERY_MS);
+  render();
+}
+
+/** @returns {Content} */
+function drawTop() {
+  const reply = session.top;
+  if (!reply) return h("p", { class: "muted" }, "Asking the nodes…");
+  return reply.ok ? top(/** @type {Top} */ (reply.body)) : h("p", {}, badge("bad", "error"), ` Trying again, because ${reply.message}.`);
 }
 
 /** @returns {void} */

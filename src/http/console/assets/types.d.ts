@@ -119,6 +119,32 @@ export interface RegisterReplica extends Pick<Replica, "name" | "state" | "becau
   stored: { kind: string; version: string; stamp: string; value_bytes: number; expires_ms?: number } | null;
 }
 
+/** The document of /ui/api/top (health/top/document.rs). */
+export interface Top {
+  summary: string;
+  warnings: string[];
+  busiest: (TopKey & { share: number; reads_per_second: number; writes_per_second: number })[];
+  largest: (TopKey & { bytes: number; items?: number; at_least: boolean })[];
+  slow_threshold_micros: number;
+  slow: (TopKey & {
+    operation: string;
+    duration_micros: number;
+    age_ms: number;
+    outcome: string;
+    coordinator: string;
+    forwarded_to: string | null;
+    waited_for: string[];
+  })[];
+}
+
+export interface TopKey {
+  kind: "key" | "group" | "register" | "hidden";
+  key?: string;
+  key_b64?: string;
+  database?: number;
+  replicas?: string[];
+}
+
 export type Tone = "good" | "warn" | "bad" | "busy" | "none";
 
 /** What an element can contain. `false`, `null` and `undefined` stand for nothing. */

@@ -1,0 +1,204 @@
+//! `top`: the busiest and largest keys, and the slow requests.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use comfy_table::Table;
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use super::args::Show;
+use super::exit::{self, Exit};
+use super::name::bytes_of;
+use super::nodes::{ask_any, client};
+use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
+use crate::health::top::{document, merge};
+use crate::item::item_of;
+use crate::proto::top_key::Kind;
+use crate::proto::{LargeKey, SlowRequest, TopKey, TopResponse};
+use crate::term::{self, Output, Progress, table};
+
+/// A longer name is cut in a table.
+const NAME_CHARS_MAX: usize = 60;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Show the busiest and largest keys, and recent slow requests
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The node that you ask collects the figures of all nodes. Rates are estimated from a sample of the
+last 10 s, and an item counts for its group. Sizes are measured now, but only of the keys that the
+nodes have read or written since they started; --scan finds the others. A key that you may not read
+is shown as (hidden). Long names are cut, but never in JSON.
+
+Exit codes: 0 every node responded, 4 a node is missing.
+
+Examples:
+  coterie top
+  coterie top -o json | jq '.busiest[0]'
+  coterie top --scan --prefix cart/      measure every key and group under a prefix")]
+pub struct TopArgs {
+    /// The rows of each list, up to 30
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=30))]
+    limit: u32,
+    /// Read every key and value, like an export, and show only the largest
+    #[arg(long)]
+    scan: bool,
+    /// Scan only the keys, groups and registers that start with this
+    #[arg(long, requires = "scan")]
+    prefix: Option<OsString>,
+    #[command(flatten)]
+    show: Show,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If no node answers, or standard output is closed.
+pub async fn top(args: TopArgs) -> anyhow::Result<Exit> {
+    if args.scan {
+        return scan(&args).await;
+    }
+    let limit = args.limit;
+    let ask = |client: Client, address: String| async move { client.top(&address, limit).await };
+    let top = ask_any(&client(&args.show.target)?, ask).await?;
+    exit::told(match args.show.output {
+        Output::Json => term::json(&document::document(&top)),
+        Output::Text => print(&top),
+    })?;
+    Ok(if top.missing.is_empty() { Exit::Ok } else { Exit::Degraded })
+}
+
+async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
+    let client =
+        args.show.target.client(Options { timeout: PAGE_TIMEOUT, ..Options::default() })?;
+    let prefix = args.prefix.as_ref().map(bytes_of).unwrap_or_default();
+    let options = ScanOptions { prefix, all_siblings: true, ..ScanOptions::default() };
+    let mut scan = FullScan::new(&client.throttled(PAGE_TIMEOUT), options);
+    let (progress, limit) = (Progress::start("scan", None, "keys"), args.limit as usize);
+    let row = |key, bytes| LargeKey { key: Some(key), bytes, ..LargeKey::default() };
+    // The items of a group follow each other, but can span pages.
+    let (mut largest, mut group, mut scanned) = (Vec::new(), None::<LargeKey>, 0);
+    while let Some(page) = scan.next().await.context("the scan failed")? {
+        match page {
+            FullPage::Keys(page) => page.entries.into_iter().for_each(|entry| {
+                scanned += 1;
+                let bytes = entry.all.iter().map(|it| it.value.len() as u64).sum();
+                let key = TopKey::of_stored(false, &entry.key);
+                let Some(item) = item_of(&entry.key) else { return largest.push(row(key, bytes)) };
+                largest.extend(group.take_if(|group| group.key.as_ref() != Some(&key)));
+                let group = group.get_or_insert_with(|| row(key, 0));
+                group.bytes += bytes + item.sort.len() as u64;
+                group.items += 1;
+            }),
+            FullPage::Registers(page) => page.entries.into_iter().for_each(|entry| {
+                scanned += 1;
+                let name = entry.key.to_vec().into();
+                let key = TopKey::new(Kind::Register, name, entry.database);
+                largest.push(row(key, entry.value.len() as u64));
+            }),
+        }
+        largest = merge::largest(largest, limit);
+        progress.set(scanned);
+    }
+    progress.finish();
+    largest.extend(group);
+    let largest = merge::largest(largest, limit);
+    match args.show.output {
+        Output::Json => {
+            let largest: Vec<_> = largest.iter().map(document::large).collect();
+            term::json(&json!({"scanned": scanned, "largest": largest}))?;
+        }
+        Output::Text => {
+            let title = format!("Largest keys and groups, of {}", term::count(scanned, "record"));
+            term::line(section(&title, &sizes(&largest, false), "none"))?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn print(top: &TopResponse) -> anyhow::Result<()> {
+    term::line(document::summary(top))?;
+    for warning in document::warnings(top) {
+        term::line(format_args!("warning: {warning}"))?;
+    }
+    let mut busiest = table(&["KEY", "KIND", "SHARE", "READS/S", "WRITES/S", "REPLICAS"]);
+    for row in &top.busiest {
+        let [name, kind, replicas] = key_cells(row.key.as_ref());
+        let rate = |rate: f64| format!("{rate:.*}", usize::from(rate > 0.0 && rate < 100.0));
+        let (reads, writes) = (rate(row.reads_per_second), rate(row.writes_per_second));
+        busiest.add_row([
+            name,
+            kind,
+            format!("{:.1}%", row.share * 100.0),
+            reads,
+            writes,
+            replicas,
+        ]);
+    }
+    let mut slow =
+        table(&["KEY", "KIND", "OPERATION", "TOOK", "OUTCOME", "COORDINATOR", "WAITED FOR", "AGO"]);
+    slow.add_rows(top.slow.iter().map(slow_cells));
+    let large = "Largest keys and groups that the nodes have read or written (--scan reads all)";
+    let threshold = term::span(Duration::from_micros(top.slow_threshold_micros));
+    let late = format!("Recent requests that took over {threshold} or timed out");
+    for text in [
+        section("Busiest keys and groups", &busiest, "no key stands out"),
+        section(large, &sizes(&top.largest, true), "none found of 1 KiB or more"),
+        section(&late, &slow, "none in the last 10 minutes"),
+    ] {
+        term::line(format_args!("\n{text}"))?;
+    }
+    Ok(())
+}
+
+fn section(title: &str, rows: &Table, if_empty: &str) -> String {
+    if rows.is_empty() { format!("{title}: {if_empty}") } else { format!("{title}:\n{rows}") }
+}
+
+fn sizes(rows: &[LargeKey], with_replicas: bool) -> Table {
+    let columns = 4 + usize::from(with_replicas);
+    let mut all = table(&["KEY", "KIND", "SIZE", "ITEMS", "REPLICAS"][..columns]);
+    for row in rows {
+        let [name, kind, replicas] = key_cells(row.key.as_ref());
+        let least = if row.at_least { "at least " } else { "" };
+        let items = match row.items {
+            0 => "-".to_owned(),
+            items => format!("{least}{}", term::grouped(items)),
+        };
+        let size = format!("{least}{}", HumanBytes(row.bytes));
+        all.add_row([name, kind, size, items, replicas].into_iter().take(columns));
+    }
+    all
+}
+
+fn slow_cells(row: &SlowRequest) -> [String; 8] {
+    let [name, kind, _] = key_cells(row.key.as_ref());
+    let coordinator = match row.forwarded_to.as_str() {
+        "" => row.coordinator.clone(),
+        replica => format!("{} via {replica}", row.coordinator),
+    };
+    let took = term::span(Duration::from_micros(row.duration_micros));
+    let (operation, outcome) = (row.operation.clone(), row.outcome.clone());
+    let (waited_for, ago) = (list(&row.waited_for), term::coarse(row.age_ms));
+    [name, kind, operation, took, outcome, coordinator, waited_for, ago]
+}
+
+/// The name, the kind and the replicas.
+fn key_cells(key: Option<&TopKey>) -> [String; 3] {
+    let Some(key) = key else { return ["(hidden)", "-", "-"].map(str::to_owned) };
+    let mut name = term::cell(&key.name);
+    if let Some((end, _)) = name.char_indices().nth(NAME_CHARS_MAX) {
+        name.replace_range(end.., "…");
+    }
+    let kind = match key.database {
+        0 => document::kind(Some(key)).to_owned(),
+        database => format!("register in database {database}"),
+    };
+    [name, kind, list(&key.replicas)]
+}
+
+fn list(names: &[String]) -> String {
+    if names.is_empty() { "-".to_owned() } else { names.join(", ") }
+}

@@ -1,0 +1,106 @@
+//! The JSON of `coterie top` and of the console's Top view, and the sentences that both show.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::traffic::WINDOW_SECONDS;
+use crate::proto::top_key::Kind;
+use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
+use crate::text::{count, some_of};
+
+pub(crate) fn document(top: &TopResponse) -> Value {
+    let missing = top.missing.iter().map(|it| json!({"name": it.name, "reason": it.reason}));
+    json!({
+        "summary": summary(top),
+        "warnings": warnings(top),
+        "nodes": top.nodes,
+        "missing": missing.collect::<Value>(),
+        "unmeasured": top.unmeasured,
+        "window_seconds": WINDOW_SECONDS,
+        "requests_per_second": top.requests_per_second,
+        "busiest": top.busiest.iter().map(busy).collect::<Value>(),
+        "largest": top.largest.iter().map(large).collect::<Value>(),
+        "slow_threshold_micros": top.slow_threshold_micros,
+        "slow": top.slow.iter().map(slow).collect::<Value>(),
+    })
+}
+
+pub(crate) fn summary(top: &TopResponse) -> String {
+    let (rate, all) = (top.requests_per_second, count(top.nodes.into(), "node"));
+    let nodes = match top.missing.len() {
+        0 => all,
+        missing => format!("{} of {all}", (top.nodes as usize).saturating_sub(missing)),
+    };
+    let decimals = usize::from(rate < 100.0);
+    format!("{rate:.decimals$} requests/s on {nodes}, over the last {WINDOW_SECONDS} s")
+}
+
+/// What the figures leave out.
+pub(crate) fn warnings(top: &TopResponse) -> Vec<String> {
+    let mut missing: Vec<_> = top.missing.iter().collect();
+    missing.sort_by_key(|it| &it.reason);
+    let by_reason = missing.chunk_by(|a, b| a.reason == b.reason).map(|nodes| {
+        let names: Vec<String> = nodes.iter().map(|it| it.name.clone()).collect();
+        format!("the figures leave out {}: {}", some_of(&names, ", "), nodes[0].reason)
+    });
+    let unmeasured = (!top.unmeasured.is_empty()).then(|| {
+        format!("{} could not measure every large key in time", some_of(&top.unmeasured, ", "))
+    });
+    by_reason.chain(unmeasured).collect()
+}
+
+pub(crate) fn kind(key: Option<&TopKey>) -> &'static str {
+    match key.map(TopKey::kind) {
+        Some(Kind::Key) => "key",
+        Some(Kind::Group) => "group",
+        Some(Kind::Register) => "register",
+        Some(Kind::Unspecified) | None => "hidden",
+    }
+}
+
+pub(crate) fn large(row: &LargeKey) -> Value {
+    let mut fields = json!({"bytes": row.bytes, "at_least": row.at_least});
+    if row.items > 0 {
+        fields["items"] = row.items.into();
+    }
+    with_key(row.key.as_ref(), fields)
+}
+
+fn busy(row: &BusyKey) -> Value {
+    let fields = json!({
+        "share": row.share,
+        "reads_per_second": row.reads_per_second,
+        "writes_per_second": row.writes_per_second,
+    });
+    with_key(row.key.as_ref(), fields)
+}
+
+fn slow(row: &SlowRequest) -> Value {
+    let fields = json!({
+        "operation": row.operation,
+        "duration_micros": row.duration_micros,
+        "age_ms": row.age_ms,
+        "outcome": row.outcome,
+        "coordinator": row.coordinator,
+        "forwarded_to": Some(&row.forwarded_to).filter(|it| !it.is_empty()),
+        "waited_for": row.waited_for,
+    });
+    with_key(row.key.as_ref(), fields)
+}
+
+fn with_key(key: Option<&TopKey>, mut fields: Value) -> Value {
+    fields["kind"] = kind(key).into();
+    let Some(key) = key else { return fields };
+    match str::from_utf8(&key.name) {
+        Ok(text) => fields["key"] = text.into(),
+        Err(_) => fields["key_b64"] = STANDARD.encode(&key.name).into(),
+    }
+    if key.kind() == Kind::Register {
+        fields["database"] = key.database.into();
+    }
+    if !key.replicas.is_empty() {
+        fields["replicas"] = key.replicas.clone().into();
+    }
+    fields
+}

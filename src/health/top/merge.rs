@@ -1,0 +1,157 @@
+//! Merges the reports of all nodes into what one caller may see.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+
+use super::report::{NodeTop, Sampled};
+use crate::proto::top_key::Kind;
+use crate::proto::{BusyKey, LargeKey, MissingNode, SlowRequest, TopKey, TopResponse};
+use crate::protocol::placement::View;
+
+/// Fewer samples of a key may be chance.
+const SAMPLES_MIN: u32 = 5;
+/// A key with this share is always listed. It leaves a key with 5% a margin for the sampling error.
+const SHARE_ALWAYS: f64 = 0.035;
+/// A key with this share is listed if it is also much busier than the typical key.
+const SHARE_MIN: f64 = 0.01;
+
+/// The name of each node, and its report or why it has none.
+pub(crate) type Reports = Vec<(String, Result<NodeTop, String>)>;
+
+pub(crate) fn merge(
+    all: &Reports,
+    limit: usize,
+    view: Option<&View>,
+    may_read: impl Fn(&[u8]) -> bool,
+) -> TopResponse {
+    let shown = |key: &TopKey| may_read(&key.guarded_name()).then(|| with_replicas(key, view));
+    let mut top =
+        TopResponse { nodes: all.len().try_into().unwrap_or(u32::MAX), ..TopResponse::default() };
+    let mut reports = Vec::new();
+    for (name, report) in all {
+        match report {
+            Ok(report) => {
+                top.unmeasured.extend((!report.is_measured).then(|| name.clone()));
+                top.requests_per_second += report.requests_per_second;
+                top.slow_threshold_micros =
+                    top.slow_threshold_micros.max(report.slow_threshold_micros);
+                reports.push(report);
+            }
+            Err(why) => top.missing.push(MissingNode { name: name.clone(), reason: why.clone() }),
+        }
+    }
+    top.busiest = busiest(&reports, top.requests_per_second, limit, shown);
+    top.largest = largest(reports.iter().flat_map(|it| it.largest.clone()).collect(), limit);
+    top.slow = slow(&reports, limit);
+    let keys = top.largest.iter_mut().map(|it| &mut it.key);
+    for key in keys.chain(top.slow.iter_mut().map(|it| &mut it.key)) {
+        *key = key.as_ref().and_then(shown);
+    }
+    top
+}
+
+/// The largest `limit` keys and as many groups. Of several copies, the largest counts.
+pub(crate) fn largest(mut all: Vec<LargeKey>, limit: usize) -> Vec<LargeKey> {
+    all.sort_by_cached_key(|it| (Reverse(it.bytes), it.at_least, it.key.as_ref().map(TopKey::id)));
+    let (mut seen, mut counts) = (BTreeSet::new(), [0; 2]);
+    all.retain(|row| {
+        row.key.as_ref().filter(|key| seen.insert(key.id())).is_some_and(|key| {
+            let count = &mut counts[usize::from(key.kind() == Kind::Group)];
+            *count += 1;
+            *count <= limit
+        })
+    });
+    all
+}
+
+fn busiest(
+    reports: &[&NodeTop],
+    total: f64,
+    limit: usize,
+    shown: impl Fn(&TopKey) -> Option<TopKey>,
+) -> Vec<BusyKey> {
+    let all = Sampled::sum(reports.iter().flat_map(|it| it.sampled.iter().cloned()));
+    // Under uniform traffic, the counts are Poisson distributed around their median.
+    let typical = all.get(all.len() / 2).map_or(0.0, |it| f64::from(it.samples));
+    let by_chance = (typical + 4.0 * typical.sqrt()).max(2.0 * typical);
+    let stands_out = |it: &&Sampled| {
+        let share_min = if f64::from(it.samples) >= by_chance { SHARE_MIN } else { SHARE_ALWAYS };
+        it.samples >= SAMPLES_MIN && it.rate() >= share_min * total
+    };
+    let (mut rows, mut hidden) = (Vec::new(), BusyKey::default());
+    for one in all.iter().filter(stands_out) {
+        let mut row = BusyKey { key: shown(&one.key), ..BusyKey::default() };
+        let sum = if row.key.is_some() { &mut row } else { &mut hidden };
+        sum.reads_per_second += one.reads_per_second;
+        sum.writes_per_second += one.writes_per_second;
+        sum.share += one.rate() / total;
+        rows.extend(row.key.is_some().then_some(row));
+    }
+    rows.truncate(limit);
+    rows.extend((hidden.share > 0.0).then_some(hidden));
+    rows.sort_by(|a, b| b.share.total_cmp(&a.share));
+    rows
+}
+
+/// The replica that ran a forwarded request knows better what it waited for.
+fn slow(reports: &[&NodeTop], limit: usize) -> Vec<SlowRequest> {
+    let served = reports.iter().flat_map(|it| &it.served);
+    let served: HashMap<u64, _> = served.filter_map(|it| Some((it.call?, &it.request))).collect();
+    let mut all: Vec<_> = reports.iter().flat_map(|it| &it.slow).collect();
+    all.sort_by_key(|it| it.request.age_ms);
+    let newest = all.into_iter().take(limit).map(|slow| {
+        let there = slow.call.and_then(|call| served.get(&call).copied());
+        let best = there.filter(|it| !it.waited_for.is_empty()).unwrap_or(&slow.request);
+        SlowRequest { waited_for: best.waited_for.clone(), ..slow.request.clone() }
+    });
+    newest.collect()
+}
+
+fn with_replicas(key: &TopKey, view: Option<&View>) -> TopKey {
+    let names = view.and_then(|view| {
+        Some(view.reads().home_names(key.partition(view.partitions())?).map(ToString::to_string))
+    });
+    TopKey { replicas: names.into_iter().flatten().collect(), ..key.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+    use crate::health::top::traffic::Traffic;
+    use crate::protocol::register::RegisterKey;
+
+    /// The names and shares of the busiest keys, after requests that go to the nodes in turn.
+    fn busy(nodes: u32, rate: u32, seconds: u32, key: impl Fn(u32) -> u32) -> Vec<(u32, f64)> {
+        let start = Instant::now();
+        let traffic: Vec<_> = (0..nodes).map(|_| Traffic::new(start)).collect();
+        let time = |request| start + Duration::from_secs(1) * request / rate;
+        for request in 0..rate * seconds {
+            let key = RegisterKey::new(&key(request).to_le_bytes()).unwrap();
+            traffic[(request % nodes) as usize].count_register(time(request), &key, false);
+        }
+        let report = |it: &Traffic| it.report(time(rate * seconds)).cut(nodes as usize);
+        let reports = traffic.iter().map(|it| (String::new(), Ok(report(it)))).collect();
+        let top = merge(&reports, 10, None, |_| true);
+        assert!((top.requests_per_second - f64::from(rate)).abs() < 0.01);
+        let name = |key: TopKey| u32::from_le_bytes(key.name[..].try_into().unwrap());
+        top.busiest.into_iter().map(|it| (name(it.key.unwrap()), it.share)).collect()
+    }
+
+    #[test]
+    fn a_periodic_key_with_a_twentieth_of_the_traffic_is_found_at_any_rate() {
+        for (nodes, rate) in [(1, 20), (97, 20), (3, 50_000)] {
+            let found = busy(nodes, rate, 10, |at| if at % 20 == 0 { 0 } else { at });
+            assert!(matches!(found[..], [(0, 0.035..0.065)]), "{nodes} {rate}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn neither_uniform_traffic_nor_a_key_that_has_cooled_is_listed() {
+        for (rate, keys) in [(20, 100), (5_000, 100), (5_000, 1_000_000)] {
+            assert_eq!(busy(1, rate, 10, |at| at % keys), [], "{rate} {keys}");
+        }
+        assert_eq!(busy(1, 100, 30, |at| if at < 2_000 { 0 } else { at }), []);
+    }
+}

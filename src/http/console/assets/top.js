@@ -1,0 +1,61 @@
+// The busiest and largest keys, and recent slow requests.
+
+import { h } from "./dom.js";
+import { UNKNOWN, bytes, duration, latency, number, percent } from "./format.js";
+import { badge, bar, card, muted, table } from "./parts.js";
+
+/** @import { Content, Top, TopKey } from "./types" */
+
+/** A longer name is cut, and shown whole in its tooltip. */
+const NAME_CHARS_MAX = 60;
+
+/** @type {(report: Top) => Content} */
+export function top(report) {
+  const busiest = report.busiest.map((row) => [
+    ...named(row),
+    [bar("Share", row.share, 1), " ", percent(row.share)],
+    number(row.reads_per_second),
+    number(row.writes_per_second),
+    list(row.replicas),
+  ]);
+  const largest = report.largest.map((row) => {
+    const least = row.at_least && "at least ";
+    return [...named(row), [least, bytes(row.bytes)], [least, number(row.items)], list(row.replicas)];
+  });
+  const slow = report.slow.map((row) => [
+    ...named(row),
+    row.operation,
+    latency(row.duration_micros),
+    badge(row.outcome === "ok" ? "good" : "bad", row.outcome),
+    [row.coordinator, row.forwarded_to && ` via ${row.forwarded_to}`],
+    list(row.waited_for),
+    duration(row.age_ms),
+  ]);
+  return [
+    card("Load", h("p", {}, report.summary), report.warnings.map((text) => h("p", {}, badge("warn", "partial"), " ", text))),
+    section("Busiest keys and groups", ["#Share", "#Reads/s", "#Writes/s", "Replicas"], busiest, "No key stands out.", "Rates are estimated from a sample. An item counts for its group."),
+    section("Largest keys and groups", ["#Size", "#Items", "Replicas"], largest, "None found of 1 KiB or more.", [
+      "This covers what the nodes have read or written since they started. ",
+      h("code", {}, "coterie top --scan"),
+      " reads all keys.",
+    ]),
+    section("Slow requests", ["Operation", "#Took", "Outcome", "Coordinator", "Waited for", "#Ago"], slow, "None in the last 10 minutes.", `A sample of the requests that took over ${latency(report.slow_threshold_micros)} or timed out.`),
+  ];
+}
+
+/** @type {(title: string, headings: string[], rows: Content[][], ifEmpty: string, note: Content) => Element} */
+const section = (title, headings, rows, ifEmpty, note) =>
+  card(title, rows.length ? table(title, ["Key", "Kind", ...headings], rows) : h("p", {}, ifEmpty), muted(note));
+
+/** @type {(names: string[] | undefined) => string} */
+const list = (names) => names?.join(", ") || UNKNOWN;
+
+/** The name and the kind. A name that is not UTF-8 is in base64, which the Key view accepts. @type {(row: TopKey) => Content[]} */
+function named({ kind, key, key_b64, database }) {
+  if (kind === "hidden") return [badge("none", "hidden: no read role"), UNKNOWN];
+  const name = key ?? key_b64 ?? "";
+  const chars = [...name];
+  const text = chars.length > NAME_CHARS_MAX ? `${chars.slice(0, NAME_CHARS_MAX).join("")}…` : name;
+  const code = h("code", { class: "name", title: name }, text);
+  return [[code, key === undefined && [" ", badge("none", "base64")]], database ? `register in database ${database}` : kind];
+}

@@ -1,0 +1,222 @@
+//! Finds the largest keys and groups that this node stores.
+//!
+//! Whatever the workers write or read, also for a scan or the scrub, suggests *candidates*. Their
+//! estimates only decide what is measured first. A reported size is always read from the store.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+
+use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
+use crate::item;
+use crate::proto::{LargeKey, TopKey};
+use crate::protocol::placement::View;
+use crate::protocol::record::Sealed;
+use crate::protocol::register::RegisterKey;
+use crate::store::{Space, Store};
+use crate::sync::lock;
+use crate::types::{Key, Partition, Wall};
+
+/// With the longest names, the candidates take 1 MiB and 0.5 MiB.
+const KEYS_MAX: usize = 256;
+const GROUPS_MAX: usize = 2_048;
+/// One item in so many bytes is noted, and stands for all of them.
+const ITEM_SAMPLE_BYTES: u64 = 4 << 10;
+const PAGE_BYTES: usize = 256 << 10;
+
+pub(crate) struct Sizes {
+    /// By their keys in the store, which start with the partition.
+    keys: Mutex<Candidates>,
+    /// By what the keys of their items start with in the store.
+    groups: Mutex<Candidates>,
+    /// A record up to this size is no candidate, and takes no lock.
+    floor: AtomicU64,
+    pub(super) measuring: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct Candidates(HashMap<Box<[u8]>, Candidate>);
+
+#[derive(Default)]
+struct Candidate {
+    estimate: u64,
+    /// Whether it was noted since the last measurement. Its commit may not be in the store yet.
+    is_fresh: bool,
+}
+
+impl Sizes {
+    pub(super) fn new() -> Self {
+        let (keys, groups) = Default::default();
+        let measuring = Arc::new(Semaphore::new(1));
+        Self { keys, groups, floor: LARGE_BYTES_MIN.into(), measuring }
+    }
+
+    /// Notes an entry of the store that is being written or was read.
+    #[inline]
+    pub(crate) fn note(&self, space: Space, position: &[u8], stored: Option<&Bytes>) {
+        if let (Space::Records, Some(stored)) = (space, stored) {
+            let bytes = stored.len() as u64;
+            if position.len() > item::KEY_BYTES_MIN || bytes > self.floor.load(Relaxed) {
+                self.note_record(position, bytes);
+            }
+        }
+    }
+
+    /// The largest candidates, and whether all that matter were measured by `until`.
+    pub(super) fn measure(
+        &self,
+        store: &dyn Store,
+        view: &View,
+        now: Wall,
+        until: Instant,
+    ) -> (Vec<LargeKey>, bool) {
+        let (mut rows, mut is_complete) = (Vec::new(), true);
+        for (candidates, is_group) in [(&self.keys, false), (&self.groups, true)] {
+            let (mut confirmed, ranked) = (0, lock(candidates).ranked());
+            // The keys leave half of the time to the groups.
+            let until = if is_group { until } else { halfway(until) };
+            for (position, estimate) in ranked {
+                if confirmed == 2 * ROWS_MAX || Instant::now() >= until {
+                    is_complete &= confirmed >= ROWS_MAX;
+                    break;
+                }
+                let row = match split(&position) {
+                    // It may still store a stale copy of a partition that has moved.
+                    Some((partition, _)) if !view.is_home(partition.ordinary()) => {
+                        Some(LargeKey::default())
+                    }
+                    _ if is_group => measure_group(store, &position, now, halfway(until)),
+                    _ => measure_key(store, &position, now),
+                };
+                is_complete &= row.is_some();
+                let Some(row) = row else { continue };
+                if !row.at_least {
+                    lock(candidates).correct(&position, row.bytes, is_group);
+                }
+                if row.bytes >= LARGE_BYTES_MIN {
+                    confirmed += usize::from(row.at_least || 2 * row.bytes >= estimate);
+                    rows.push(row);
+                }
+            }
+        }
+        // Deleted keys may have raised it.
+        self.floor.store(LARGE_BYTES_MIN, Relaxed);
+        rows.sort_by_key(|row| Reverse(row.bytes));
+        (rows, is_complete)
+    }
+
+    fn note_record(&self, position: &[u8], bytes: u64) {
+        let Some((partition, key)) = split(position) else { return };
+        // The last word of an item's key is a hash. Another key fails one of the tests that follow.
+        let hash = key.last_chunk().map_or(0, |word| u64::from_le_bytes(*word));
+        let (is_large, weight) = (bytes > self.floor.load(Relaxed), bytes + key.len() as u64);
+        let is_sampled = hash % ITEM_SAMPLE_BYTES < weight;
+        let may_be_item = (is_large || is_sampled) && !partition.holds_registers();
+        match may_be_item.then(|| item::group_prefix_len(key)).flatten() {
+            Some(length) if is_sampled => {
+                let prefix = &position[..position.len() - key.len() + length];
+                let add = |estimate| estimate + weight.max(ITEM_SAMPLE_BYTES);
+                lock(&self.groups).update(prefix, GROUPS_MAX, add);
+            }
+            None if is_large => {
+                if let Some(floor) = lock(&self.keys).update(position, KEYS_MAX, |_| bytes) {
+                    self.floor.store(floor.max(LARGE_BYTES_MIN), Relaxed);
+                }
+            }
+            Some(_) | None => {}
+        }
+    }
+}
+
+impl Candidates {
+    /// A full table drops its smaller half. Returns the smallest estimate that it has then kept.
+    fn update(&mut self, at: &[u8], count_max: usize, new: impl Fn(u64) -> u64) -> Option<u64> {
+        if let Some(known) = self.0.get_mut(at) {
+            *known = Candidate { estimate: new(known.estimate), is_fresh: true };
+            return None;
+        }
+        self.0.insert(at.into(), Candidate { estimate: new(0), is_fresh: true });
+        (self.0.len() > count_max).then(|| {
+            let mut all: Vec<_> = self.0.drain().collect();
+            let last = all.select_nth_unstable_by_key(count_max / 2, |it| Reverse(it.1.estimate));
+            let floor = last.1.1.estimate;
+            self.0.extend(all.into_iter().take(count_max / 2 + 1));
+            floor
+        })
+    }
+
+    /// A group's estimate also grows with overwrites and reads, so it is corrected even if it is fresh.
+    fn correct(&mut self, at: &[u8], bytes: u64, is_group: bool) {
+        let Some(known) = self.0.get_mut(at) else { return };
+        let was_fresh = std::mem::take(&mut known.is_fresh);
+        if !was_fresh && bytes < LARGE_BYTES_MIN {
+            self.0.remove(at);
+        } else if !was_fresh || is_group {
+            known.estimate = bytes;
+        }
+    }
+
+    fn ranked(&self) -> Vec<(Box<[u8]>, u64)> {
+        let mut all: Vec<_> = self.0.iter().map(|(at, it)| (at.clone(), it.estimate)).collect();
+        all.sort_unstable_by_key(|it| Reverse(it.1));
+        all
+    }
+}
+
+/// `None` if the store cannot be read.
+fn measure_key(store: &dyn Store, position: &[u8], now: Wall) -> Option<LargeKey> {
+    let (partition, key) = split(position)?;
+    let stored = store.get(Space::Records, position).ok()?;
+    let is_register = partition.holds_registers();
+    let is_promise = is_register && key[0] >= RegisterKey::DATABASES;
+    let bytes = stored.filter(|_| !is_promise).and_then(|it| live_bytes(position, it, now));
+    let key = Some(TopKey::of_stored(is_register, key));
+    Some(LargeKey { key, bytes: bytes.unwrap_or(0), ..LargeKey::default() })
+}
+
+/// Reads at least one page. `None` if the store cannot be read.
+fn measure_group(store: &dyn Store, prefix: &[u8], now: Wall, until: Instant) -> Option<LargeKey> {
+    let (mut row, mut after) = (LargeKey::default(), Bytes::new());
+    loop {
+        let page = store.scan(Space::Records, prefix, &after, PAGE_BYTES).ok()?;
+        let is_last = page.done || page.entries.is_empty();
+        for (position, stored) in page.entries {
+            let (_, key) = split(&position)?;
+            if let Some((item, bytes)) = item::item_of(key).zip(live_bytes(&position, stored, now))
+            {
+                row.key.get_or_insert_with(|| TopKey::of_stored(false, key));
+                row.bytes += bytes + item.sort.len() as u64;
+                row.items += 1;
+            }
+            after = position;
+        }
+        if is_last || Instant::now() >= until {
+            return Some(LargeKey { at_least: !is_last, ..row });
+        }
+    }
+}
+
+/// `None` if the record is deleted, expired or damaged.
+fn live_bytes(position: &[u8], stored: Bytes, now: Wall) -> Option<u64> {
+    let (partition, key) = split(position)?;
+    let key = Key::new(key.to_vec()).ok()?;
+    let record = Sealed::from_stored(stored).ok()?.open(partition, &key).ok()?;
+    let values = record.visible(now).into_iter().filter_map(|it| it.value());
+    values.map(|value| value.len() as u64).reduce(|a, b| a + b)
+}
+
+fn split(position: &[u8]) -> Option<(Partition, &[u8])> {
+    let (partition, key) = position.split_first_chunk().filter(|it| !it.1.is_empty())?;
+    Some((Partition(u16::from_be_bytes(*partition)), key))
+}
+
+fn halfway(until: Instant) -> Instant {
+    let now = Instant::now();
+    now + until.saturating_duration_since(now) / 2
+}

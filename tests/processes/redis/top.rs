@@ -1,0 +1,161 @@
+//! `coterie top`, with traffic in both key spaces.
+
+use std::fmt::Write as _;
+
+use coterie::proto::kv_client::KvClient;
+use coterie::proto::{Consistency, GetRequest};
+use serde_json::{Value, json};
+
+use super::{LONG, Redis, address, connect, open_port, start};
+use crate::cluster::{http_get, single_node, until_ready};
+use crate::common::{assert_says, eventually, get, wait_until};
+use crate::process::{Signal, coterie};
+
+const HOSTILE: &[u8] = b"secret\x1b[2J\n\xe2\x80\xae\xff";
+
+async fn top(words: &str) -> Value {
+    let words: Vec<&str> = ["top", "-o", "json"].into_iter().chain(words.split(' ')).collect();
+    let said = coterie(&words).await;
+    serde_json::from_str(&said.out).unwrap_or_else(|_| panic!("{}", said.err))
+}
+
+/// Some fields of each row of a list.
+fn rows(top: &Value, list: &str, fields: &[&str]) -> Vec<Value> {
+    let row = |row: &Value| fields.iter().map(|field| row[field].clone()).collect();
+    top[list].as_array().unwrap().iter().map(row).collect()
+}
+
+/// Waits until a list has exactly these rows, and runs `load` before each look.
+async fn until_listed(
+    words: &str,
+    (list, fields): (&str, &[&str]),
+    expected: &[Value],
+    mut load: impl AsyncFnMut(),
+) -> Value {
+    eventually(LONG, async || {
+        load().await;
+        let top = top(words).await;
+        anyhow::ensure!(rows(&top, list, fields) == expected, "{top:#}");
+        Ok(top)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_names_the_busy_large_and_slow_keys_of_the_whole_cluster() {
+    let mut cluster = start(3, "partitions = 16\n").await;
+    let (mut redis, client) = (connect(&cluster, 1).await, cluster.client_of(2));
+    let asked = &format!("--addr {}", cluster.address(0));
+    let group = client.group("cart");
+
+    // A pipeline runs the commands of a key as one request, and a write reaches three nodes.
+    let mut round = 0;
+    let load = async || {
+        round += 1;
+        let mut pipeline = "INCR hits\r\n".repeat(30);
+        (0..30).for_each(|at| write!(pipeline, "GET cold/{round}/{at}\r\n").unwrap());
+        redis.send(pipeline).await;
+        for _ in 0..60 {
+            redis.reply().await;
+        }
+        for at in 0..10 {
+            client.set("hot", "v").await.unwrap();
+            client.get("hot").await.unwrap();
+            group.set(format!("{at}"), "v").await.unwrap();
+        }
+    };
+    let busy = [json!(["register", "hits"]), json!(["key", "hot"]), json!(["group", "cart"])];
+    let found = until_listed(asked, ("busiest", &["kind", "key"]), &busy, load).await;
+    assert_eq!(found["busiest"][0]["reads_per_second"], 0.0);
+    assert_eq!(found["busiest"][0]["replicas"].as_array().unwrap().len(), 3);
+
+    client.set(HOSTILE, vec![0; 90_000]).await.unwrap();
+    client.set("shrinks", vec![0; 80_000]).await.unwrap();
+    for _ in 0..3 {
+        group.set("0", vec![0; 50_000]).await.unwrap();
+    }
+    redis.set("deleted", &"v".repeat(70_000)).await;
+    redis.call("SETRANGE grown 59999 v").await;
+    let sizes = ("largest", &["key", "bytes", "items"][..]);
+    let mut large = vec![
+        json!([null, 90_000, null]),
+        json!(["shrinks", 80_000, null]),
+        json!(["deleted", 70_000, null]),
+        json!(["grown", 60_000, null]),
+        json!(["cart", 50_019, 10]),
+    ];
+    until_listed(asked, sizes, &large, async || ()).await;
+    client.set("shrinks", "v").await.unwrap();
+    redis.call("DEL deleted").await;
+    large.drain(1..3);
+    until_listed(asked, sizes, &large, async || ()).await;
+    assert_eq!(rows(&top(&format!("{asked} --scan --limit 2")).await, sizes.0, sizes.1), large);
+    let text = coterie(&["top", "--addr", &cluster.address(0).to_string()]).await.exits(0).out;
+    assert_says(&text, &[r"secret\u001b[2J\n\u202e\xff", "87.89 KiB"]);
+
+    cluster.signal(2, Signal::STOP);
+    let mut stub = KvClient::connect(format!("http://{}", cluster.address(1))).await.unwrap();
+    let read = GetRequest { consistency: Consistency::All.into(), ..get("secret-stuck") };
+    stub.get(read).await.unwrap_err();
+    let found = top(&format!("{asked} --limit 30")).await;
+    assert_eq!(rows(&found, "missing", &["name"]), [json!(["node-2"])]);
+    let slow = rows(&found, "slow", &["key", "operation", "outcome", "coordinator", "waited_for"]);
+    let stuck = json!(["secret-stuck", "get", "timeout", "node-1", ["node-2"]]);
+    assert!(slow.contains(&stuck), "{found:#}");
+    cluster.signal(2, Signal::CONT);
+
+    for place in [cluster.place(0), cluster.place(1)] {
+        let (_, metrics) = http_get(place.admin, "/metrics").await.unwrap();
+        assert!(!(metrics + &place.log_text()).contains("secret"));
+    }
+}
+
+#[tokio::test]
+async fn a_user_sees_only_the_keys_that_it_may_read() {
+    let (_turn, dir, mut place) = single_node().await;
+    let files = dir.path().join("security").display().to_string();
+    for words in [
+        "init --nodes node-0",
+        "add-token app --role monitor --role read:app/",
+        "add-token ops --role monitor",
+    ] {
+        let words = ["security"].into_iter().chain(words.split(' ')).chain(["--dir", &files]);
+        coterie(&words.collect::<Vec<_>>()).await.exits(0);
+    }
+    place.more = format!("[security]\ndir = \"{files}\"\n[redis]\nscript_time = \"100ms\"\n");
+    open_port(&mut place);
+    let _process = place.spawn().unwrap();
+    until_ready(&place, LONG).await;
+    let token = std::fs::read_to_string(format!("{files}/clients/admin.token")).unwrap();
+    let mut redis = Redis::connect_tls(address(&place), files.as_ref(), None).await;
+    redis.call(&format!("AUTH {}", token.trim())).await;
+    let value = "v".repeat(2_000);
+    wait_until(LONG, "no registers", async || redis.set("secret/1", &value).await == "OK").await;
+    let eval = ["EVAL", "while true do end", "1", "secret/1"];
+    let eval = eval.map(|it| format!("${}\r\n{it}\r\n", it.len()));
+    redis.send(format!("*4\r\n{}", eval.concat())).await;
+    redis.reply().await;
+
+    let mut load = async || {
+        for key in ["secret/1", "secret/2", "app/1"].repeat(10) {
+            redis.call(&format!("STRLEN {key}")).await;
+        }
+    };
+    let by = |user: &str| {
+        let (address, token) = (place.client, format!("{files}/clients/{user}.token"));
+        let tls = format!("--ca-file {files}/ca.crt --server-name localhost");
+        format!("--addr {address} {tls} --token-file {token}")
+    };
+    let (busy, hidden) = (("busiest", &["kind", "key"][..]), json!(["hidden", null]));
+    let own = [hidden.clone(), json!(["register", "app/1"])];
+    let app = until_listed(&by("app"), busy, &own, &mut load).await;
+    let ops = until_listed(&by("ops"), busy, &[hidden], &mut load).await;
+    assert!(ops["busiest"][0]["share"].as_f64().unwrap() > 0.99);
+    for found in [app, ops] {
+        assert_eq!(rows(&found, "largest", &["kind", "bytes"]), [json!(["hidden", 2_000])]);
+        let slow = rows(&found, "slow", &["kind", "operation"]);
+        assert!(slow.contains(&json!(["hidden", "eval"])), "{found:#}");
+        assert!(!found.to_string().contains("secret"));
+    }
+    assert_eq!(top(&by("admin")).await["largest"][0]["key"], "secret/1");
+}
