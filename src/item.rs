@@ -178,7 +178,8 @@ pub(crate) fn keys_between(group: &[u8], low: Bound<&[u8]>, high: Bound<&[u8]>) 
     start.into()..end.into()
 }
 
-fn printable(bytes: &[u8]) -> String {
+/// Any bytes as one line of text, with escapes for what is not printable.
+pub(crate) fn printable(bytes: &[u8]) -> String {
     let chunks = bytes.utf8_chunks().flat_map(|it| {
         [it.valid().escape_debug().to_string(), it.invalid().escape_ascii().to_string()]
     });

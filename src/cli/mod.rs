@@ -216,7 +216,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Import(args) => on_one_thread(import::import(args)),
         Command::Export(args) => on_one_thread(export::export(args)),
         Command::Backup(args) => on_one_thread(backup::backup(args)),
-        Command::Restore(args) => on_one_thread(restore::restore(args)),
+        Command::Restore(args) => return on_one_thread(restore::restore(args)),
         Command::Salvage(args) => salvage::salvage(&args),
         Command::Status(args) => on_one_thread(status::status(args)),
         Command::Top(args) => on_one_thread(top::top(args)),
