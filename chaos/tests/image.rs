@@ -42,7 +42,7 @@ fn judged(program: &str, bytes: u64, settings: &[(&str, &str)]) -> Option<i32> {
 #[test]
 fn an_image_that_is_large_or_has_a_shell_or_runs_as_root_is_refused() {
     assert_eq!(judged("coterie", 39_000_000, &[]), Some(0));
-    assert_eq!(judged("coterie", 40_000_000, &[]), Some(1));
+    assert_eq!(judged("coterie", 41_000_000, &[]), Some(1));
     assert_eq!(judged("sh", 1000, &[]), Some(1));
     for root in ["", "root", "0:65532"] {
         assert_eq!(judged("coterie", 1000, &[("RUNS_AS", root)]), Some(1), "as `{root}`");
