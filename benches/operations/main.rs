@@ -47,7 +47,7 @@ fn main() -> anyhow::Result<ExitCode> {
         match part.as_str() {
             "ring" => bench.args(["--rows=resize", &size(args.records)]),
             "backup" => bench.args(["--rows=backup", &size(1_000_000)]),
-            "pipelines" => bench.args(["--rows=pipelines", "--duration=300ms", "--warm-up=100ms"]),
+            "pipelines" => bench.args(["--rows=pipelines", "--duration=300ms"]),
             row => bench.args(["--rows", row]),
         };
         if !bench.status()?.success() {

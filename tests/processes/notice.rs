@@ -1,4 +1,4 @@
-//! How a killed node is detected. `benches/operations` measures how soon.
+//! How a killed node is detected. The `failover` row of `coterie bench` measures how soon.
 
 use std::time::Instant;
 

@@ -222,7 +222,7 @@ async fn a_cluster_beside_a_running_one_changes_nothing() {
 
 /// What was measured.
 const FIGURES: &[(&str, &str)] = &[
-    (r"(?m)^( get .* fsync) .*$", "$1  [figures]"),
+    (r"(?m)^((?:\|[^|\n]*){4}\|).*$", "$1 [figures]"),
     (r#""(per_second|per_second_peak|p\d+_us)": [\d.e-]+"#, r#""$1": [n]"#),
 ];
 

@@ -144,13 +144,12 @@ pub fn written_bytes(processes: &[u32]) -> u64 {
 
 /// The space that is allocated to the files under a directory.
 pub fn disk_bytes(dir: &Path) -> u64 {
-    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
+    let bytes = |path: PathBuf| match path.symlink_metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_bytes(&path),
         Ok(metadata) => metadata.blocks() * 512,
         Err(_) => 0,
     };
-    entries.map(bytes).sum()
+    list(dir.into()).map(bytes).sum()
 }
 
 /// Waits until the processes have been idle for `window`, so that their compactions do not slow

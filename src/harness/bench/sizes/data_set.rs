@@ -84,16 +84,18 @@ impl DataSet<'_> {
         let Self { options, system, size } = *self;
         term::note(format_args!("loading {size} into {} …", system.name));
         let dir = self.empty_dir()?;
-        let running = system.start(&dir, options.patience).await?;
+        let mut running = system.start(&dir, options.patience).await?;
         let outcome = self.measure_load(&running).await?;
-        running.stop().await;
+        // A peer has synced all that it acknowledged, so it is simply killed.
         if system.has_nodes() {
+            running.cluster().stop().await;
             // Without saved trees, every copy would read all of its records while it is measured.
-            let running = system.with(SAVE_TREES).start(&dir, options.patience).await?;
+            running = system.with(SAVE_TREES).start(&dir, options.patience).await?;
             tokio::time::sleep(TREES_SAVED_WITHIN).await;
             running.settle(options.patience).await;
-            running.stop().await;
+            running.cluster().stop().await;
         }
+        drop(running);
         // This creates the parents, and `rename` replaces an empty directory.
         empty(&self.path())?;
         fs::rename(dir, self.path())?;

@@ -66,11 +66,6 @@ impl Rows<'_> {
         Ok(self.drive("get", Figure::Rate, &cases, Workload::Get, None).await)
     }
 
-    /// A closed loop of writes.
-    pub async fn set(self, cases: &[Case<'_>]) -> Vec<Outcome> {
-        self.overwrite(cases, &[("set", self.shape().clients)]).await
-    }
-
     /// Prefix scans, one at a time.
     pub async fn scan(self, cases: &[Case<'_>]) -> Vec<Outcome> {
         let Options { shape, patience, .. } = *self.options;
@@ -270,7 +265,7 @@ impl Rows<'_> {
     }
 
     /// Closed loops of writes in the steady state, each with a name and a number of clients.
-    async fn overwrite(self, cases: &[Case<'_>], loads: &[(&str, usize)]) -> Vec<Outcome> {
+    pub async fn overwrite(self, cases: &[Case<'_>], loads: &[(&str, usize)]) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         if self.is_quick() {
             for &(name, clients) in loads {
@@ -372,9 +367,13 @@ impl Rows<'_> {
             let first = all[0].as_ref().ok().filter(|_| at > 0);
             let own = counted(&runs.measured);
             let ratio = first.and_then(|first| {
-                let pairs = Ratio::of_runs(&first.measured, &runs.measured, figure)?;
-                let totals = || figure.of(&counted(&first.measured)) / figure.of(&own);
-                Some(if as_totals { Ratio { median: totals(), ..pairs } } else { pairs })
+                let of = |(a, b): (&[Measured], &[Measured])| {
+                    figure.of(&counted(a)) / figure.of(&counted(b))
+                };
+                let pairs = first.measured.chunks_exact(2).zip(runs.measured.chunks_exact(2));
+                let pairs = Ratio::of(&pairs.map(of).collect::<Vec<_>>())?;
+                let median = of((&first.measured[..], &runs.measured[..]));
+                Some(if as_totals { Ratio { median, ..pairs } } else { pairs })
             });
             let payload = runs.payload_bytes as f64 * target.processes().len() as f64;
             Outcome {

@@ -79,11 +79,7 @@ async fn shared_rows(
     let mut loaded = Vec::new();
     for system in systems {
         let is_used = !selected.is_empty() && (!is_alone || system.port == systems[0].port);
-        if !is_used && !reload {
-            continue;
-        }
-        let is_loaded = load(rows, system, reload, results).await?;
-        if is_loaded && is_used {
+        if (is_used || reload) && load(rows, system, reload, results).await? && is_used {
             loaded.push(system);
         }
     }
@@ -116,7 +112,7 @@ async fn shared_rows(
             Row::Get => rows.get(&cases).await,
             Row::Scan => Ok(rows.scan(&cases).await),
             Row::Latency => Ok(rows.latency(&cases).await),
-            Row::Set => Ok(rows.set(&cases).await),
+            Row::Set => Ok(rows.overwrite(&cases, &[("set", rows.shape().clients)]).await),
             Row::Overload => rows.overload(target).await,
             Row::Batching => rows.batching(first, target).await,
             Row::Redis => Ok(rows.redis(&cases).await),

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Aging shows how many writes a cycle takes. Each run makes its share of them, so the cycles of all
-//! systems span the same time. No run ends during a compaction. One that starts in a pause is
-//! charged to the next run, by its CPU time.
+//! systems span the same time. No run ends during a compaction, unless the system never rests.
+//! Compactions outside the runs are charged to them, by their CPU time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -45,6 +45,9 @@ const SNAPSHOT_WRITES: u64 = 100_000;
 /// Nodes reclaim space early after five seconds with less than 64 KiB of writes in each.
 const BUSY_WRITE: (usize, Duration) = (96 << 10, Duration::from_secs(3));
 
+/// Files and their sizes.
+type Files = BTreeMap<PathBuf, u64>;
+
 /// Follows the compactions of one system.
 pub struct Cycles<'a> {
     target: &'a Target,
@@ -53,8 +56,8 @@ pub struct Cycles<'a> {
     length: u64,
     /// The writes before this cycle.
     began: u64,
-    /// The sizes of the files that this cycle has to replace. For etcd, all snapshots so far.
-    files: BTreeMap<PathBuf, u64>,
+    /// The files that this cycle has to replace. For etcd, all snapshots so far.
+    files: Files,
     /// etcd's compaction that is under way.
     history: Option<JoinHandle<Result<(), Status>>>,
     /// The CPU time of all compactions, at the last look.
@@ -71,6 +74,8 @@ struct Row {
     files_before: usize,
     runs: u64,
     cycles: u64,
+    /// The cycles that have ended since the system was last seen not compacting.
+    cycles_without_rest: u64,
     charged: Duration,
 }
 
@@ -135,7 +140,7 @@ impl<'a> Cycles<'a> {
 
     /// Starts a row.
     pub fn begin(&mut self) {
-        self.cpu = usage::compacting(self.target.processes()).0;
+        self.compacted();
         let (writes_before, files_before) = (self.target.data().writes(), self.files.len());
         self.row = Row { writes_before, files_before, ..Row::default() };
     }
@@ -143,10 +148,8 @@ impl<'a> Cycles<'a> {
     /// Makes the row's next run. The last one ends with a cycle.
     pub async fn run(&mut self, shape: &Shape) -> anyhow::Result<Measured> {
         let (target, runs) = (self.target, 2 * u64::from(self.options.pairs));
-        let cpu = usage::compacting(target.processes()).0;
-        let in_pause = cpu.saturating_sub(std::mem::replace(&mut self.cpu, cpu));
+        let in_pause = self.compacted().0;
         self.row.runs += 1;
-        self.row.charged += in_pause;
         // The runs aim a little short, because overshooting the cycle would add another one.
         let share = self.row.writes_before + self.length * 9 / 10 * self.row.runs / runs;
         let until = async {
@@ -166,7 +169,12 @@ impl<'a> Cycles<'a> {
         };
         let (run, ended) =
             target.drive_while(shape, Workload::Set, Consistency::Quorum, until).await?;
-        ended.map(|()| charged(run, in_pause))
+        ended?;
+        self.compacted();
+        usage::settle(target.processes(), POLL_INTERVAL, self.options.patience).await;
+        let outside = in_pause + self.compacted().0;
+        self.row.charged += outside;
+        Ok(charged(run, outside))
     }
 
     /// Whether the row has had a cycle, and is at most an eighth into the next.
@@ -190,7 +198,7 @@ impl<'a> Cycles<'a> {
         }
     }
 
-    /// Notes the end of a cycle, and returns whether the system is compacting.
+    /// Notes the end of a cycle, and returns whether there is a compaction to wait for.
     async fn look(&mut self) -> anyhow::Result<bool> {
         let writes = self.target.data().writes();
         let (is_compacting, has_ended) = match self.target.link(0) {
@@ -206,10 +214,9 @@ impl<'a> Cycles<'a> {
                 (self.history.is_some(), has_ended)
             }
             Link::Grpc(_) | Link::Client(_) | Link::Redis(_) | Link::Valkey(_) => {
-                let (cpu, is_active) = usage::compacting(self.target.processes());
-                let used = cpu.saturating_sub(std::mem::replace(&mut self.cpu, cpu));
+                let (used, is_active) = self.compacted();
                 let (is_compacting, now) = (is_active || used > COMPACTING_CPU, self.data_files());
-                let has_ended = !is_compacting && are_replaced(&self.files, &now);
+                let has_ended = are_replaced(&self.files, &now, is_compacting);
                 if has_ended {
                     self.length = self.writes_in_cycle();
                 }
@@ -222,16 +229,24 @@ impl<'a> Cycles<'a> {
         if has_ended {
             (self.began, self.row.cycles) = (writes, self.row.cycles + 1);
         }
+        let without_rest = self.row.cycles_without_rest + u64::from(has_ended);
+        self.row.cycles_without_rest = if is_compacting { without_rest } else { 0 };
         if writes > self.progress.0 {
             self.progress = (writes, Instant::now());
         }
         let is_alive = self.progress.1.elapsed() < self.options.patience;
         ensure!(is_alive, "no write succeeded, or a compaction did not end, within --patience");
-        Ok(is_compacting)
+        Ok(is_compacting && self.row.cycles_without_rest < 2)
+    }
+
+    /// The CPU time of compactions since the last call, and whether one is running.
+    fn compacted(&mut self) -> (Duration, bool) {
+        let (cpu, is_active) = usage::compacting(self.target.processes());
+        (cpu.saturating_sub(std::mem::replace(&mut self.cpu, cpu)), is_active)
     }
 
     /// The nodes' tables, the base files of Valkey's AOFs, or the snapshots of one etcd member.
-    fn data_files(&self) -> BTreeMap<PathBuf, u64> {
+    fn data_files(&self) -> Files {
         let Target { nodes, dir, .. } = self.target;
         let aofs = usage::list(dir.clone()).flat_map(|it| usage::list(it.join("appendonlydir")));
         let peers = aofs.chain(usage::list(dir.join("server-0/member/snap")));
@@ -250,15 +265,16 @@ impl<'a> Cycles<'a> {
 
     fn is_overdue(&self, since: Instant) -> bool {
         since.elapsed() > self.options.patience
-            && self.writes_in_cycle() > PASSES_MAX * self.target.data().len() as u64
+            && self.writes_in_cycle()
+                > PASSES_MAX * self.length.max(self.target.data().len() as u64)
     }
 }
 
 /// Whether three quarters of the bytes are gone, which takes all three servers. A compaction may
-/// skip the few files without garbage.
-fn are_replaced(before: &BTreeMap<PathBuf, u64>, now: &BTreeMap<PathBuf, u64>) -> bool {
+/// skip files without garbage. While one is still running, nearly all must be gone.
+fn are_replaced(before: &Files, now: &Files, is_compacting: bool) -> bool {
     let kept: u64 = before.iter().filter(|it| now.contains_key(it.0)).map(|it| it.1).sum();
-    4 * kept < before.values().sum()
+    kept * (if is_compacting { 20 } else { 4 }) < before.values().sum::<u64>()
 }
 
 /// The run as if it had also done work that took this much CPU time.
@@ -277,12 +293,12 @@ mod tests {
     fn a_cycle_ends_when_all_servers_have_replaced_their_large_files() {
         let files = |names: &str| {
             let file = |name: &str| (name.into(), if name == "small" { 1 } else { 100 });
-            names.split_whitespace().map(file).collect::<BTreeMap<PathBuf, u64>>()
+            names.split_whitespace().map(file).collect::<Files>()
         };
         let before = files("a1 b1 c1 small");
-        assert!(!are_replaced(&before, &files("a2 b2 c1")));
-        assert!(are_replaced(&before, &files("a2 b2 c2 small")));
-        assert!(!are_replaced(&files(""), &before));
+        assert!(!are_replaced(&before, &files("a2 b2 c1"), false));
+        assert!(are_replaced(&before, &files("a2 b2 c2 small"), true));
+        assert!(!are_replaced(&files(""), &before, false));
     }
 
     #[test]

@@ -303,13 +303,6 @@ impl Running {
         Ok(())
     }
 
-    /// Stops the servers. A peer has synced all that it acknowledged, so it is simply killed.
-    pub async fn stop(mut self) {
-        if let Some(cluster) = &mut self.cluster {
-            cluster.stop().await;
-        }
-    }
-
     async fn links(&self, count: usize) -> anyhow::Result<Vec<Link>> {
         let link: fn(Connection) -> Link = match self.system.kind {
             Kind::Valkey => return Ok(vec![Link::Valkey(Pool::new(&self.addresses[0]))]),

@@ -7,15 +7,13 @@ use crate::harness::bench::summary::median;
 
 /// Export and backup take seconds, so each figure is the median of this many interleaved runs.
 const READ_RUNS: usize = 3;
-/// Ten times the records may take this many times the memory.
-const MEMORY_GROWTH_MAX: f64 = 1.25;
 
 pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     let [_, small_backup, _, small_restore] = costs(lab, lab.rows.size.records / 10).await?;
     let [export, backup, import, restore] = costs(lab, lab.rows.size.records).await?;
     lab.judge("rate of backup ÷ export", export.0 / backup.0, AtLeast(0.5))?;
     lab.judge("rate of restore ÷ import", import.0 / restore.0, AtLeast(0.8))?;
-    let growth = AtMost(MEMORY_GROWTH_MAX);
+    let growth = AtMost(1.25);
     lab.judge("memory of backup ÷ with a tenth", backup.1 / small_backup.1, growth)?;
     lab.judge("memory of restore ÷ with a tenth", restore.1 / small_restore.1, growth)
 }

@@ -6,11 +6,11 @@ use crate::harness::bench::outcome::Bound::{self, AtLeast};
 use crate::harness::bench::request::Call;
 use crate::harness::bench::sizes::system::{Kind, System};
 use crate::harness::bench::summary::Figure;
-use crate::harness::bench::target::Shape;
-use crate::harness::load::Done;
+use crate::harness::load::{Done, Load, Phases};
 
 const UNORDERED: &str = "concurrent_pipelines";
 const NO_SLOWER: Goal = Some(("baseline-redis", AtLeast(0.8)));
+const NEAR_UNORDERED: Goal = Some((UNORDERED, AtLeast(0.7)));
 const SCRIPT: &str = "EVAL \"return redis.call('incr', KEYS[1])\" 1 n#";
 /// A name, the commands that repeat, the depth and the connections. `#` is a command's position.
 const WORKLOADS: [(&str, &[&str], usize, usize, Goal); 7] = [
@@ -22,7 +22,6 @@ const WORKLOADS: [(&str, &[&str], usize, usize, Goal); 7] = [
     ("16 SETs", &["SET s# value"], 16, 1, None),
     ("a shared INCR and a GET, 64 connections", &["INCR shared", "GET s#"], 2, 64, NO_SLOWER),
 ];
-const NEAR_UNORDERED: Goal = Some((UNORDERED, AtLeast(0.7)));
 
 /// A system, and the bound on the ratio to it.
 type Goal = Option<(&'static str, Bound)>;
@@ -45,7 +44,6 @@ pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     for (name, commands, depth, clients, goal) in WORKLOADS {
         let line = |at: usize| commands[at % commands.len()].replace('#', &at.to_string()) + "\r\n";
         let pipeline: std::sync::Arc<str> = (0..depth).map(line).collect::<String>().into();
-        let shape = Shape { clients, ..lab.rows.shape() };
         let run = async |at: usize| {
             let (Link::Redis(pool) | Link::Valkey(pool)) = cases[at].1.link(0) else {
                 anyhow::bail!("pipelines need a Redis port");
@@ -54,7 +52,13 @@ pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
                 pool.send(&pipeline, depth).await?;
                 Ok(Done::Wrote(depth as u64))
             });
-            cases[at].1.call(&shape, call).await
+            // A pipeline can outlast a run, so the run waits for the last one.
+            let load: Load<Call, Phases> = Load::closed(vec![call; clients]);
+            load.recorder().begin();
+            tokio::time::sleep(lab.rows.options.shape.measure).await;
+            let mut phases = load.stop().await.0;
+            phases.end();
+            Ok(phases.into_totals().remove(0))
         };
         let outcomes =
             lab.rows.series(&format!("pipelines: {name}"), Figure::Rate, &cases, run).await;
