@@ -1,6 +1,6 @@
 //! Compares each way's p99s with the dead node's, and tells a miss from the machine's noise.
 //!
-//! Noise comes in bursts and only adds latency, but a defect shows in every row of its way. So a way
+//! Noise comes in bursts and only adds latency, but a steady cost shows in every row of its way. So a way
 //! passes if one whole row meets the goal, and fails if one kind of request misses it in each of several
 //! rows. Anything else is inconclusive. No request is ever left out of a p99.
 
@@ -43,9 +43,9 @@ impl Comparison {
         Self { control: (dead.len() > 1).then(|| std::array::from_fn(lowest)), rows }
     }
 
-    /// The highest p99s that meet the goal. The baseline is the mean of the control.
+    /// The highest p99s that meet the goal. A way is judged by its best row, and so is the control.
     pub fn limits(&self) -> Option<PerKind<Duration>> {
-        Some(self.control?.map(|[low, high]| (low + high) * RATIO_MAX / 2))
+        Some(self.control?.map(|[low, _]| low * RATIO_MAX))
     }
 
     /// The highest ratio of a p99 to its baseline.

@@ -76,9 +76,9 @@ fn a_miss_fails_only_if_it_repeats_and_a_control_that_disagrees_never_passes() {
     use Verdict::{Fail, Invalid, Pass};
     // Dead and frozen rows take turns.
     let cases: [(&[u32], Verdict); 10] = [
-        (&[4, 9, 5], Pass),
-        (&[4, 10, 5], Invalid),
-        (&[4, 40, 5, 9, 5], Pass),
+        (&[4, 8, 5], Pass),
+        (&[4, 9, 5], Invalid),
+        (&[4, 40, 5, 8, 5], Pass),
         (&[4, 11, 5, 11, 5], Fail),
         (&[4, 10, 5, 10, 5], Invalid),
         (&[4, 4, 9], Invalid),
@@ -86,7 +86,7 @@ fn a_miss_fails_only_if_it_repeats_and_a_control_that_disagrees_never_passes() {
         // A burst in the control neither hides a regression nor raises the limit.
         (&[40, 11, 5, 11, 4], Fail),
         (&[4, 11, 5, 11, 40], Invalid),
-        (&[40, 9, 5, 9, 4], Pass),
+        (&[40, 8, 5, 8, 4], Pass),
     ];
     for (times, expected) in cases {
         let ways = [Way::Dead, Way::Frozen].into_iter().cycle();
