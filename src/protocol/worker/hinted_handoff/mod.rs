@@ -20,13 +20,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use self::delivery::Deliveries;
+use self::delivery::{Deliveries, Delivery, must_transfer};
 use self::ledger::{Ledger, Usage};
 use self::replay::{PAGE_BYTES, Replay};
 use self::transfer::HintTransfer;
 use super::continuation::{DeliveryId, HintChange, Incoming, Reading, Task, Timer};
 use super::services::{Context, RecordId};
-use crate::protocol::message::WriteAnswer;
+use crate::protocol::message::{Refusal, WriteAnswer};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::{Page, ReadFailed, Space};
 use crate::protocol::worker::interface::WorkerEvent;
@@ -200,7 +200,7 @@ impl HintedHandoff {
         } else if replay.is_blocked(cx) {
             replay.schedule(&mut cx.env);
         } else {
-            replay.start_pass(self.transfer.current(), cx);
+            replay.start_pass(self.transfer.current(), self.transfer.needs_pass(target), cx);
         }
     }
 
@@ -223,6 +223,9 @@ impl HintedHandoff {
     pub fn on_replay_reply(&mut self, id: DeliveryId, answer: WriteAnswer, cx: &mut Context) {
         let sent = self.deliveries.get(id).map(|delivery| delivery.hash);
         let stored = matches!(answer, WriteAnswer::Stored(hash) if Some(hash) == sent);
+        if answer == WriteAnswer::Refused(Refusal::Store) {
+            self.back_off(id, cx);
+        }
         self.on_delivered(id, stored, cx);
     }
 
@@ -234,6 +237,7 @@ impl HintedHandoff {
         {
             replay.abort_pass();
         }
+        self.back_off(id, cx);
         self.on_delivered(id, false, cx);
     }
 
@@ -252,6 +256,17 @@ impl HintedHandoff {
             cx.store.submit(delivery.hint, Task::DropHint(delivery.hash));
         }
         self.advance(&delivery.target, cx);
+    }
+
+    /// Ends the pass of a failed delivery, unless other nodes or a transfer depend on that pass.
+    fn back_off(&mut self, id: DeliveryId, cx: &mut Context) {
+        if let Some(Delivery { hint, target, .. }) = self.deliveries.get(id)
+            && !self.transfer.needs_pass(target)
+            && !must_transfer(hint.partition, target, &mut cx.env)
+            && let Some(replay) = self.replays.get_mut(target)
+        {
+            replay.back_off(hint);
+        }
     }
 
     /// Whether the target is reachable, or its hints go to other nodes.

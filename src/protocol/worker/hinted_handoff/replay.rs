@@ -3,6 +3,9 @@
 //! ```text
 //!   waiting ──▶ scanning ──▶ sending ──▶ next page … ──▶ done, or waiting again if hints remain
 //! ```
+//!
+//! A target that is full or too slow ends a pass early. The next pass continues after the failed hint,
+//! and sends one hint at a time until one is stored. Such a target thus costs little, whatever the backlog.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,6 +23,8 @@ use crate::types::{NodeId, NodeName, Partition};
 
 /// Bytes of hints that are read at a time.
 pub const PAGE_BYTES: usize = 256 << 10;
+/// The same while only one hint may be in flight.
+const PROBE_PAGE_BYTES: usize = 4 << 10;
 /// A page takes at least one round trip, so it grows with the window, up to this factor.
 const PAGE_GROWTH_MAX: usize = 4;
 /// The default `hints.replay_window`, and how far it grows for a distant target. Other values are fixed.
@@ -39,6 +44,8 @@ pub struct Replay {
     in_flight: usize,
     window: Window,
     delivered: u64,
+    /// The store key of the hint after which the next pass continues.
+    resume_after: Option<Bytes>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -67,6 +74,8 @@ struct Pass {
     failures: u64,
     /// Whether a hint for the target has changed since the start.
     has_changed: bool,
+    /// Whether it continues a pass that ended early, and no hint has been stored since.
+    is_probing: bool,
 }
 
 impl Replay {
@@ -81,6 +90,7 @@ impl Replay {
             in_flight: 0,
             window: Window::default(),
             delivered: 0,
+            resume_after: None,
         }
     }
 
@@ -120,7 +130,9 @@ impl Replay {
         self.pass.has_changed = true;
     }
 
-    pub fn start_pass(&mut self, transfer: Option<TransferId>, cx: &mut Context) {
+    /// With `is_whole`, the pass starts at the first hint, even if the last one ended early.
+    pub fn start_pass(&mut self, transfer: Option<TransferId>, is_whole: bool, cx: &mut Context) {
+        let resume_after = self.resume_after.take().filter(|_| !is_whole);
         self.pass = Pass {
             written_before: cx.env.stats.hints_written,
             started_during_commit: self.is_hint_in_use(cx),
@@ -128,6 +140,11 @@ impl Replay {
             view_epoch: cx.env.view_epoch(),
             ..Pass::default()
         };
+        if let Some(cursor) = resume_after {
+            // It inherits the failure, and proves nothing about the hints before the cursor.
+            (self.pass.cursor, self.pass.is_probing, self.pass.transfer) = (cursor, true, None);
+            (self.pass.found_hints, self.pass.failures) = (true, 1);
+        }
         self.scan(cx);
     }
 
@@ -154,7 +171,8 @@ impl Replay {
     /// Sends as many hints as the window allows, and reads the next page once all are answered.
     /// Returns whether the pass is complete.
     pub fn advance(&mut self, deliveries: &mut Deliveries, cx: &mut Context) -> bool {
-        let limit = cx.env.config.tuning.replay_window + self.window.extra();
+        let window = cx.env.config.tuning.replay_window + self.window.extra();
+        let limit = if self.pass.is_probing { 1 } else { window };
         loop {
             if self.state != State::Sending || self.in_flight >= limit {
                 return false;
@@ -181,6 +199,7 @@ impl Replay {
             self.window.shrink(PENALTY);
         } else {
             self.delivered += 1;
+            self.pass.is_probing = false;
             let distance = self
                 .node
                 .map_or_else(|| cx.rpc.peers.farthest(&cx.env), |it| cx.rpc.peers.distance(it));
@@ -195,6 +214,14 @@ impl Replay {
         self.unsent.clear();
         self.is_last_page = true;
         self.pass.transfer = None;
+    }
+
+    /// Leaves the hints after a failed one to the next pass, if there are any.
+    pub fn back_off(&mut self, failed: &RecordId) {
+        if !self.unsent.is_empty() || !self.is_last_page || self.resume_after.is_some() {
+            self.resume_after = self.resume_after.take().max(Some(failed.store_key()));
+            self.abort_pass();
+        }
     }
 
     /// The transfer for which the completed pass has delivered every hint that must move.
@@ -221,6 +248,7 @@ impl Replay {
         put_hint_prefix(&mut prefix, &self.target);
         let (after, reading) = (self.pass.cursor.clone(), Reading::Replay(self.target.clone()));
         let bytes = PAGE_BYTES * PAGE_GROWTH_MAX.min(1 + self.window.extra() / NEAR_WINDOW);
+        let bytes = if self.pass.is_probing { PROBE_PAGE_BYTES } else { bytes };
         cx.store.scan(Space::Hints, prefix.freeze(), after, bytes, reading, &mut cx.env);
     }
 

@@ -103,6 +103,24 @@ fn a_hint_is_counted_as_stored_when_one_change_is_refused_and_the_next_is_not() 
 }
 
 #[test]
+fn a_full_target_is_sent_one_hint_a_second_and_gets_all_once_it_has_room() {
+    let mut cluster = Cluster::new(3, 3);
+    let keys: Vec<Key> = numbered("key").take(1_000).collect();
+    cluster.nodes[2].refuses = true;
+    keys.iter().for_each(|key| _ = cluster.set(0, key, "value"));
+    cluster.pass(2 * SECOND);
+    cluster.sent.clear();
+    cluster.pass(10 * SECOND);
+    let writes = cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::Write(_))).count();
+    assert!((1..=10).contains(&writes), "{writes} writes");
+    assert_eq!(cluster.hints(0), keys.len());
+
+    cluster.nodes[2].refuses = false;
+    cluster.pass(3 * SECOND);
+    assert_eq!((cluster.hints(0), cluster.held(2, &keys)), (0, keys.len()));
+}
+
+#[test]
 fn room_that_a_replay_has_made_is_used_again() {
     let mut cluster = Cluster::new(4, 3);
     let keys = keys(&cluster, 2);
