@@ -20,6 +20,7 @@ const ELSEWHERE: &[(&str, Kind, &str)] = &[
     ),
     ("decommission", Kind::Exit(5), "the same"),
     ("remove", Kind::Exit(5), "the same"),
+    ("restore", Kind::Exit(6), "it needs a race: `processes::selective_restore` tests it"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
