@@ -235,7 +235,7 @@ def check_platform_values(helm: str) -> None:
     values = [
         *(with_jobs, "terminationGracePeriodSeconds=600", "podLabels.team=db", "jobs.podLabels.job=yes"),
         *("podAnnotations.a=nodes", "podAnnotations.b=all", "jobs.podAnnotations.a=jobs", "podAnnotations.inject=on"),
-        *(f"podSecurityContext.{key}=null" for key in ("runAsUser", "runAsGroup", "fsGroup")),
+        *(f"podSecurityContext.{it}" for it in ("runAsUser=", "runAsGroup=", "fsGroup=null")),
         "containerSecurityContext.readOnlyRootFilesystem=false",
         *(f"affinity.{kind}.{preferred}[0].weight=7" for kind in ("nodeAffinity", "podAntiAffinity")),
     ]

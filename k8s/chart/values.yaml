@@ -124,7 +124,7 @@ podAnnotations: {}
 jobs:
   podLabels: {}
   podAnnotations: {}
-# For all pods. Each field replaces a default, and null removes it. The defaults are runAsNonRoot, the seccomp profile
+# For all pods. Each field replaces a default, and "" removes it. The defaults are runAsNonRoot, the seccomp profile
 # RuntimeDefault, fsGroupChangePolicy OnRootMismatch, and 65532 as runAsUser, runAsGroup and fsGroup.
 # The pods need an fsGroup, from here or from the platform, to use their volumes and Secrets.
 podSecurityContext: {}

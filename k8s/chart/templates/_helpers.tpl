@@ -55,14 +55,15 @@ labels:
 {{- end }}
 
 {{/*
-Takes a map of defaults, and the user's map. Each of the user's fields replaces a default, and null removes it.
+Takes a map of defaults, and the user's map. Each of the user's fields replaces a default, and "" removes it.
+So does null, but Helm drops a null in a subchart and under --reuse-values.
 These defaults are not in values.yaml, because `helm upgrade --reuse-values` ignores a new chart's.
 */}}
 {{- define "coterie.override" -}}
 {{- $fields := first . }}
 {{- range $key, $value := last . }}
   {{- $_ := set $fields $key $value }}
-  {{- if kindIs "invalid" $value }}{{ $_ = unset $fields $key }}{{ end }}
+  {{- if or (kindIs "invalid" $value) (eq (toString $value) "") }}{{ $_ = unset $fields $key }}{{ end }}
 {{- end }}
 {{- toYaml $fields }}
 {{- end }}

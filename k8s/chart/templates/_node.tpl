@@ -150,7 +150,7 @@ volumes:
 {{- end }}
 {{- $affinity := .Values.affinity | default dict | deepCopy }}
 {{- $field := print .Values.antiAffinity "DuringSchedulingIgnoredDuringExecution" }}
-{{- $terms := append (dig "podAntiAffinity" $field list $affinity) $term }}
+{{- $terms := append (dig "podAntiAffinity" $field list $affinity | default list) $term }}
 {{- mergeOverwrite $affinity (dict "podAntiAffinity" (dict $field $terms)) | toYaml }}
 {{- end }}
 
