@@ -42,8 +42,9 @@ const COMPACTING_CPU: Duration = Duration::from_millis(100);
 const PASSES_MAX: u64 = 3;
 /// etcd writes a snapshot after this many writes.
 const SNAPSHOT_WRITES: u64 = 100_000;
-/// Nodes reclaim space early after five seconds with less than 64 KiB of writes in each.
-const BUSY_WRITE: (usize, Duration) = (96 << 10, Duration::from_secs(3));
+/// Nodes reclaim space early after five seconds with less than 64 KiB of writes in each. They can
+/// overlook one write, so two intervals must be shorter than that.
+const BUSY_WRITE: (usize, Duration) = (96 << 10, Duration::from_secs(2));
 
 /// Files and their sizes.
 type Files = BTreeMap<PathBuf, u64>;
@@ -131,7 +132,7 @@ impl<'a> Cycles<'a> {
         if cycles.is_etcd() {
             // etcd never compacts by itself. A cycle includes a snapshot, unless values are large.
             let fitting = (1 << 30) / target.data().record_bytes() as u64;
-            cycles.length = (keys / 4).max(SNAPSHOT_WRITES.min(fitting));
+            cycles.length = (keys / 2).max(SNAPSHOT_WRITES.min(fitting));
         }
         let (took, length) = (term::span(started.elapsed()), term::grouped(cycles.length));
         term::note(format_args!("that took {took}; a cycle has about {length} writes"));

@@ -1,5 +1,7 @@
 //! How soon a node is in sync again after a kill, a lost disk or a long absence.
 
+use std::time::{Duration, Instant};
+
 use super::lab::{self, Lab, PATIENCE};
 use crate::client::{Client, Consistency, Options};
 use crate::harness::bench::outcome::Bound::{AtLeast, AtMost};
@@ -13,6 +15,8 @@ const VICTIM: usize = 2;
 const OTHERS: [usize; 2] = [0, 1];
 /// From this value size on, bytes limit a rebuild rather than records.
 const LARGE_VALUE_BYTES: usize = 512;
+/// The count includes hints for a live node that answered late. They are delivered within this time.
+const LATE_HINTS_WITHIN: Duration = Duration::from_secs(30);
 
 pub async fn rebuild(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     let system = lab.system().with(&[("COTERIE__ANTI_ENTROPY__REBUILD_BYTES_PER_SECOND", "16GiB")]);
@@ -41,10 +45,14 @@ pub async fn hints(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     for _ in 0..10 {
         lab::load(&target).await?;
     }
-    let mut most = 0;
-    for node in OTHERS {
-        let counters = cluster.status(node).await.and_then(|status| status.counters);
-        most = most.max(counters.unwrap_or_default().hints_held);
+    let (began, mut most) = (Instant::now(), u64::MAX);
+    while most > lab.rows.size.records as u64 && began.elapsed() < LATE_HINTS_WITHIN {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        most = 0;
+        for node in OTHERS {
+            let counters = cluster.status(node).await.and_then(|status| status.counters);
+            most = most.max(counters.unwrap_or_default().hints_held);
+        }
     }
     anyhow::ensure!(most > 0, "no node stores a hint");
     lab.judge("most hints on one node", most as f64, AtMost(lab.rows.size.records as f64))?;
