@@ -260,11 +260,11 @@ impl HintedHandoff {
 
     /// Ends the pass of a failed delivery, unless other nodes or a transfer depend on that pass.
     fn back_off(&mut self, id: DeliveryId, cx: &mut Context) {
-        if let Some(Delivery { hint, target, .. }) = self.deliveries.get(id)
-            && !self.transfer.needs_pass(target)
-            && !must_transfer(hint.partition, target, &mut cx.env)
-            && let Some(replay) = self.replays.get_mut(target)
-        {
+        let Some(Delivery { hint, target, .. }) = self.deliveries.get(id) else { return };
+        let Some(replay) = self.replays.get_mut(target) else { return };
+        if self.transfer.needs_pass(target) || must_transfer(hint.partition, target, &mut cx.env) {
+            replay.stop_probing();
+        } else {
             replay.back_off(hint);
         }
     }

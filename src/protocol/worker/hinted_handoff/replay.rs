@@ -44,6 +44,8 @@ pub struct Replay {
     in_flight: usize,
     window: Window,
     delivered: u64,
+    /// Whether the target has failed to store a hint, and has stored none since.
+    is_probing: bool,
     /// The store key of the hint after which the next pass continues.
     resume_after: Option<Bytes>,
 }
@@ -74,8 +76,6 @@ struct Pass {
     failures: u64,
     /// Whether a hint for the target has changed since the start.
     has_changed: bool,
-    /// Whether it continues a pass that ended early, and no hint has been stored since.
-    is_probing: bool,
 }
 
 impl Replay {
@@ -90,6 +90,7 @@ impl Replay {
             in_flight: 0,
             window: Window::default(),
             delivered: 0,
+            is_probing: false,
             resume_after: None,
         }
     }
@@ -133,6 +134,7 @@ impl Replay {
     /// With `is_whole`, the pass starts at the first hint, even if the last one ended early.
     pub fn start_pass(&mut self, transfer: Option<TransferId>, is_whole: bool, cx: &mut Context) {
         let resume_after = self.resume_after.take().filter(|_| !is_whole);
+        self.is_probing &= !is_whole;
         self.pass = Pass {
             written_before: cx.env.stats.hints_written,
             started_during_commit: self.is_hint_in_use(cx),
@@ -142,7 +144,7 @@ impl Replay {
         };
         if let Some(cursor) = resume_after {
             // It inherits the failure, and proves nothing about the hints before the cursor.
-            (self.pass.cursor, self.pass.is_probing, self.pass.transfer) = (cursor, true, None);
+            (self.pass.cursor, self.pass.transfer) = (cursor, None);
             (self.pass.found_hints, self.pass.failures) = (true, 1);
         }
         self.scan(cx);
@@ -172,7 +174,7 @@ impl Replay {
     /// Returns whether the pass is complete.
     pub fn advance(&mut self, deliveries: &mut Deliveries, cx: &mut Context) -> bool {
         let window = cx.env.config.tuning.replay_window + self.window.extra();
-        let limit = if self.pass.is_probing { 1 } else { window };
+        let limit = if self.is_probing { 1 } else { window };
         loop {
             if self.state != State::Sending || self.in_flight >= limit {
                 return false;
@@ -199,7 +201,7 @@ impl Replay {
             self.window.shrink(PENALTY);
         } else {
             self.delivered += 1;
-            self.pass.is_probing = false;
+            self.is_probing = false;
             let distance = self
                 .node
                 .map_or_else(|| cx.rpc.peers.farthest(&cx.env), |it| cx.rpc.peers.distance(it));
@@ -218,10 +220,15 @@ impl Replay {
 
     /// Leaves the hints after a failed one to the next pass, if there are any.
     pub fn back_off(&mut self, failed: &RecordId) {
+        self.is_probing = true;
         if !self.unsent.is_empty() || !self.is_last_page || self.resume_after.is_some() {
             self.resume_after = self.resume_after.take().max(Some(failed.store_key()));
             self.abort_pass();
         }
+    }
+
+    pub fn stop_probing(&mut self) {
+        self.is_probing = false;
     }
 
     /// The transfer for which the completed pass has delivered every hint that must move.
@@ -248,7 +255,7 @@ impl Replay {
         put_hint_prefix(&mut prefix, &self.target);
         let (after, reading) = (self.pass.cursor.clone(), Reading::Replay(self.target.clone()));
         let bytes = PAGE_BYTES * PAGE_GROWTH_MAX.min(1 + self.window.extra() / NEAR_WINDOW);
-        let bytes = if self.pass.is_probing { PROBE_PAGE_BYTES } else { bytes };
+        let bytes = if self.is_probing { PROBE_PAGE_BYTES } else { bytes };
         cx.store.scan(Space::Hints, prefix.freeze(), after, bytes, reading, &mut cx.env);
     }
 

@@ -104,8 +104,12 @@ fn a_hint_is_counted_as_stored_when_one_change_is_refused_and_the_next_is_not() 
 
 #[test]
 fn a_full_target_is_sent_one_hint_a_second_and_gets_all_once_it_has_room() {
+    [20, 1_000].into_iter().for_each(replay_to_full_target);
+}
+
+fn replay_to_full_target(hints: usize) {
     let mut cluster = Cluster::new(3, 3);
-    let keys: Vec<Key> = numbered("key").take(1_000).collect();
+    let keys: Vec<Key> = numbered("key").take(hints).collect();
     cluster.nodes[2].refuses = true;
     keys.iter().for_each(|key| _ = cluster.set(0, key, "value"));
     cluster.pass(2 * SECOND);
