@@ -214,7 +214,7 @@ impl Restore {
                         progressed = Instant::now();
                     }
                     Err(error) if is_oversized(&error) => {
-                        job.oversized = Some(error.message().to_owned())
+                        job.oversized = Some(error.message().to_owned());
                     }
                     Err(error) if is_transient(&error) => {
                         failure = Some(error);

@@ -51,7 +51,7 @@ pub async fn check_sorted_sets(
     let (kind, value) = (Kind::SortedSet, encode_elements(&[Bytes::new(), Score::ZERO.encode()]));
     let load = Load { database: 0, name, kind, value, ttl: None, version: Some(NO_SUCH_VERSION) };
     let Err(error) = client.registers().load(&load, patience).await else { return Ok(()) };
-    let context = "cannot restore sorted sets, which need feature level 4; nothing was written";
+    let context = "cannot restore the backup's sorted sets; nothing was written";
     Err(anyhow::Error::new(error).context(context))
 }
 

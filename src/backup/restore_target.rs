@@ -16,7 +16,7 @@ pub(super) const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Oversized keys that are named. All are counted.
 const OVERSIZED_NAMED_MAX: usize = 10;
 /// Conflicts that are named. All are counted, and a later run names those that remain.
-const CONFLICTS_NAMED_MAX: usize = 100;
+const CONFLICTS_NAMED_MAX: usize = 10_000;
 
 /// The cluster to restore into, and how.
 #[derive(Debug)]
@@ -58,8 +58,8 @@ pub struct Restored {
     pub existing_keys: u64,
     pub existing_registers: u64,
     pub conflicting_keys: u64,
-    /// The labels of the first conflicting keys.
-    pub conflicts: Vec<(String, Conflict)>,
+    /// The labels and names of the first conflicting keys.
+    pub conflicts: Vec<(String, Vec<u8>, Conflict)>,
     /// The labels of what a dry run would write, until they are reported as progress.
     pub planned: Vec<String>,
 }
@@ -118,7 +118,7 @@ impl Restored {
 
     pub(super) fn add_conflict(&mut self, entry: &Entry, conflict: Conflict) {
         self.conflicting_keys += 1;
-        self.conflicts.push((entry.label(), conflict));
+        self.conflicts.push((entry.label(), entry.name().to_vec(), conflict));
     }
 }
 

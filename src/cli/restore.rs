@@ -9,6 +9,7 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::args::{self, Target};
 use super::backup::{client, first_view, print_warnings, source_of, verify, wait_for_hints};
@@ -25,10 +26,14 @@ use crate::backup::restore_target::{Conflict, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
-use crate::item::printable;
+use crate::item::{item_of, printable};
 use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::register::RegisterKey;
 use crate::term::{self, Output, Progress};
+use crate::transfer::syntax::ndjson::text_or_base64;
+
+/// The conflicts that the text names. JSON has more.
+const CONFLICTS_SHOWN_MAX: usize = 100;
 
 /// The exit code if the restore finished, but some keys have conflicts.
 const CONFLICTS: u8 = 6;
@@ -58,6 +63,7 @@ Examples:
   coterie restore /backups/monday --prefix users/ --missing-only --dry-run
   coterie restore /backups/monday --group cart/7 --missing-only      undo a delete
   coterie restore /backups/monday --overwrite      undo later changes to the keys in the backup")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct RestoreArgs {
     /// Directory written by `coterie backup` or `coterie salvage`
     #[arg(value_parser = local_path::directory())]
@@ -68,7 +74,7 @@ pub struct RestoreArgs {
     /// Restore only keys that have no value now, including those that were deleted on purpose
     #[arg(long, conflicts_with = "overwrite")]
     missing_only: bool,
-    /// List and count the keys that would be written, and write nothing
+    /// List and count the keys that would be written, and write nothing; write roles are not checked
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -118,12 +124,6 @@ struct Selected {
 }
 
 #[derive(Serialize)]
-struct ConflictDocument<'a> {
-    label: &'a str,
-    problem: Conflict,
-}
-
-#[derive(Serialize)]
 struct Document<'a> {
     keys: u64,
     values: u64,
@@ -134,7 +134,7 @@ struct Document<'a> {
     existing_keys: u64,
     existing_registers: u64,
     conflicting_keys: u64,
-    conflicts: Vec<ConflictDocument<'a>>,
+    conflicts: Vec<Value>,
     dry_run: bool,
     seconds: f64,
     backup: Summary<'a>,
@@ -163,8 +163,6 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             "note: missing keys include those that were deleted on purpose since the backup",
         );
     }
-    let conflicts = restored.conflicts.iter();
-    let conflicts = conflicts.map(|(label, problem)| ConflictDocument { label, problem: *problem });
     exit::told(match args.output {
         Output::Json => term::json(&Document {
             keys: restored.keys,
@@ -176,7 +174,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             existing_keys: restored.existing_keys,
             existing_registers: restored.existing_registers,
             conflicting_keys: restored.conflicting_keys,
-            conflicts: conflicts.collect(),
+            conflicts: restored.conflicts.iter().map(conflict_document).collect(),
             dry_run: args.dry_run,
             seconds: started.elapsed().as_secs_f64(),
             backup: Summary::of(backup.manifest()),
@@ -251,6 +249,9 @@ async fn write(
         restore_registers::check_sorted_sets(&client, name, args.timeout).await?;
     }
     if args.missing_only {
+        if relation(&client, backup).await? == Relation::Other {
+            term::note("warning: the backup was taken from another cluster");
+        }
         if let Some(causes) = wait_for_hints(&client, args.timeout).await?.causes() {
             term::note(format_args!(
                 "warning: {causes}; a write that a majority lacks can become a hidden sibling of a \
@@ -397,10 +398,27 @@ fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<(
     Ok(())
 }
 
+/// Names the key or item as an export does.
+fn conflict_document((label, key, problem): &(String, Vec<u8>, Conflict)) -> Value {
+    let mut fields = json!({"label": label, "problem": problem});
+    let mut add = |name: &str, bytes: &[u8]| match text_or_base64(bytes) {
+        (Some(text), _) => fields[name] = text.into(),
+        (None, encoded) => fields[format!("{name}_b64")] = encoded.into(),
+    };
+    match item_of(key) {
+        Some(item) => {
+            add("group", &item.group);
+            add("sort", &item.sort);
+        }
+        None => add("key", key),
+    }
+    fields
+}
+
 fn print_conflicts(restored: &Restored) {
     let keys = term::count(restored.conflicting_keys, "key");
     term::note(format_args!("warning: conflicts in {keys}:"));
-    for (label, conflict) in &restored.conflicts {
+    for (label, _, conflict) in restored.conflicts.iter().take(CONFLICTS_SHOWN_MAX) {
         let problem = match conflict {
             Conflict::Hidden => "the restored value hides a concurrent write",
             Conflict::Visible => "the restored value is a sibling of a concurrent write",
@@ -411,9 +429,11 @@ fn print_conflicts(restored: &Restored) {
         };
         term::note(format_args!("  {label}: {problem}"));
     }
-    let unnamed = restored.conflicting_keys - restored.conflicts.len() as u64;
+    let unnamed = restored.conflicting_keys.saturating_sub(CONFLICTS_SHOWN_MAX as u64);
     if unnamed > 0 {
-        term::note(format_args!("  and {unnamed} more; resolve these, and run the command again"));
+        term::note(format_args!(
+            "  and {unnamed} more; to list them, run the command again with -o json"
+        ));
     }
     term::note(
         "To keep one value of a key, run these commands, with --sort for an item:\n  \

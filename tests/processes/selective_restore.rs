@@ -120,6 +120,26 @@ async fn rehearse_and_restore(cluster: &Cluster, dir: &Path, flags: &str) -> (Ve
     (listed, counts(&real))
 }
 
+async fn bad_selections_change_nothing(cluster: &Cluster, dir: &Path) {
+    let before = state(cluster).await;
+    for (flags, code, says) in [
+        ("--overwrite --prefix=", 2, "must not be empty"),
+        ("--overwrite --group=", 2, "must not be empty"),
+        ("--overwrite --missing-only", 2, "cannot be used with"),
+        ("--overwrite --prefix u/ --prefix typo/", 3, "matches --prefix `typo/`"),
+        ("--overwrite --group u/", 3, "matches --group `u/`"),
+        ("--overwrite --database 3", 3, "nothing in the backup"),
+        ("--prefix u/", 1, "--missing-only"),
+        ("--prefix u/ --dry-run", 1, "--missing-only"),
+    ] {
+        assert_says(
+            &run(&cluster.address(0), "restore", dir, flags).await.exits(code).err,
+            &[says],
+        );
+    }
+    assert_eq!(state(cluster).await, before);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mistaken_delete_is_undone_and_nothing_else_changes() {
     let (cluster, dir) = (Cluster::start_with(1, SMALL).await, folder());
@@ -160,20 +180,7 @@ async fn a_mistaken_delete_is_undone_and_nothing_else_changes() {
     let has_expired = async || values(&client, "u/brief").await.is_empty();
     wait_until(PATIENCE, "the value does not expire", has_expired).await;
 
-    let before = state(&cluster).await;
-    for (flags, code, says) in [
-        ("--overwrite --prefix=", 2, "must not be empty"),
-        ("--overwrite --group=", 2, "must not be empty"),
-        ("--overwrite --missing-only", 2, "cannot be used with"),
-        ("--overwrite --prefix u/ --prefix typo/", 3, "matches --prefix `typo/`"),
-        ("--overwrite --group u/", 3, "matches --group `u/`"),
-        ("--overwrite --database 3", 3, "nothing in the backup"),
-        ("--prefix u/", 1, "--missing-only"),
-        ("--prefix u/ --dry-run", 1, "--missing-only"),
-    ] {
-        assert_says(&run(&address, "restore", dir, flags).await.exits(code).err, &[says]);
-    }
-    assert_eq!(state(&cluster).await, before);
+    bad_selections_change_nothing(&cluster, dir).await;
 
     let (listed, _) = rehearse_and_restore(&cluster, dir, "--missing-only --group u/7").await;
     assert_eq!(listed, ["item `milk` of group `u/7`"]);
@@ -237,6 +244,9 @@ async fn parts_of_released_backups_are_restored_into_another_cluster() {
         assert_eq!(counts, expected, "{backup} {flags}");
     }
     assert_eq!(keys_of(&cluster.client_of(0)).await.len(), 3);
+    let (address, backup) = (cluster.address(0), fixtures.join("backup-2"));
+    let said = run(&address, "restore", &backup, "--missing-only --dry-run --prefix shared").await;
+    assert_says(&said.exits(0).err, &["taken from another cluster"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -266,7 +276,7 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     let said = running.await.unwrap().exits(6);
     assert_says(&said.err, &["raced: the restored value hides", "--all-siblings"]);
     assert_eq!(values(&client, "raced").await, ["saved", "newer"]);
-    assert_says(&restore("raced -o json").await.exits(6).out, &["\"hidden_write\""]);
+    assert_says(&restore("raced -o json").await.exits(6).out, &["\"hidden_write\"", "\"key\""]);
     client.set("raced", "newer").await.unwrap();
     restore("raced").await.exits(0);
 
