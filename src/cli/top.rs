@@ -20,7 +20,7 @@ use crate::proto::top_key::Kind;
 use crate::proto::{LargeKey, SlowRequest, TopKey, TopResponse};
 use crate::term::{self, Output, Progress, table};
 
-/// A longer name is cut in a table.
+/// A longer name loses its middle in a table, because long keys often share their start.
 const NAME_CHARS_MAX: usize = 60;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -39,7 +39,7 @@ Examples:
   coterie top -o json | jq '.busiest[0]'
   coterie top --scan --prefix cart/      measure every key and group under a prefix")]
 pub struct TopArgs {
-    /// The rows of each list, up to 30
+    /// The rows of each list, up to 30; large keys and large groups count separately
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=30))]
     limit: u32,
     /// Read every key and value, like an export, and show only the largest
@@ -189,8 +189,10 @@ fn slow_cells(row: &SlowRequest) -> [String; 8] {
 fn key_cells(key: Option<&TopKey>) -> [String; 3] {
     let Some(key) = key else { return ["(hidden)", "-", "-"].map(str::to_owned) };
     let mut name = term::cell(&key.name);
-    if let Some((end, _)) = name.char_indices().nth(NAME_CHARS_MAX) {
-        name.replace_range(end.., "…");
+    let starts: Vec<usize> = name.char_indices().map(|it| it.0).collect();
+    if starts.len() > NAME_CHARS_MAX {
+        let kept = NAME_CHARS_MAX / 2;
+        name.replace_range(starts[kept]..starts[starts.len() - kept], "…");
     }
     let kind = match key.database {
         0 => document::kind(Some(key)).to_owned(),

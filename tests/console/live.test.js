@@ -213,7 +213,7 @@ test("the Top view shows busy, large and slow keys as text, and names a missing 
   const [controls, binary] = ["a\0\u001b[2J\n\u202eb", Buffer.from([0x3c, 0xff, 0xfe]).toString("base64")];
   const names = [{ key: MARKUP.slice(0, 60) }, { register: controls }, { key_b64: binary }, { group: "<b>cart", sort: "s" }, { key: "k".repeat(4096) }];
   const lines = names.map((name) => `${JSON.stringify({ ...name, value: "v".repeat(5000) })}\n`).join("");
-  const shown = [MARKUP.slice(0, 60), "a\\u{0}\\u{1b}[2J\\u{a}\\u{202e}b", binary, "<b>cart", `${"k".repeat(60)}…`].sort();
+  const shown = [MARKUP.slice(0, 60), "a\\u{0}\\u{1b}[2J\\u{a}\\u{202e}b", binary, "<b>cart", `${"k".repeat(30)}…${"k".repeat(30)}`].sort();
   const listed = async (title) => (await page.getByRole("region", { name: title }).locator("code").allTextContents()).sort();
   await page.goto(`${cluster.url}#top`);
   await sees(".card", "No key stands out");

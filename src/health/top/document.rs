@@ -45,7 +45,10 @@ pub(crate) fn warnings(top: &TopResponse) -> Vec<String> {
         format!("the figures leave out {}: {}", some_of(&names, ", "), nodes[0].reason)
     });
     let unmeasured = (!top.unmeasured.is_empty()).then(|| {
-        format!("{} could not measure every large key in time", some_of(&top.unmeasured, ", "))
+        format!(
+            "{} may have missed large keys; `coterie top --scan` finds them",
+            some_of(&top.unmeasured, ", ")
+        )
     });
     by_reason.chain(unmeasured).collect()
 }

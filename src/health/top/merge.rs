@@ -41,8 +41,14 @@ pub(crate) fn merge(
         }
     }
     top.busiest = busiest(&reports, top.requests_per_second, limit, shown);
-    top.largest = largest(reports.iter().flat_map(|it| it.largest.clone()).collect(), limit);
-    top.slow = slow(&reports, limit);
+    // Keys that the caller may not read must not crowd out those that it may.
+    let is_readable =
+        |key: &Option<TopKey>| key.as_ref().is_some_and(|it| may_read(&it.guarded_name()));
+    let all_large = reports.iter().flat_map(|it| it.largest.clone());
+    let (own, hidden) = all_large.partition(|it| is_readable(&it.key));
+    top.largest = [largest(own, limit), largest(hidden, 1)].concat();
+    top.largest.sort_by_key(|it| Reverse(it.bytes));
+    top.slow = slow(&reports, limit, is_readable);
     let keys = top.largest.iter_mut().map(|it| &mut it.key);
     for key in keys.chain(top.slow.iter_mut().map(|it| &mut it.key)) {
         *key = key.as_ref().and_then(shown);
@@ -94,12 +100,18 @@ fn busiest(
 }
 
 /// The replica that ran a forwarded request knows better what it waited for.
-fn slow(reports: &[&NodeTop], limit: usize) -> Vec<SlowRequest> {
+fn slow(
+    reports: &[&NodeTop],
+    limit: usize,
+    is_readable: impl Fn(&Option<TopKey>) -> bool,
+) -> Vec<SlowRequest> {
     let served = reports.iter().flat_map(|it| &it.served);
     let served: HashMap<u64, _> = served.filter_map(|it| Some((it.call?, &it.request))).collect();
     let mut all: Vec<_> = reports.iter().flat_map(|it| &it.slow).collect();
+    all.sort_by_cached_key(|it| (!is_readable(&it.request.key), it.request.age_ms));
+    all.truncate(limit);
     all.sort_by_key(|it| it.request.age_ms);
-    let newest = all.into_iter().take(limit).map(|slow| {
+    let newest = all.into_iter().map(|slow| {
         let there = slow.call.and_then(|call| served.get(&call).copied());
         let best = there.filter(|it| !it.waited_for.is_empty()).unwrap_or(&slow.request);
         SlowRequest { waited_for: best.waited_for.clone(), ..slow.request.clone() }

@@ -32,10 +32,17 @@ struct Second {
     /// Counts from the start. It changes only while `samples` is locked.
     number: AtomicU64,
     requests: AtomicU64,
-    samples: Mutex<Vec<Sample>>,
+    samples: Mutex<Samples>,
 }
 
-#[derive(Clone)]
+/// Only the first `count` belong to the current second. The others keep their buffers for it.
+#[derive(Default)]
+struct Samples {
+    all: Vec<Sample>,
+    count: usize,
+}
+
+#[derive(Clone, Default)]
 struct Sample {
     stored: Vec<u8>,
     is_register: bool,
@@ -68,6 +75,7 @@ impl Traffic {
             }
             let rate = second.requests.load(Relaxed) as f64 / span;
             requests_per_second += rate;
+            let samples = &samples.all[..samples.count];
             all.extend(samples.iter().map(|it| (it.clone(), rate / samples.len() as f64)));
         }
         let sampled = Sampled::sum(all.into_iter().map(|(sample, rate)| Sampled {
@@ -96,7 +104,10 @@ impl Traffic {
             xxh3_64_with_seed(&earlier.to_le_bytes(), self.seed ^ number) % (earlier + 1)
         };
         if place < SAMPLES_PER_SECOND {
-            second.keep(place as usize, Sample { stored: stored.to_vec(), is_register, is_write });
+            let mut samples = lock(&second.samples);
+            let sample = samples.at(place as usize);
+            stored.clone_into(&mut sample.stored);
+            (sample.is_register, sample.is_write) = (is_register, is_write);
         }
     }
 }
@@ -106,19 +117,20 @@ impl Second {
     fn begin(&self, number: u64) {
         let mut samples = lock(&self.samples);
         if self.number.load(Relaxed) < number {
-            samples.clear();
+            samples.count = 0;
             self.requests.store(0, Relaxed);
             self.number.store(number, Relaxed);
         }
     }
+}
 
-    fn keep(&self, place: usize, sample: Sample) {
-        let mut samples = lock(&self.samples);
-        // Threads can arrive out of order, so a place may not exist yet.
-        if (samples.len() as u64) < SAMPLES_PER_SECOND {
-            samples.push(sample);
-        } else {
-            samples[place] = sample;
+impl Samples {
+    /// The sample to overwrite. Threads can arrive out of order, so free places are used first.
+    fn at(&mut self, mut place: usize) -> &mut Sample {
+        if (self.count as u64) < SAMPLES_PER_SECOND {
+            (place, self.count) = (self.count, self.count + 1);
+            self.all.resize_with(self.all.len().max(self.count), Sample::default);
         }
+        &mut self.all[place]
     }
 }

@@ -278,10 +278,20 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         self.state.effects = effects;
     }
 
-    fn carry_out(&mut self, effect: WorkerEffect) {
+    /// Shows an effect to what `coterie top` records.
+    fn record(&mut self, effect: &WorkerEffect) {
         let (host, State { core, slow, .. }) = (self.host, &mut *self.state);
         let cluster = || (host.view.read().ok().and_then(|it| it.clone()), core.distance_micros());
-        slow.on_effect(self.now.mono, &effect, &host.recorder.slow, &cluster);
+        slow.on_effect(self.now.mono, effect, &host.recorder.slow, &cluster);
+        if let WorkerEffect::Commit { changes, .. } = effect {
+            for change in changes {
+                host.recorder.sizes.note(change.space, &change.key, change.value.as_ref());
+            }
+        }
+    }
+
+    fn carry_out(&mut self, effect: WorkerEffect) {
+        self.record(&effect);
         let around = &self.host.around;
         match effect {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
@@ -310,20 +320,13 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 self.scan(token, space, move |store| store.scan(space, &prefix, &after, bytes_max));
             }
             WorkerEffect::ScanRange(token, scan) => {
-                self.scan(token, Space::Records, move |store| {
-                    store.scan_range(Space::Records, &scan)
-                });
+                self.scan(token, Space::Records, move |it| it.scan_range(Space::Records, &scan));
             }
-            WorkerEffect::Seek { token, prefixes } => {
-                self.scan(token, Space::Records, move |store| {
-                    store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
-                })
-            }
+            WorkerEffect::Seek { token, prefixes } => self.scan(token, Space::Records, move |it| {
+                it.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
+            }),
             WorkerEffect::Commit { id, changes, clock } => {
                 self.state.spans.committing(id, &changes);
-                for change in &changes {
-                    self.host.recorder.sizes.note(change.space, &change.key, change.value.as_ref());
-                }
                 around.commits.queue(self.index, id.0, changes, clock);
                 self.wakeups.committer = true;
             }

@@ -37,6 +37,8 @@ pub(crate) struct Sizes {
     groups: Mutex<Candidates>,
     /// A record up to this size is no candidate, and takes no lock.
     floor: AtomicU64,
+    /// The highest floor so far. Keys up to this size may have been missed.
+    missed: AtomicU64,
     pub(super) measuring: Arc<Semaphore>,
 }
 
@@ -54,7 +56,7 @@ impl Sizes {
     pub(super) fn new() -> Self {
         let (keys, groups) = Default::default();
         let measuring = Arc::new(Semaphore::new(1));
-        Self { keys, groups, floor: LARGE_BYTES_MIN.into(), measuring }
+        Self { keys, groups, floor: LARGE_BYTES_MIN.into(), missed: 0.into(), measuring }
     }
 
     /// Notes an entry of the store that is being written or was read.
@@ -105,8 +107,11 @@ impl Sizes {
                 }
             }
         }
-        // Deleted keys may have raised it.
-        self.floor.store(LARGE_BYTES_MIN, Relaxed);
+        // The keys that raised the floor may be gone. Those below it then matter, but are unknown.
+        let floor = self.floor.swap(LARGE_BYTES_MIN, Relaxed);
+        let missed = self.missed.fetch_max(floor, Relaxed).max(floor);
+        let remaining = rows.iter().filter(|row| row.items == 0 && 2 * row.bytes >= missed).count();
+        is_complete &= missed == LARGE_BYTES_MIN || remaining >= ROWS_MAX;
         rows.sort_by_key(|row| Reverse(row.bytes));
         (rows, is_complete)
     }

@@ -42,10 +42,10 @@ pub(crate) struct SlowLog([Mutex<VecDeque<(Instant, Slow)>>; 2]);
 /// One worker's requests.
 pub(crate) struct SlowRequests {
     /// By ticket. A request moves to `displaced` if it is still running when its slot is needed.
-    running: Box<[Option<Running>; RUNNING_SLOTS]>,
+    running: Box<[Option<Running>]>,
     displaced: FxHashMap<Ticket, Running>,
     /// When forwarded requests arrived. One that loses its slot is not recorded here.
-    serving: Box<[(CallId, Mono); SERVING_SLOTS]>,
+    serving: Box<[(CallId, Mono)]>,
     waits: Waits,
     threshold: u64,
     quotas: [u8; 3],
@@ -98,9 +98,9 @@ impl SlowLog {
 impl SlowRequests {
     pub(crate) fn new() -> Self {
         Self {
-            running: Box::new([const { None }; RUNNING_SLOTS]),
+            running: (0..RUNNING_SLOTS).map(|_| None).collect(),
             displaced: FxHashMap::default(),
-            serving: Box::new([(CallId(0), Mono(0)); SERVING_SLOTS]),
+            serving: vec![(CallId(0), Mono(0)); SERVING_SLOTS].into(),
             waits: Waits::new(THRESHOLD_MICROS / 2),
             threshold: THRESHOLD_MICROS,
             quotas: PER_SECOND,

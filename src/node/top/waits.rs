@@ -61,6 +61,7 @@ impl Waits {
         Self { stall_min, peers, disk, scripts, cause: None, result_of: None }
     }
 
+    #[inline]
     pub(super) fn on_received(&mut self, now: Mono, from: NodeId, part: &Part) {
         (self.cause, self.result_of) = (Some(Party::Peer(from)), None);
         let (Part::Answer(call) | Part::Result(call)) = *part else { return };
@@ -71,6 +72,7 @@ impl Waits {
         }
     }
 
+    #[inline]
     pub(super) fn on_sent(&mut self, now: Mono, to: NodeId, part: &Part) {
         if let Part::Question(call) | Part::Forward(call) = part {
             self.peers.entry(to).or_default().begin(call.0, now);

@@ -2,12 +2,13 @@
 
 use std::fmt::Write as _;
 
+use coterie::client::SetEntry;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{Consistency, GetRequest};
 use serde_json::{Value, json};
 
 use super::{LONG, Redis, address, connect, open_port, start};
-use crate::cluster::{http_get, single_node, until_ready};
+use crate::cluster::{Cluster, http_get, single_node, until_ready};
 use crate::common::{assert_says, eventually, get, wait_until};
 use crate::process::{Signal, coterie};
 
@@ -90,7 +91,7 @@ async fn one_node_names_the_busy_large_and_slow_keys_of_the_whole_cluster() {
     large.drain(1..3);
     until_listed(asked, sizes, &large, async || ()).await;
     assert_eq!(rows(&top(&format!("{asked} --scan --limit 2")).await, sizes.0, sizes.1), large);
-    let text = coterie(&["top", "--addr", &cluster.address(0).to_string()]).await.exits(0).out;
+    let text = coterie(&["top", "--addr", &cluster.address(0)]).await.exits(0).out;
     assert_says(&text, &[r"secret\u001b[2J\n\u202e\xff", "87.89 KiB"]);
 
     cluster.signal(2, Signal::STOP);
@@ -158,4 +159,20 @@ async fn a_user_sees_only_the_keys_that_it_may_read() {
         assert!(!found.to_string().contains("secret"));
     }
     assert_eq!(top(&by("admin")).await["largest"][0]["key"], "secret/1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_key_that_larger_ones_have_hidden_is_not_left_out_silently() {
+    let cluster = Cluster::start_with(1, "partitions = 16\n").await;
+    let (client, asked) = (cluster.client_of(0), format!("--addr {}", cluster.address(0)));
+    let set_all = async |bytes: usize| {
+        let entries = (0..300).map(|at| SetEntry::set(format!("job/{at}"), vec![0; bytes]));
+        assert!(client.set_many(entries).await.iter().all(Result::is_ok));
+    };
+    set_all(30_000).await;
+    client.set("large", vec![0; 25_000]).await.unwrap();
+    let is_complete = |top: Value| top["warnings"] == json!([]);
+    wait_until(LONG, "the keys are not measured", async || is_complete(top(&asked).await)).await;
+    set_all(1).await;
+    assert_says(&top(&asked).await["warnings"].to_string(), &["may have missed", "--scan"]);
 }

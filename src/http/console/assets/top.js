@@ -6,7 +6,7 @@ import { badge, bar, card, muted, table } from "./parts.js";
 
 /** @import { Content, Top, TopKey } from "./types" */
 
-/** A longer name is cut, and shown whole in its tooltip. */
+/** A longer name loses its middle, and is shown whole in its tooltip. */
 const NAME_CHARS_MAX = 60;
 
 /** @type {(report: Top) => Content} */
@@ -55,7 +55,8 @@ function named({ kind, key, key_b64, database }) {
   if (kind === "hidden") return [badge("none", "hidden: no read role"), UNKNOWN];
   const name = key ?? key_b64 ?? "";
   const chars = [...name];
-  const text = chars.length > NAME_CHARS_MAX ? `${chars.slice(0, NAME_CHARS_MAX).join("")}…` : name;
+  const kept = NAME_CHARS_MAX / 2;
+  const text = chars.length > NAME_CHARS_MAX ? [...chars.slice(0, kept), "…", ...chars.slice(-kept)].join("") : name;
   const code = h("code", { class: "name", title: name }, text);
   return [[code, key === undefined && [" ", badge("none", "base64")]], database ? `register in database ${database}` : kind];
 }
