@@ -275,8 +275,14 @@ fn plain(state: &State) -> Result<Option<&Bytes>, RegisterError> {
 
 /// Accepts only what an increment writes: no plus sign, spaces or leading zeros.
 pub(crate) fn integer(text: &[u8]) -> Option<i64> {
-    let is_canonical = matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
+    let (sign, digits) = match text {
+        [b'0'] | [b'1'..=b'9', ..] => (1, text),
+        [b'-', digits @ ..] if digits.first().is_some_and(|first| *first != b'0') => (-1, digits),
+        _ => return None,
+    };
+    digits.iter().try_fold(0_i64, |sum, &digit| {
+        sum.checked_mul(10)?.checked_add(sign * i64::from(char::from(digit).to_digit(10)?))
+    })
 }
 
 #[cfg(test)]
@@ -348,6 +354,19 @@ mod tests {
         let expire = Write::Expire { ttl_ms: Some(8) };
         assert_eq!(run(expire.clone(), None, &holding("a")), Ok(stores("a", Some(1008))));
         assert_eq!(run(expire, None, &State::default()), Ok(Step::ConditionFailed));
+    }
+
+    #[test]
+    fn only_the_canonical_form_of_an_integer_is_one() {
+        for number in [0, 7, -7, 10, i64::MAX, i64::MIN] {
+            assert_eq!(integer(number.to_string().as_bytes()), Some(number));
+        }
+        let beyond = ["9223372036854775808", "-9223372036854775809"];
+        for text in
+            ["", "-", "-0", "00", "07", "-07", "+7", "--7", "7 ", "7é"].iter().chain(&beyond)
+        {
+            assert_eq!(integer(text.as_bytes()), None, "{text}");
+        }
     }
 
     #[test]

@@ -35,16 +35,16 @@ enum Doubt {
 }
 
 impl ClockGate {
-    /// Returns the input unless it must wait.
-    pub(super) fn admit(&mut self, input: WorkerInput, now: Mono) -> Option<WorkerInput> {
+    /// Whether the caller must [hold](Self::hold) the input. It is large, so this only borrows it.
+    pub(super) fn delays(&mut self, input: &WorkerInput, now: Mono) -> bool {
         if self.is_open(now) && self.held.is_empty() {
-            return Some(input);
+            return false;
         }
-        let deadline = match &input {
+        let deadline = match input {
             WorkerInput::Client { op, deadline, .. } if matches!(&op.action, Action::Put(put) if put.ttl_ms.is_some()) => {
                 Some(deadline)
             }
-            _ if self.doubt == Some(Doubt::Unverified) => return Some(input),
+            _ if self.doubt == Some(Doubt::Unverified) => return false,
             WorkerInput::Client { deadline, .. }
             | WorkerInput::Register { deadline, .. }
             | WorkerInput::RangePage { deadline, .. }
@@ -55,14 +55,17 @@ impl ClockGate {
             {
                 None
             }
-            _ => return Some(input),
+            _ => return false,
         };
         if let Some(deadline) = deadline {
             // A quarter of its time is left for running it.
             self.until = self.until.min(now.after_micros(deadline.micros_since(now) / 4 * 3));
         }
+        true
+    }
+
+    pub(super) fn hold(&mut self, input: WorkerInput) {
         self.held.push_back(input);
-        None
     }
 
     /// `clock` is `None` until the worker has a view.

@@ -92,14 +92,13 @@ impl Worker {
         if let Some(due) = self.cx.env.timers.next().filter(|due| *due < now.mono) {
             self.cx.rpc.peers.own_delay.on_timer(due, now.mono);
         }
-        let mut next = self.clock_gate.admit(input, now.mono);
-        while let Some(input) = next.take().or_else(|| self.clock_gate.release(now.mono)) {
-            let view_epoch = self.cx.env.view_epoch();
-            self.on_input(input);
-            self.settle();
-            if self.cx.env.view_epoch() != view_epoch {
-                self.read_clock(now);
-            }
+        if self.clock_gate.delays(&input, now.mono) {
+            self.clock_gate.hold(input);
+        } else {
+            self.run(input, now);
+        }
+        while let Some(input) = self.clock_gate.release(now.mono) {
+            self.run(input, now);
         }
         while let Some(timer) = self.cx.env.timers.pop(now.mono) {
             self.on_timer(timer);
@@ -107,6 +106,15 @@ impl Worker {
         }
         self.slow_nodes.after_step(is_request, &mut self.cx);
         self.cx.env.swap_effects(out);
+    }
+
+    fn run(&mut self, input: WorkerInput, now: Now) {
+        let view_epoch = self.cx.env.view_epoch();
+        self.on_input(input);
+        self.settle();
+        if self.cx.env.view_epoch() != view_epoch {
+            self.read_clock(now);
+        }
     }
 
     /// The components see only the cluster time, so a clock that a majority has ruled out reaches no
