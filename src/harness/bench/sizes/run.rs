@@ -79,7 +79,8 @@ async fn shared_rows(
     let mut loaded = Vec::new();
     for system in systems {
         let is_used = !selected.is_empty() && (!is_alone || system.port == systems[0].port);
-        if (is_used || reload) && load(rows, system, reload, results).await? && is_used {
+        let is_loaded = (is_used || reload) && load(rows, system, reload, results).await?;
+        if is_used && is_loaded {
             loaded.push(system);
         }
     }

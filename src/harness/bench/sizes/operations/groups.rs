@@ -136,7 +136,7 @@ impl Store {
         };
         let starts =
             (0..large).map(|batch| (0, batch * SMALL)).chain((1..=groups).map(|it| (it, 0)));
-        concurrently(BATCHES_IN_FLIGHT, starts.map(|it| write(it))).try_collect::<()>().await?;
+        concurrently(BATCHES_IN_FLIGHT, starts.map(write)).try_collect::<()>().await?;
         running.settle(lab.rows.options.patience).await;
         Ok(Self { running, target, client, groups })
     }

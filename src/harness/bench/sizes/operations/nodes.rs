@@ -55,7 +55,7 @@ pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
         start(lab, &mut running, "cold restart").await?;
     }
     let (Some(small), Some(large)) = (costs.get(&12), costs.get(&48)) else { return Ok(()) };
-    lab.title = "48 nodes ÷ 12".to_owned();
+    "48 nodes ÷ 12".clone_into(&mut lab.title);
     let names = ["packets per node, idle", "packets per node, one GET/s", "CPU time per request"];
     (0..3).try_for_each(|at| lab.judge(names[at], large[at] / small[at], AtMost(1.5)))
 }
