@@ -115,7 +115,7 @@ async fn write(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     }
 }
 
-/// What [`write`] would do. A Get cannot tell, because it reads only the strings of database 0.
+/// What [`write()`] would do. A Get cannot tell, because it reads only the strings of database 0.
 async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     if !entry.values[0].is_live(restore.now_ms()) {
         return Ok(Outcome::Expired);
