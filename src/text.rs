@@ -27,6 +27,16 @@ pub fn grouped(n: u64) -> String {
     indicatif::HumanCount(n).to_string()
 }
 
+/// Sets the JSON field `name` to the bytes if they are UTF-8, or else `name_b64` to their base64.
+#[cfg(feature = "server")]
+pub(crate) fn put_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]) {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    match str::from_utf8(bytes) {
+        Ok(text) => object[name] = text.into(),
+        Err(_) => object[format!("{name}_b64")] = BASE64_STANDARD.encode(bytes).into(),
+    }
+}
+
 /// `1 record`, `2 records`.
 #[cfg(feature = "server")]
 #[must_use]

@@ -115,7 +115,7 @@ impl Entry {
     pub fn label(&self) -> String {
         let name = printable(self.name());
         match (self.space, self.database()) {
-            (KeySpace::Ordinary, _) => item_label(self.name()).unwrap_or(name),
+            (KeySpace::Ordinary, _) => label_of_key(self.name()),
             (KeySpace::Registers, 0) => format!("{name} (a register)"),
             (KeySpace::Registers, database) => {
                 format!("{name} (a register of database {database})")
@@ -196,4 +196,9 @@ impl Value {
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         self.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms)
     }
+}
+
+/// Names an ordinary key or an item on one line.
+pub fn label_of_key(key: &[u8]) -> String {
+    item_label(key).unwrap_or_else(|| printable(key))
 }

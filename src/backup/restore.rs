@@ -61,14 +61,18 @@ struct Job {
     oversized: Option<String>,
 }
 
+/// What one batch has done, and the labels of what a dry run would have written.
+type Batch = (Restored, Vec<String>);
+
 impl Restore {
     /// Writes every selected entry. The extremes, which must be those of the selection, go first, so
-    /// that a cluster with smaller limits is found at the start.
+    /// that a cluster with smaller limits is found at the start. After each batch, `progress` gets the
+    /// number of entries so far, and the labels of those that a dry run would have written.
     pub async fn run(
         self,
         backup: &Backup,
         extremes: &Extremes,
-        mut progress: impl FnMut(&Restored) -> std::io::Result<()>,
+        mut progress: impl FnMut(u64, &[String]) -> std::io::Result<()>,
     ) -> anyhow::Result<Restored> {
         let (this, seed) = (Arc::new(self), xxh3_64(backup.manifest().id.as_bytes()));
         let check = |restored: &Restored| match restored.oversized.first() {
@@ -78,12 +82,11 @@ impl Restore {
         let what = if this.dry_run { "dry run" } else { "restore" };
         let stopped = |error| unfinished(error, what, "run the same command again");
         let mut total = Restored::default();
-        let mut add = |total: &mut Restored, batch: Result<Restored, Error>| {
-            total.add(batch.map_err(stopped)?);
+        let mut add = |total: &mut Restored, batch: Result<Batch, Error>| {
+            let (restored, planned) = batch.map_err(stopped)?;
+            total.add(restored);
             check(total)?;
-            progress(total)?;
-            total.planned.clear();
-            anyhow::Ok(())
+            anyhow::Ok(progress(total.processed, &planned)?)
         };
         let (distance, mut window) =
             (this.distance(extremes).await.unwrap_or(0), Window::default());
@@ -124,8 +127,9 @@ impl Restore {
         Some(least)
     }
 
-    async fn restore(&self, mut entries: Vec<Entry>, seed: u64) -> Result<Restored, Error> {
+    async fn restore(&self, mut entries: Vec<Entry>, seed: u64) -> Result<Batch, Error> {
         let mut restored = Restored { processed: entries.len() as u64, ..Restored::default() };
+        let mut planned = Vec::new();
         let registers =
             entries.split_off(entries.partition_point(|it| it.space == KeySpace::Ordinary));
         let mut jobs: Vec<Job> = if self.missing_only {
@@ -140,7 +144,7 @@ impl Restore {
         if self.dry_run {
             for job in jobs.iter_mut().filter(|job| job.oversized.is_none()) {
                 job.written = job.entry.live(self.now_ms()).count();
-                restored.planned.extend((job.written > 0).then(|| job.entry.label()));
+                planned.extend((job.written > 0).then(|| job.entry.label()));
             }
         } else if self.missing_only {
             self.write(&mut jobs, seed).await?;
@@ -159,8 +163,8 @@ impl Restore {
                 restored.expired_values += (entry.values.len() - written) as u64;
             }
         }
-        restored.add(restore_registers::write_all(self, &registers).await?);
-        Ok(restored)
+        restored.add(restore_registers::write_all(self, &registers, &mut planned).await?);
+        Ok((restored, planned))
     }
 
     /// Writes the entries over whatever their keys hold.

@@ -55,8 +55,12 @@ pub async fn check_sorted_sets(
     Err(anyhow::Error::new(error).context(context))
 }
 
-/// Writes a batch of registers.
-pub(super) async fn write_all(restore: &Restore, entries: &[Entry]) -> Result<Restored, Error> {
+/// Writes a batch of registers. A dry run adds their labels to `planned` instead.
+pub(super) async fn write_all(
+    restore: &Restore,
+    entries: &[Entry],
+    planned: &mut Vec<String>,
+) -> Result<Restored, Error> {
     let mut restored = Restored::default();
     for chunk in entries.chunks(WRITES_IN_FLIGHT) {
         let writes: Vec<_> = chunk.iter().map(|entry| restore_one(restore, entry)).collect();
@@ -64,7 +68,7 @@ pub(super) async fn write_all(restore: &Restore, entries: &[Entry]) -> Result<Re
             match result? {
                 Outcome::Written => {
                     restored.registers += 1;
-                    restored.planned.extend(restore.dry_run.then(|| entry.label()));
+                    planned.extend(restore.dry_run.then(|| entry.label()));
                 }
                 Outcome::Expired => restored.expired_registers += 1,
                 Outcome::Exists => restored.existing_registers += 1,

@@ -58,10 +58,8 @@ pub struct Restored {
     pub existing_keys: u64,
     pub existing_registers: u64,
     pub conflicting_keys: u64,
-    /// The labels and names of the first conflicting keys.
-    pub conflicts: Vec<(String, Vec<u8>, Conflict)>,
-    /// The labels of what a dry run would write, until they are reported as progress.
-    pub planned: Vec<String>,
+    /// The first conflicting keys.
+    pub conflicts: Vec<(Vec<u8>, Conflict)>,
 }
 
 /// Why a key that was missing needs a decision by the user.
@@ -108,7 +106,6 @@ impl Restored {
         self.conflicting_keys += other.conflicting_keys;
         self.conflicts.extend(other.conflicts);
         self.conflicts.truncate(CONFLICTS_NAMED_MAX);
-        self.planned.extend(other.planned);
     }
 
     pub(super) fn add_oversized(&mut self, entry: &Entry, why: String) {
@@ -118,7 +115,7 @@ impl Restored {
 
     pub(super) fn add_conflict(&mut self, entry: &Entry, conflict: Conflict) {
         self.conflicting_keys += 1;
-        self.conflicts.push((entry.label(), entry.name().to_vec(), conflict));
+        self.conflicts.push((entry.name().to_vec(), conflict));
     }
 }
 

@@ -10,6 +10,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use super::args::{self, Target};
 use super::backup::{client, first_view, print_warnings, source_of, verify, wait_for_hints};
@@ -19,6 +20,7 @@ use super::local_path;
 use super::name::bytes_of;
 use super::series::{self, IfUnsure};
 use crate::backup::compare::find_other_data;
+use crate::backup::entry::label_of_key;
 use crate::backup::fencing::raise_ballots;
 use crate::backup::lineage::{Lineage, Relation};
 use crate::backup::restore::Extremes;
@@ -30,7 +32,7 @@ use crate::item::{item_of, printable};
 use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::register::RegisterKey;
 use crate::term::{self, Output, Progress};
-use crate::transfer::syntax::ndjson::text_or_base64;
+use crate::text::put_bytes;
 
 /// The conflicts that the text names. JSON has more.
 const CONFLICTS_SHOWN_MAX: usize = 100;
@@ -248,8 +250,10 @@ async fn write(
     if let Some(name) = extremes.sorted_set.clone() {
         restore_registers::check_sorted_sets(&client, name, args.timeout).await?;
     }
+    let known = OnceCell::new();
+    let relation = async || known.get_or_try_init(|| relation(&client, backup)).await.copied();
     if args.missing_only {
-        if relation(&client, backup).await? == Relation::Other {
+        if relation().await? == Relation::Other {
             term::note("warning: the backup was taken from another cluster");
         }
         if let Some(causes) = wait_for_hints(&client, args.timeout).await?.causes() {
@@ -267,7 +271,7 @@ async fn write(
     if let Some(ballot) = backup.manifest().ballot_floor(sent_ms)
         && !args.dry_run
         && (selection.is_everything() || extremes.has_registers)
-        && (is_full || relation(&client, backup).await? != Relation::Same)
+        && (is_full || relation().await? != Relation::Same)
         && !raise_ballots(&client, ballot, args.timeout).await?
     {
         term::note(format_args!(
@@ -294,9 +298,9 @@ async fn write(
         backup_ms: backup.manifest().finished_ms,
     };
     let progress = Progress::start("restore", Some(entries), "keys");
-    let show = |so_far: &Restored| {
-        progress.set(so_far.processed);
-        for label in &so_far.planned {
+    let show = |processed: u64, planned: &[String]| {
+        progress.set(processed);
+        for label in planned {
             match args.output {
                 Output::Text => progress.line(format_args!("would write {label}"))?,
                 Output::Json => progress.note(format_args!("would write {label}")),
@@ -399,18 +403,14 @@ fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<(
 }
 
 /// Names the key or item as an export does.
-fn conflict_document((label, key, problem): &(String, Vec<u8>, Conflict)) -> Value {
-    let mut fields = json!({"label": label, "problem": problem});
-    let mut add = |name: &str, bytes: &[u8]| match text_or_base64(bytes) {
-        (Some(text), _) => fields[name] = text.into(),
-        (None, encoded) => fields[format!("{name}_b64")] = encoded.into(),
-    };
+fn conflict_document((key, problem): &(Vec<u8>, Conflict)) -> Value {
+    let mut fields = json!({"label": label_of_key(key), "problem": problem});
     match item_of(key) {
         Some(item) => {
-            add("group", &item.group);
-            add("sort", &item.sort);
+            put_bytes(&mut fields, "group", &item.group);
+            put_bytes(&mut fields, "sort", &item.sort);
         }
-        None => add("key", key),
+        None => put_bytes(&mut fields, "key", key),
     }
     fields
 }
@@ -418,7 +418,7 @@ fn conflict_document((label, key, problem): &(String, Vec<u8>, Conflict)) -> Val
 fn print_conflicts(restored: &Restored) {
     let keys = term::count(restored.conflicting_keys, "key");
     term::note(format_args!("warning: conflicts in {keys}:"));
-    for (label, _, conflict) in restored.conflicts.iter().take(CONFLICTS_SHOWN_MAX) {
+    for (key, conflict) in restored.conflicts.iter().take(CONFLICTS_SHOWN_MAX) {
         let problem = match conflict {
             Conflict::Hidden => "the restored value hides a concurrent write",
             Conflict::Visible => "the restored value is a sibling of a concurrent write",
@@ -427,7 +427,7 @@ fn print_conflicts(restored: &Restored) {
                  that, delete the key and restore it again"
             }
         };
-        term::note(format_args!("  {label}: {problem}"));
+        term::note(format_args!("  {}: {problem}", label_of_key(key)));
     }
     let unnamed = restored.conflicting_keys.saturating_sub(CONFLICTS_SHOWN_MAX as u64);
     if unnamed > 0 {

@@ -1,13 +1,11 @@
 //! The JSON of `coterie top` and of the console's Top view, and the sentences that both show.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::traffic::WINDOW_SECONDS;
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
-use crate::text::{count, some_of};
+use crate::text::{count, put_bytes, some_of};
 
 pub(crate) fn document(top: &TopResponse) -> Value {
     let missing = top.missing.iter().map(|it| json!({"name": it.name, "reason": it.reason}));
@@ -95,10 +93,7 @@ fn slow(row: &SlowRequest) -> Value {
 fn with_key(key: Option<&TopKey>, mut fields: Value) -> Value {
     fields["kind"] = kind(key).into();
     let Some(key) = key else { return fields };
-    match str::from_utf8(&key.name) {
-        Ok(text) => fields["key"] = text.into(),
-        Err(_) => fields["key_b64"] = STANDARD.encode(&key.name).into(),
-    }
+    put_bytes(&mut fields, "key", &key.name);
     if key.kind() == Kind::Register {
         fields["database"] = key.database.into();
     }
