@@ -74,6 +74,9 @@ pub(super) type Replies = Option<Vec<Bytes>>;
 /// its payload.
 pub(super) type Publishes = Vec<(usize, Bytes, Bytes)>;
 
+/// The position and the encoded [`Publishes`] of a block whose messages keep the order of commits.
+type Order = (Position, Vec<Bytes>);
+
 struct Machine {
     entry: Entry,
     limits: Limits,
@@ -146,19 +149,9 @@ pub(super) fn encode_ordered<'a>(
 /// The name of a program's first command, as the command table spells it.
 pub(crate) fn first_command(code: &Bytes) -> Option<&'static str> {
     let mut code = Reader::new(code.clone());
-    let (_value_bytes, _script_time) = (code.varint().ok()?, code.varint().ok()?);
-    let mut tag = code.u8().ok()?;
-    if tag == ORDERED {
-        let _messages = (code.u64().ok()?, code.varint().ok()?, decode_list(&mut code).ok()?);
-        tag = code.u8().ok()?;
-    }
-    match tag {
-        0 => {}
-        4 => drop(decode_list(&mut code).ok()?),
-        _ => return None,
-    }
-    let (_protocol, _watched, _count) = (code.u8().ok()?, code.varint().ok()?, code.varint().ok()?);
-    Some(Command::named(decode_list(&mut code).ok()?.first()?)?.name)
+    decode_limits(&mut code).ok()?;
+    let (_, Block::Commands { commands, .. }) = decode_block(&mut code).ok()? else { return None };
+    Some(Command::named(commands.first()?.first()?)?.name)
 }
 
 fn encode_list(list: &[Bytes], code: &mut Vec<u8>) {
@@ -221,10 +214,8 @@ fn interpret(
     effort: Effort,
 ) -> Result<Option<Output>, DecodeError> {
     let mut code = Reader::new(code);
-    let value_bytes =
-        usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
-    let limits = Limits { value_bytes, script_time: Duration::from_micros(code.varint()?) };
-    let entry = Entry::new(state.value.clone(), time, value_bytes);
+    let limits = decode_limits(&mut code)?;
+    let entry = Entry::new(state.value.clone(), time, limits.value_bytes);
     let mut machine =
         Machine { entry, limits, script_time_used: Duration::ZERO, effort: Some(effort), work: 0 };
     let (mut output, mut extras) = (Vec::new(), Extras::default());
@@ -233,14 +224,9 @@ fn interpret(
         && machine.work < WORK_BYTES
         && machine.script_time_used <= limits.script_time
     {
-        let (publishes, tag) = match code.u8()? {
-            ORDERED => {
-                extras.sent = Position { sequence: code.u64()?, number: code.varint()? };
-                (Some(decode_list(&mut code)?), code.u8()?)
-            }
-            tag => (None, tag),
-        };
-        let block = decode_block(tag, &mut code)?;
+        let (order, block) = decode_block(&mut code)?;
+        let (sent, publishes) = order.unzip();
+        extras.sent = sent.unwrap_or(extras.sent);
         let commands = block.commands();
         match machine.run(block, state.changed.0) {
             Ok(None) => output.varint(0),
@@ -271,8 +257,21 @@ fn interpret(
     }))
 }
 
-fn decode_block(tag: u8, code: &mut Reader) -> Result<Block, DecodeError> {
-    Ok(match tag {
+fn decode_limits(code: &mut Reader) -> Result<Limits, DecodeError> {
+    let value_bytes =
+        usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
+    Ok(Limits { value_bytes, script_time: Duration::from_micros(code.varint()?) })
+}
+
+fn decode_block(code: &mut Reader) -> Result<(Option<Order>, Block), DecodeError> {
+    let (order, tag) = match code.u8()? {
+        ORDERED => {
+            let sent = Position { sequence: code.u64()?, number: code.varint()? };
+            (Some((sent, decode_list(code)?)), code.u8()?)
+        }
+        tag => (None, tag),
+    };
+    let block = match tag {
         0 | 4 => {
             let channels = (tag == 4).then(|| decode_list(code)).transpose()?;
             let protocol = if code.u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
@@ -284,7 +283,8 @@ fn decode_block(tag: u8, code: &mut Reader) -> Result<Block, DecodeError> {
         2 => Block::Dump,
         3 => Block::Restore(code.bytes()?),
         _ => return Err(DecodeError::Malformed("block")),
-    })
+    };
+    Ok((order, block))
 }
 
 impl Machine {
