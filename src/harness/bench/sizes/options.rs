@@ -39,7 +39,7 @@ pub struct Options {
 
 /// A workload. Rows run in this order, so that writes do not disturb the reads. Those after
 /// [`Row::Redis`] start their own nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Row {
     /// Load the data set again, even if it exists
     Import,

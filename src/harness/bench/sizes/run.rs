@@ -47,8 +47,8 @@ pub async fn run(options: &Options) -> anyhow::Result<Results> {
             shared_rows(rows, &[Row::Redis], &over_redis, false, &mut results).await?;
         }
     }
-    for &row in
-        Row::value_variants().iter().filter(|it| **it > Row::Redis && options.rows.contains(it))
+    let has_run = |row: &Row| SHARED.contains(row) || [Row::Import, Row::Redis].contains(row);
+    for &row in Row::value_variants().iter().filter(|it| options.rows.contains(it) && !has_run(it))
     {
         for size in options.sizes_of(row) {
             let (rows, title) = (Rows { options, size }, row.name());
@@ -147,7 +147,8 @@ async fn own_row(lab: &mut Lab<'_>, row: Row) -> anyhow::Result<Vec<Outcome>> {
         Row::Groups => ops::groups::measure(lab).await,
         Row::Nodes => ops::nodes::measure(lab).await,
         Row::Burst => ops::nodes::burst(lab).await,
-        _ => ops::soak::measure(lab).await,
+        Row::Soak => ops::soak::measure(lab).await,
+        other => anyhow::bail!("the {} row runs on the shared systems", other.name()),
     };
     ran.map(|()| Vec::new())
 }
