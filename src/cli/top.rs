@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
 use comfy_table::Table;
 use indicatif::HumanBytes;
 use serde_json::json;
@@ -14,6 +15,7 @@ use super::exit::{self, Exit};
 use super::name::bytes_of;
 use super::nodes::{ask_any, client};
 use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
+use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::health::top::{document, merge};
 use crate::item::item_of;
 use crate::proto::top_key::Kind;
@@ -40,8 +42,9 @@ Examples:
   coterie top --scan --prefix cart/      measure every key and group under a prefix")]
 pub struct TopArgs {
     /// The rows of each list, up to 30; large keys and large groups count separately
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=30))]
-    limit: u32,
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_ROWS)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=ROWS_MAX as u64))]
+    limit: usize,
     /// Read every key and value, like an export, and show only the largest
     #[arg(long)]
     scan: bool,
@@ -60,7 +63,7 @@ pub async fn top(args: TopArgs) -> anyhow::Result<Exit> {
     if args.scan {
         return scan(&args).await;
     }
-    let limit = args.limit;
+    let limit = u32::try_from(args.limit)?;
     let ask = |client: Client, address: String| async move { client.top(&address, limit).await };
     let top = ask_any(&client(&args.show.target)?, ask).await?;
     exit::told(match args.show.output {
@@ -76,7 +79,7 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
     let prefix = args.prefix.as_ref().map(bytes_of).unwrap_or_default();
     let options = ScanOptions { prefix, all_siblings: true, ..ScanOptions::default() };
     let mut scan = FullScan::new(&client.throttled(PAGE_TIMEOUT), options);
-    let (progress, limit) = (Progress::start("scan", None, "keys"), args.limit as usize);
+    let (progress, limit) = (Progress::start("scan", None, "keys"), args.limit);
     let row = |key, bytes| LargeKey { key: Some(key), bytes, ..LargeKey::default() };
     // The items of a group follow each other, but can span pages.
     let (mut largest, mut group, mut scanned) = (Vec::new(), None::<LargeKey>, 0);
@@ -85,12 +88,12 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
             FullPage::Keys(page) => page.entries.into_iter().for_each(|entry| {
                 scanned += 1;
                 let bytes = entry.all.iter().map(|it| it.value.len() as u64).sum();
-                let key = TopKey::of_stored(false, &entry.key);
-                let Some(item) = item_of(&entry.key) else { return largest.push(row(key, bytes)) };
-                largest.extend(group.take_if(|group| group.key.as_ref() != Some(&key)));
-                let group = group.get_or_insert_with(|| row(key, 0));
-                group.bytes += bytes + item.sort.len() as u64;
-                group.items += 1;
+                let Some(item) = item_of(&entry.key) else {
+                    return largest.push(row(TopKey::new(Kind::Key, entry.key, 0), bytes));
+                };
+                let is_other = |it: &mut LargeKey| it.key.iter().any(|key| key.name != item.group);
+                largest.extend(group.take_if(is_other));
+                group.get_or_insert_default().add_item(item, bytes);
             }),
             FullPage::Registers(page) => page.entries.into_iter().for_each(|entry| {
                 scanned += 1;

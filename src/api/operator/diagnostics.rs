@@ -6,11 +6,9 @@ use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::api::request::Fields;
 use crate::health::top::merge::merge;
-use crate::health::top::report::ROWS_MAX;
+use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::proto::diagnostics_server::Diagnostics;
 use crate::proto::{TopRequest, TopResponse};
-
-pub(crate) const DEFAULT_ROWS: usize = 10;
 
 pub(crate) struct DiagnosticsService<B>(pub(crate) B);
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::item;
-use crate::proto::TopKey;
+use crate::item::{self, ItemName};
 use crate::proto::top_key::Kind;
+use crate::proto::{LargeKey, TopKey};
 use crate::protocol::register::RegisterKey;
 use crate::types::{Key, Partition};
 
@@ -45,5 +45,14 @@ impl TopKey {
             Kind::Register => RegisterKey::new(&self.name)?.partition(partitions).ordinary(),
             Kind::Unspecified => return None,
         })
+    }
+}
+
+impl LargeKey {
+    /// Adds an item, whose values have this many bytes, to the row of its group.
+    pub(crate) fn add_item(&mut self, item: ItemName, bytes: u64) {
+        self.key.get_or_insert_with(|| TopKey::new(Kind::Group, item.group, 0));
+        self.bytes += bytes + item.sort.len() as u64;
+        self.items += 1;
     }
 }

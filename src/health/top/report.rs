@@ -2,6 +2,8 @@
 
 use crate::proto::{LargeKey, SlowRequest, TopKey};
 
+/// The rows of a list, unless the caller asks for another number.
+pub(crate) const DEFAULT_ROWS: usize = 10;
 /// The most rows that a caller can get of a list.
 pub(crate) const ROWS_MAX: usize = 30;
 /// Smaller keys and groups are never listed as large.

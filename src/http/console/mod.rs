@@ -157,7 +157,7 @@ async fn encoded_state(backend: &impl NodeApi) -> Option<Bytes> {
 
 async fn top<B: NodeApi>(State(backend): State<B>, grant: Option<Extension<Grant>>) -> Response {
     let grant = grant.map(|grant| grant.0).unwrap_or_default();
-    let found = diagnostics::top(&backend, diagnostics::DEFAULT_ROWS, &grant).await;
+    let found = diagnostics::top(&backend, top::report::DEFAULT_ROWS, &grant).await;
     Json(top::document::document(&found)).into_response()
 }
 

@@ -195,9 +195,7 @@ fn measure_group(store: &dyn Store, prefix: &[u8], now: Wall, until: Instant) ->
             let (_, key) = split(&position)?;
             if let Some((item, bytes)) = item::item_of(key).zip(live_bytes(&position, stored, now))
             {
-                row.key.get_or_insert_with(|| TopKey::of_stored(false, key));
-                row.bytes += bytes + item.sort.len() as u64;
-                row.items += 1;
+                row.add_item(item, bytes);
             }
             after = position;
         }
