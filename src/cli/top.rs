@@ -89,7 +89,9 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
                 scanned += 1;
                 let bytes = entry.all.iter().map(|it| it.value.len() as u64).sum();
                 let Some(item) = item_of(&entry.key) else {
-                    return largest.push(row(TopKey::new(Kind::Key, entry.key, 0), bytes));
+                    // A slice would keep the whole page in memory.
+                    let name = entry.key.to_vec().into();
+                    return largest.push(row(TopKey::new(Kind::Key, name, 0), bytes));
                 };
                 let is_other = |it: &mut LargeKey| it.key.iter().any(|key| key.name != item.group);
                 largest.extend(group.take_if(is_other));
