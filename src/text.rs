@@ -1,4 +1,4 @@
-//! Formats numbers and ages for messages.
+//! Formats numbers, ages and bytes for messages.
 
 use std::fmt::Write as _;
 
@@ -27,13 +27,22 @@ pub fn grouped(n: u64) -> String {
     indicatif::HumanCount(n).to_string()
 }
 
+/// The bytes as text if they are UTF-8, else in base64.
+#[cfg(feature = "server")]
+pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+    use base64::prelude::{BASE64_STANDARD, Engine as _};
+    match str::from_utf8(bytes) {
+        Ok(text) => (Some(text.to_owned()), None),
+        Err(_) => (None, Some(BASE64_STANDARD.encode(bytes))),
+    }
+}
+
 /// Sets the JSON field `name` to the bytes if they are UTF-8, or else `name_b64` to their base64.
 #[cfg(feature = "server")]
 pub(crate) fn put_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]) {
-    use base64::prelude::{BASE64_STANDARD, Engine as _};
-    match str::from_utf8(bytes) {
-        Ok(text) => object[name] = text.into(),
-        Err(_) => object[format!("{name}_b64")] = BASE64_STANDARD.encode(bytes).into(),
+    match text_or_base64(bytes) {
+        (Some(text), _) => object[name] = text.into(),
+        (None, base64) => object[format!("{name}_b64")] = base64.into(),
     }
 }
 

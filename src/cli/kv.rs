@@ -18,7 +18,7 @@ use crate::client::{
 };
 use crate::proto::{EMPTY_CONTEXT, Sibling};
 use crate::term::{self, Output};
-use crate::transfer::syntax::ndjson::text_or_base64;
+use crate::text::text_or_base64;
 use crate::transfer::syntax::tsv;
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \

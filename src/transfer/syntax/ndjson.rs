@@ -20,6 +20,7 @@ use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
 use crate::item::item_of;
 use crate::protocol::register::Kind;
+use crate::text::text_or_base64;
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Record, check_item, excerpt, item_key, list};
 use crate::transfer::warnings::Doubt;
@@ -319,15 +320,6 @@ fn take_expiry(fields: &mut Fields) -> Result<Option<u64>, LineError> {
         )));
     }
     Ok(expires_ms)
-}
-
-/// The bytes as text if they are UTF-8, else in base64.
-#[must_use]
-pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (Some(text.to_owned()), None),
-        Err(_) => (None, Some(STANDARD.encode(bytes))),
-    }
 }
 
 fn invalid(error: &serde_json::Error) -> LineError {
