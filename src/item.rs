@@ -127,6 +127,12 @@ pub(crate) fn label(key: &[u8]) -> String {
     item_label(key).unwrap_or_else(|| String::from_utf8_lossy(key).escape_debug().to_string())
 }
 
+/// Like [`label`], but shows bytes that are not UTF-8 as escapes instead of replacing them.
+#[cfg(feature = "server")]
+pub(crate) fn exact_label(key: &[u8]) -> String {
+    item_label(key).unwrap_or_else(|| printable(key))
+}
+
 /// What the keys of all items of a group start with.
 pub(crate) fn group_prefix(group: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::with_capacity(group.len() + TERMINATOR.len());

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use bytes::{BufMut as _, Bytes};
 
-use crate::item::{item_label, printable};
+use crate::item::{exact_label, printable};
 use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Record;
@@ -113,12 +113,11 @@ impl Entry {
 
     /// Names the entry in a message.
     pub fn label(&self) -> String {
-        let name = printable(self.name());
         match (self.space, self.database()) {
-            (KeySpace::Ordinary, _) => label_of_key(self.name()),
-            (KeySpace::Registers, 0) => format!("{name} (a register)"),
+            (KeySpace::Ordinary, _) => exact_label(self.name()),
+            (KeySpace::Registers, 0) => format!("{} (a register)", printable(self.name())),
             (KeySpace::Registers, database) => {
-                format!("{name} (a register of database {database})")
+                format!("{} (a register of database {database})", printable(self.name()))
             }
         }
     }
@@ -196,9 +195,4 @@ impl Value {
     pub(super) fn is_live(&self, now_ms: u64) -> bool {
         self.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms)
     }
-}
-
-/// Names an ordinary key or an item on one line.
-pub fn label_of_key(key: &[u8]) -> String {
-    item_label(key).unwrap_or_else(|| printable(key))
 }

@@ -20,7 +20,6 @@ use super::local_path;
 use super::name::bytes_of;
 use super::series::{self, IfUnsure};
 use crate::backup::compare::find_other_data;
-use crate::backup::entry::label_of_key;
 use crate::backup::fencing::raise_ballots;
 use crate::backup::lineage::{Lineage, Relation};
 use crate::backup::restore::Extremes;
@@ -28,7 +27,7 @@ use crate::backup::restore_target::{Conflict, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
-use crate::item::{item_of, printable};
+use crate::item::{exact_label, item_of, printable};
 use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::register::RegisterKey;
 use crate::term::{self, Output, Progress};
@@ -265,6 +264,7 @@ async fn write(
         }
     } else if !args.overwrite {
         refuse_other_data(&client, &view, backup, args.timeout).await?;
+        refuse_own_backup(relation().await?)?;
     }
     // Raising affects every register. On the backup's own cluster, versions keep rising without it.
     let is_full = selection.is_everything() && !args.missing_only;
@@ -317,6 +317,21 @@ async fn relation(client: &Client, backup: &Backup) -> anyhow::Result<Relation> 
     Ok(Lineage::of(&source_of(client).await?).relation(&backup.manifest().source))
 }
 
+/// A scan cannot find this danger, because it does not show which keys were deleted.
+fn refuse_own_backup(relation: Relation) -> anyhow::Result<()> {
+    let problem = match relation {
+        Relation::Other => return Ok(()),
+        Relation::Same => "was taken from this cluster, so a restore would",
+        Relation::Unknown => {
+            "may be from this cluster before its members changed, so a restore could"
+        }
+    };
+    anyhow::bail!(
+        "the backup {problem} bring back keys that were deleted since; nothing was written. \
+         Restore into a new cluster, or use --missing-only or --overwrite"
+    )
+}
+
 async fn refuse_other_data(
     client: &Client,
     view: &ClusterView,
@@ -329,20 +344,7 @@ async fn refuse_other_data(
     let other =
         find_other_data(client, patience, status.partitions.try_into()?, backup, show).await;
     progress.finish();
-    let Some(entry) = other? else {
-        // A scan does not show which keys were deleted after the backup.
-        let problem = match relation(client, backup).await? {
-            Relation::Other => return Ok(()),
-            Relation::Same => "was taken from this cluster, so a restore would",
-            Relation::Unknown => {
-                "may be from this cluster before its members changed, so a restore could"
-            }
-        };
-        anyhow::bail!(
-            "the backup {problem} bring back keys that were deleted since; nothing was written. \
-             Restore into a new cluster, or use --missing-only or --overwrite"
-        );
-    };
+    let Some(entry) = other? else { return Ok(()) };
     let noun = if entry.space == KeySpace::Registers { "the register " } else { "" };
     let database = match entry.database() {
         0 => String::new(),
@@ -404,7 +406,7 @@ fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<(
 
 /// Names the key or item as an export does.
 fn conflict_document((key, problem): &(Vec<u8>, Conflict)) -> Value {
-    let mut fields = json!({"label": label_of_key(key), "problem": problem});
+    let mut fields = json!({"label": exact_label(key), "problem": problem});
     match item_of(key) {
         Some(item) => {
             put_bytes(&mut fields, "group", &item.group);
@@ -427,7 +429,7 @@ fn print_conflicts(restored: &Restored) {
                  that, delete the key and restore it again"
             }
         };
-        term::note(format_args!("  {}: {problem}", label_of_key(key)));
+        term::note(format_args!("  {}: {problem}", exact_label(key)));
     }
     let unnamed = restored.conflicting_keys.saturating_sub(CONFLICTS_SHOWN_MAX as u64);
     if unnamed > 0 {
