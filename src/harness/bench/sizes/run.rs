@@ -47,9 +47,7 @@ pub async fn run(options: &Options) -> anyhow::Result<Results> {
             shared_rows(rows, &[Row::Redis], &over_redis, false, &mut results).await?;
         }
     }
-    let has_run = |row: &Row| SHARED.contains(row) || [Row::Import, Row::Redis].contains(row);
-    for &row in Row::value_variants().iter().filter(|it| options.rows.contains(it) && !has_run(it))
-    {
+    for &row in Row::value_variants().iter().filter(|it| options.rows.contains(it)) {
         for size in options.sizes_of(row) {
             let (rows, title) = (Rows { options, size }, row.name());
             let lab = &mut Lab { rows, systems: &systems, title, results: &mut results };
@@ -148,7 +146,15 @@ async fn own_row(lab: &mut Lab<'_>, row: Row) -> anyhow::Result<Vec<Outcome>> {
         Row::Nodes => ops::nodes::measure(lab).await,
         Row::Burst => ops::nodes::burst(lab).await,
         Row::Soak => ops::soak::measure(lab).await,
-        other => anyhow::bail!("the {} row runs on the shared systems", other.name()),
+        // These have run on the shared systems.
+        Row::Import
+        | Row::Get
+        | Row::Scan
+        | Row::Latency
+        | Row::Set
+        | Row::Overload
+        | Row::Batching
+        | Row::Redis => Ok(()),
     };
     ran.map(|()| Vec::new())
 }
