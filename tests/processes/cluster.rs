@@ -27,6 +27,8 @@ const PORT_RANGE: u16 = 100;
 const SEVERAL_THREADS: usize = 4;
 /// A cluster is ready within this, and one that is asked for its end has ended.
 const READY_WITHIN: Duration = Duration::from_secs(60);
+/// A replica that is merely slow gets no hint, which would show in output and count toward a read.
+pub const NO_EARLY_HINTS: &str = "[timeouts]\nreplica = \"5s\"\n";
 /// Hints are handed off within this, once all nodes are back.
 const HANDOFF_WITHIN: Duration = Duration::from_secs(60);
 /// Nodes join once nobody has come or gone for this long: the least that can be configured.

@@ -16,7 +16,7 @@ use coterie::proto::{
     StatusResponse,
 };
 
-use crate::cluster::{Cluster, Threads, address, folder};
+use crate::cluster::{Cluster, NO_EARLY_HINTS, Threads, address, folder};
 use crate::common::{assert_says, wait_until};
 use crate::process::{PROGRAM, coterie};
 use crate::turn;
@@ -207,7 +207,7 @@ async fn every_cart_stays_writable_with_two_of_five_nodes_dead() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_update_that_read_no_replica_makes_a_sibling_but_does_not_delete() {
-    let mut cluster = Cluster::start_with(5, "partitions = 1\n").await;
+    let mut cluster = Cluster::start_with(5, &format!("partitions = 1\n{NO_EARLY_HINTS}")).await;
     let mut admin = AdminClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
     let located = admin.locate(LocateRequest { key: "any".into() }).await.unwrap().into_inner();
     let is_replica =
@@ -215,6 +215,7 @@ async fn an_update_that_read_no_replica_makes_a_sibling_but_does_not_delete() {
     let (replicas, others): (Vec<usize>, Vec<usize>) = (0..5).partition(is_replica);
     let cart = cluster.client_of(others[0]).group("cart/1");
     cart.set("milk", "1").await.unwrap();
+    cluster.wait_without_hints().await;
     cluster.kill_at_once(&replicas);
 
     let stale = UpdateOptions::allowing_stale();

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, NO_EARLY_HINTS};
 use crate::session::Session;
 
 /// A token depends on the cluster. Control characters would make the snapshot a binary file.
@@ -109,7 +109,7 @@ async fn items_are_imported_and_exported_by_group_and_sort_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_item_stays_writable_with_allow_stale_when_a_quorum_is_out_of_reach() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = Cluster::start_with(5, NO_EARLY_HINTS).await;
     let mut session = Session::of(&cluster);
     let located = session.unrecorded("coterie locate cart/7 --sort milk -o json").await;
     let located: Value = serde_json::from_str(&located.out).unwrap();
@@ -119,6 +119,7 @@ async fn an_item_stays_writable_with_allow_stale_when_a_quorum_is_out_of_reach()
     });
     session.only(&cluster, replicas[0]);
     session.run("coterie set cart/7 --sort milk 1 --consistency all").await;
+    cluster.wait_without_hints().await;
 
     cluster.kill_at_once(&replicas[1..]);
     session.until("test $(coterie members | grep -c ' NO ') = 2").await;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, NO_EARLY_HINTS, folder};
 use crate::process::Signal;
 use crate::session::{Session, free_port};
 
@@ -10,8 +10,6 @@ use crate::session::{Session, free_port};
 const SETTLED: &str = "coterie explain greeting";
 /// So may the hint for a replica that is down.
 const HINTED: &str = "coterie explain greeting | grep -q 'holds a hint'";
-/// A replica that is merely slow gets no hint, which would show in the output.
-const NO_EARLY_HINTS: &str = "[timeouts]\nreplica = \"5s\"\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_whole_cluster_is_fine() {
