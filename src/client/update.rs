@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::error::Error;
+use super::error::{Error, ErrorKind};
 use super::group::Group;
 use super::handle::Client;
 use super::kv::{Batched, batched_reply};
@@ -29,7 +29,8 @@ pub struct UpdateOptions {
     pub ttl: Option<Duration>,
     /// For each read and write.
     pub timeout: Option<Duration>,
-    /// If the read lacks a quorum, go on with what one replica has, or with nothing if none answers.
+    /// If the read lacks a quorum or times out, go on with what one replica has, or with nothing if
+    /// the node reaches none.
     /// Values that were not read stay as siblings of the new one, until a later update merges them.
     /// A delete fails if no replica answered, because it would delete nothing.
     pub allow_stale: bool,
@@ -129,7 +130,9 @@ impl Target {
         let client = &Client { waits_for_quorum: !allow_stale, ..client.clone() };
         let all = ReadOptions { consistency, all_siblings: true, timeout, strict: None };
         let mut read = self.get(client, &all).await;
-        if read.as_ref().is_err_and(|error| options.may_go_on(error)) {
+        // A node that waits for dead replicas refuses only just before the deadline.
+        let is_late = |error: &Error| allow_stale && error.kind() == ErrorKind::Timeout;
+        if read.as_ref().is_err_and(|error| options.may_go_on(error) || is_late(error)) {
             let one =
                 ReadOptions { consistency: Some(Consistency::One), strict: Some(false), ..all };
             read = self.get(client, &one).await;

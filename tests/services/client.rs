@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use coterie::client::{Client, ErrorKind, Options, ReadOptions, WriteOptions};
+use coterie::client::{Client, ErrorKind, Options, ReadOptions, UpdateOptions, WriteOptions};
 use coterie::protocol::op::{Failure, Reason};
+use coterie::protocol::quorum::Consistency;
 use coterie::types::RequestId;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -241,4 +242,34 @@ async fn addresses_that_are_none_are_refused() {
     }
     let none: [&str; 0] = [];
     assert_eq!(Client::connect(none, Options::default()).unwrap_err().kind(), ErrorKind::Invalid);
+}
+
+#[tokio::test]
+async fn a_stale_update_reads_one_replica_after_its_quorum_read_times_out() {
+    let fake = Fake::default();
+    fake.put("k", "old");
+    fake.state().delay = FOREVER;
+    let (_server, client) = fake.serve_client().await;
+    let stale = UpdateOptions::allowing_stale();
+    let update =
+        client.update("k", &stale, |values| Some([&values[0][..], b" new"].concat().into()));
+    let (merged, ()) = tokio::join!(update, async {
+        wait_until(PATIENCE, "the read has not begun", async || fake.state().begun == 1).await;
+        fake.state().delay = Duration::ZERO;
+    });
+    assert_eq!(merged.unwrap().unwrap(), "old new");
+    let levels: Vec<_> = fake.state().asked.iter().map(|asked| asked.0.consistency).collect();
+    assert_eq!(levels, [Consistency::One, Consistency::Quorum]);
+}
+
+#[tokio::test]
+async fn an_update_merges_nothing_if_every_read_times_out() {
+    let fake = Fake::default();
+    fake.state().delay = FOREVER;
+    let (_server, client) = fake.serve_client().await;
+    for mut options in [UpdateOptions::default(), UpdateOptions::allowing_stale()] {
+        options.timeout = Some(Duration::from_millis(200));
+        let error = client.update("k", &options, |_| panic!("nothing was read")).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Timeout);
+    }
 }

@@ -6,7 +6,7 @@ import time
 
 import pytest
 from cluster import PATIENCE, Cluster, eventually
-from fakes import fail
+from fakes import fail, hang
 from grpc import StatusCode
 
 from coterie_client import DELETE, UnavailableError
@@ -89,6 +89,25 @@ def test_a_node_that_has_a_quorum_is_preferred_to_a_stale_read(connect, fake):
         assert client.update("k", add(b"new"), allow_stale=True) == b"new old"
     assert any(isinstance(it, proto.GetRequest) for it in minority.requests)
     assert {it.consistency for it in minority.requests + majority.requests} == {QUORUM}
+
+
+def test_one_replica_is_read_after_the_quorum_read_times_out(connect, fake):
+    def serve(request, context):
+        if isinstance(request, proto.SetRequest):
+            return proto.SetResponse()
+        return FOUND if request.consistency == ONE else hang(request, context)
+
+    node = fake(serve)
+    client = connect(node.address, timeout=3)
+    assert client.update("k", add(b"new"), allow_stale=True) == b"new old"
+    assert (node.requests[-1].context, node.requests[-1].consistency) == (b"seen", QUORUM)
+
+
+def test_nothing_is_written_if_every_read_times_out(connect, fake):
+    node = fake(hang)
+    with pytest.raises(UnavailableError, match="DEADLINE_EXCEEDED"):
+        connect(node.address, timeout=0.2).update("k", add(b"new"), allow_stale=True)
+    assert not any(isinstance(it, proto.SetRequest) for it in node.requests)
 
 
 def test_other_failures_of_the_read_are_raised(connect, fake):

@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import TypeVar
 
+from grpc import StatusCode
+
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
@@ -83,7 +85,7 @@ class KeyOperations:
     def _get_available(
         self, key: Data, options: Options
     ) -> Steps[tuple[proto.GetResponse, UnavailableError | None]]:
-        """Reads all siblings. Without a quorum, it settles for one replica, and then for none.
+        """Reads all siblings. Without a timely quorum, it settles for one replica, then for none.
 
         If no replica answered, it also returns the error.
         """
@@ -95,7 +97,9 @@ class KeyOperations:
             try:
                 return (yield from call.one(get, arguments.key(key, self._group))), None
             except UnavailableError as error:
-                if not call.quorum_failures:
+                # A node that waits for dead replicas refuses only just before the deadline.
+                is_late = level is options and error.code is StatusCode.DEADLINE_EXCEEDED
+                if not call.quorum_failures and not is_late:
                     raise
                 failure = error
         return proto.GetResponse(context=EMPTY_CONTEXT), failure
