@@ -218,7 +218,9 @@ async fn an_update_that_read_no_replica_makes_a_sibling_but_does_not_delete() {
     cluster.wait_without_hints().await;
     cluster.kill_at_once(&replicas);
 
-    let stale = UpdateOptions::allowing_stale();
+    let mut stale = UpdateOptions::allowing_stale();
+    // This outlasts the node's wait for the dead replicas.
+    stale.timeout = Some(LONG);
     let is_alone =
         |status: &StatusResponse| status.members.iter().filter(|it| it.reachable).count() == 2;
     cluster.until(others[0], "aware of the dead", is_alone).await;

@@ -11,7 +11,7 @@ use coterie::proto::{BatchGetRequest, BatchSetEntry, BatchSetRequest};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, folder, http_get};
+use crate::cluster::{Cluster, NO_EARLY_HINTS, folder, http_get};
 use crate::common::{PATIENCE, eventually, wait_until};
 use crate::process::{PROGRAM, Signal};
 
@@ -365,7 +365,7 @@ fn what_is_not_the_format_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counters_move_by_exactly_what_was_done() {
     // However slow the disk is, no write leaves a hint.
-    let mut cluster = Cluster::start_with(3, "[timeouts]\nreplica = \"5s\"\n").await;
+    let mut cluster = Cluster::start_with(3, NO_EARLY_HINTS).await;
     let client = cluster.client_of(0);
     let before = Scrape::of(&cluster, 0).await;
     for number in 0..7 {

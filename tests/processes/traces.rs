@@ -13,7 +13,7 @@ use opentelemetry::trace::{
 };
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, NO_EARLY_HINTS};
 use crate::common::PATIENCE;
 use crate::otlp::{Collector, Told, value_of};
 use crate::process::Signal;
@@ -54,7 +54,7 @@ impl Caller {
 async fn traced_cluster(collector: &Collector, slow_request: &str) -> Cluster {
     let more = format!(
         "[telemetry]\notlp_endpoint = \"http://{}\"\nsample_ratio = 0\n\
-         slow_request = \"{slow_request}\"\n[timeouts]\nreplica = \"5s\"\n",
+         slow_request = \"{slow_request}\"\n{NO_EARLY_HINTS}",
         collector.at
     );
     Cluster::start_with(3, &more).await
@@ -336,7 +336,7 @@ async fn a_killed_replicas_span_ends_when_its_stream_breaks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fallback_names_the_target_of_its_hint() {
     let collector = Collector::start();
-    let mut cluster = prompt_cluster(&collector, 4, "[timeouts]\nreplica = \"5s\"\n").await;
+    let mut cluster = prompt_cluster(&collector, 4, NO_EARLY_HINTS).await;
     let client = cluster.client_of(0);
     cluster.kill(2);
     let caller = Caller::sampled(7 << 64 | 7);
