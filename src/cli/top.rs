@@ -80,7 +80,11 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
     let options = ScanOptions { prefix, all_siblings: true, ..ScanOptions::default() };
     let mut scan = FullScan::new(&client.throttled(PAGE_TIMEOUT), options);
     let (progress, limit) = (Progress::start("scan", None, "keys"), args.limit);
-    let row = |key, bytes| LargeKey { key: Some(key), bytes, ..LargeKey::default() };
+    let row = |kind, name: &[u8], database, bytes| {
+        // A slice would keep the whole page in memory.
+        let key = TopKey::new(kind, name.to_vec().into(), database);
+        LargeKey { key: Some(key), bytes, ..LargeKey::default() }
+    };
     // The items of a group follow each other, but can span pages.
     let (mut largest, mut group, mut scanned) = (Vec::new(), None::<LargeKey>, 0);
     while let Some(page) = scan.next().await.context("the scan failed")? {
@@ -89,9 +93,7 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
                 scanned += 1;
                 let bytes = entry.all.iter().map(|it| it.value.len() as u64).sum();
                 let Some(item) = item_of(&entry.key) else {
-                    // A slice would keep the whole page in memory.
-                    let name = entry.key.to_vec().into();
-                    return largest.push(row(TopKey::new(Kind::Key, name, 0), bytes));
+                    return largest.push(row(Kind::Key, &entry.key, 0, bytes));
                 };
                 let is_other = |it: &mut LargeKey| it.key.iter().any(|key| key.name != item.group);
                 largest.extend(group.take_if(is_other));
@@ -99,9 +101,8 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
             }),
             FullPage::Registers(page) => page.entries.into_iter().for_each(|entry| {
                 scanned += 1;
-                let name = entry.key.to_vec().into();
-                let key = TopKey::new(Kind::Register, name, entry.database);
-                largest.push(row(key, entry.value.len() as u64));
+                let bytes = entry.value.len() as u64;
+                largest.push(row(Kind::Register, &entry.key, entry.database, bytes));
             }),
         }
         largest = merge::largest(largest, limit);
