@@ -152,7 +152,8 @@ struct Write {
     context_from_get: bool,
     /// If the read of --context-from-get lacks a quorum, use one replica's context, or an empty one
     ///
-    /// Values that the read did not see are kept as siblings. A delete fails if no replica answers.
+    /// Values that the read did not see are kept as siblings. A read that times out is also
+    /// repeated on one replica. A delete fails if no replica answers.
     #[arg(long, requires = "context_from_get", conflicts_with = "causal_context")]
     allow_stale: bool,
     /// Request ID, as 32 hexadecimal digits; reuse it to retry a write whose outcome is unknown

@@ -92,8 +92,9 @@ class Keys(KeyOperations):
         The new value expires after `ttl`. With `keep_ttl`, it expires when the key's latest value
         would have, and `ttl` applies only if the key is absent.
 
-        With `allow_stale`, a read that lacks a quorum does not fail. `fn` gets the values of one
-        replica, or none if no replica answers. The other values stay as siblings of the new one.
+        With `allow_stale`, a read that lacks a quorum or times out is repeated at ONE. `fn` gets
+        the values of one replica, or none if the node reports that it reaches no replica. The other
+        values stay as siblings of the new one.
         """
         steps = self._update(key, fn, ttl, options, keep_ttl=keep_ttl, allow_stale=allow_stale)
         return self._run(steps)
