@@ -29,6 +29,10 @@ def replicas(cluster, key):
     return [cluster.addresses.index(it["client_address"]) for it in homes]
 
 
+def expire(request, context):
+    context.abort(StatusCode.CANCELLED, "Timeout expired")
+
+
 def words(values):
     return sorted({word for value in values for word in value.split()})
 
@@ -91,14 +95,15 @@ def test_a_node_that_has_a_quorum_is_preferred_to_a_stale_read(connect, fake):
     assert {it.consistency for it in minority.requests + majority.requests} == {QUORUM}
 
 
-def test_one_replica_is_read_after_the_quorum_read_times_out(connect, fake):
+@pytest.mark.parametrize("late", [hang, expire])
+def test_one_replica_is_read_after_the_quorum_read_times_out(connect, fake, refusing, late):
     def serve(request, context):
         if isinstance(request, proto.SetRequest):
             return proto.SetResponse()
-        return FOUND if request.consistency == ONE else hang(request, context)
+        return FOUND if request.consistency == ONE else late(request, context)
 
     node = fake(serve)
-    client = connect(node.address, timeout=3)
+    client = connect([node.address, refusing], timeout=3)
     assert client.update("k", add(b"new"), allow_stale=True) == b"new old"
     assert (node.requests[-1].context, node.requests[-1].consistency) == (b"seen", QUORUM)
 

@@ -82,6 +82,11 @@ class Failure:
         return self.reason in ("QUORUM_NOT_REACHED", "ZONES_NOT_REACHED")
 
     @property
+    def timed_out(self) -> bool:
+        """A node's gRPC server reports an expired deadline as CANCELLED."""
+        return self.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED)
+
+    @property
     def error_type(self) -> type[errors.CoterieError]:
         """The exception to raise if nothing was written."""
         if self.transient:

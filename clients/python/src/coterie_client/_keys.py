@@ -5,8 +5,6 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import TypeVar
 
-from grpc import StatusCode
-
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
@@ -85,9 +83,9 @@ class KeyOperations:
     def _get_available(
         self, key: Data, options: Options
     ) -> Steps[tuple[proto.GetResponse, UnavailableError | None]]:
-        """Reads all siblings. Without a timely quorum, it settles for one replica, then for none.
+        """Reads all siblings. Without a quorum, or after a timeout, it settles for one replica.
 
-        If no replica answered, it also returns the error.
+        If the node reaches none, it also returns the error. A timeout of the read at ONE is raised.
         """
         failure = None
         weakest: Options = {**options, "consistency": "ONE", "strict": False}
@@ -98,7 +96,7 @@ class KeyOperations:
                 return (yield from call.one(get, arguments.key(key, self._group))), None
             except UnavailableError as error:
                 # A node that waits for dead replicas refuses only just before the deadline.
-                is_late = level is options and error.code is StatusCode.DEADLINE_EXCEEDED
+                is_late = level is options and call.timed_out
                 if not call.quorum_failures and not is_late:
                     raise
                 failure = error

@@ -180,6 +180,7 @@ class Call:
         # Set if the last result came after an attempt that may have been applied.
         self.doubt: CoterieError | None = None
         self.quorum_failures = 0  # How many attempts lacked a quorum.
+        self.timed_out = False  # Whether any attempt timed out.
         self._pool = pool
         self._slots = slots
         self._timeout = timeout
@@ -247,6 +248,7 @@ class Call:
             if retried:
                 tried[link.address] += 1
                 self.quorum_failures += any(it.lacks_quorum for it in retried)
+                self.timed_out |= any(it.timed_out for it in retried)
                 if not method.waits_for_quorum and self._found_no_quorum(tried):
                     break
                 asked = max(it.retry_after for it in retried)
