@@ -17,13 +17,14 @@ use crate::process::Signal;
 const ROUNDS: usize = 25;
 const CALLS_PER_ROUND: usize = 1000;
 
-/// Connects without the client's own reset limit. That limit counts responses to calls which the
-/// client has cancelled, and the Rust client turns it off too. This test is about the server's limits.
+/// Connects with the Rust client's settings, because this test is about the server's limits.
+/// h2 counts each response to a cancelled call against a reset limit, and against a budget of half
+/// the connection window. With the default window, about 140 such responses close the connection.
 async fn connect(address: String) -> SendRequest<Bytes> {
     let socket = TcpStream::connect(address).await.unwrap();
     let mut builder = h2::client::Builder::new();
-    let handshake = builder.max_local_error_reset_streams(None).handshake(socket);
-    let (channel, connection) = handshake.await.unwrap();
+    builder.max_local_error_reset_streams(None).initial_connection_window_size((1 << 31) - 1);
+    let (channel, connection) = builder.handshake(socket).await.unwrap();
     tokio::spawn(connection);
     channel
 }
