@@ -129,10 +129,13 @@ async fn an_item_stays_writable_with_allow_stale_when_a_quorum_is_out_of_reach()
         "coterie delete-range cart/7 --all --pinned --timeout 2s",
         "coterie set cart/7 --sort milk 2 --context-from-get --pinned --timeout 2s",
         "coterie set cart/7 --sort milk 3 --context-from-get --allow-stale --pinned",
-        "coterie query cart/7 --consistency one --all-siblings --pinned",
     ] {
         session.run(line).await;
     }
+    // Two hints can acknowledge the write before the surviving replica has synced its copy.
+    let query = "coterie query cart/7 --consistency one --all-siblings --pinned";
+    session.until(&format!("{query} | grep -q 3")).await;
+    session.run(query).await;
     // Which cause is reported depends on how far the nodes' retries have come.
     session.filtered_is("groups-stale", &[(r"(?m)^2>   because: .*\n", "")]);
 }
