@@ -85,7 +85,8 @@ class KeyOperations:
     ) -> Steps[tuple[proto.GetResponse, UnavailableError | None]]:
         """Reads all siblings. Without a quorum, or after a timeout, it settles for one replica.
 
-        If the node reaches none, it also returns the error. A timeout of the read at ONE is raised.
+        If a node reports that it reaches none, it also returns the error. If no node answers the
+        read at ONE, it raises the error.
         """
         failure = None
         weakest: Options = {**options, "consistency": "ONE", "strict": False}
