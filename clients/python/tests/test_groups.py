@@ -69,7 +69,7 @@ def test_batches_keep_their_order_and_each_entrys_options(group):
 
 
 def test_bounds_select_the_same_items_in_both_directions(group):
-    group.set_many({sort: sort for sort in SORTS})
+    group.set_many({sort: sort for sort in SORTS}, consistency="all")
     for bounds, expected in [
         ({"gt": None}, SORTS),
         ({"prefix": "a"}, SORTS[2:5]),

@@ -47,7 +47,7 @@ def test_no_update_is_lost_while_replicas_are_dead(connect, five, key, dead, mer
     # A group has the replicas of the key with the same name.
     targets = [client, client.group(key)]
     for target in targets:
-        target.set(key, "a", consistency="all")
+        target.set(key, "a", consistency="all", strict=True)
     with five.killed(*replicas(five, key)[:dead]):
         for target in targets:
             with pytest.raises(UnavailableError, match="QUORUM_NOT_REACHED"):
