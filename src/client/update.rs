@@ -30,7 +30,7 @@ pub struct UpdateOptions {
     /// For each read and write.
     pub timeout: Option<Duration>,
     /// If the read lacks a quorum or times out, go on with what one replica has, or with nothing if
-    /// the node reaches none. If no node answers that second read, the update fails.
+    /// none is in reach. If no node answers that second read, the update fails.
     /// Values that were not read stay as siblings of the new one, until a later update merges them.
     /// A delete fails if no replica answered, because it would delete nothing.
     pub allow_stale: bool,

@@ -85,8 +85,8 @@ class KeyOperations:
     ) -> Steps[tuple[proto.GetResponse, UnavailableError | None]]:
         """Reads all siblings. Without a quorum, or after a timeout, it settles for one replica.
 
-        If a node reports that it reaches none, it also returns the error. If no node answers the
-        read at ONE, it raises the error.
+        If no replica is in reach, the result is empty and comes with the error. If no node answers
+        the read at ONE, the error is raised.
         """
         failure = None
         weakest: Options = {**options, "consistency": "ONE", "strict": False}
