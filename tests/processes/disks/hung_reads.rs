@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coterie::client::SetEntry;
+use coterie::client::{Consistency, SetEntry, WriteOptions};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -22,17 +22,20 @@ async fn has_large_table(cluster: &Cluster, node: usize) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_reads_hang_forwards_writes_and_reads_from_other_replicas() {
-    let settings = "[memory]\nbudget = \"128MiB\"\n";
+    // No filler fits into a hint, so a large table is always one of records.
+    let settings = "[memory]\nbudget = \"128MiB\"\n[hints]\nmax_bytes = \"512KiB\"\n";
     let mut cluster = Cluster::start_with(3, settings).await;
     let keys = || (0..8).map(|number| format!("k{number}"));
     let client = cluster.client_of(1);
+    // Node 1 must store the keys before the fillers, also if it forwards their writes.
+    let all = WriteOptions { consistency: Some(Consistency::All), ..WriteOptions::default() };
     for key in keys() {
-        client.set(key, "old").await.unwrap();
+        client.set_with(key, "old", &all).await.unwrap();
     }
     let mut filler = vec![0; FILLER_BYTES];
     StdRng::seed_from_u64(1).fill_bytes(&mut filler);
     for number in 0..FILLERS {
-        client.set(format!("filler{number}"), filler.clone()).await.unwrap();
+        client.set_with(format!("filler{number}"), filler.clone(), &all).await.unwrap();
     }
     wait_until(Duration::from_secs(60), "no table was written", async || {
         has_large_table(&cluster, 1).await
