@@ -76,6 +76,10 @@ impl Settle {
         for caller in &self.registers {
             registers::read_back(caller, history).await;
         }
+        // A replica can become late for one of the last writes only after the first wait has ended.
+        if unsettled.is_empty() {
+            self.without_hints(&mut unsettled).await;
+        }
         let after_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         for node in self.nodes.members() {
             self.recorder.record(&Event::Node(self.state(node).await));
