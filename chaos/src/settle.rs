@@ -63,27 +63,27 @@ impl Settle {
         if let Err(error) = self.watch.well(&self.nodes.members(), Health::Whole).await {
             unsettled.push(error.to_string());
         }
-        self.without_hints(&mut unsettled).await;
+        let hints_deadline = Instant::now() + REST_WITHIN;
+        // Every TTL must have expired, so that a value hidden behind one would surface. Meanwhile,
+        // a slow replica times out on the last writes, and their hints are stored.
+        tokio::time::sleep_until((began + Duration::from_millis(2 * TTL_MS)).into()).await;
+        let states = poll(|| self.states(), are_at_rest, hints_deadline).await;
+        unsettled.extend(states.iter().filter_map(not_at_rest));
         let keys = written_keys(history);
         // A write that failed may have reached one home only. Nobody has read it since: what makes
         // its copies equal is the store's own anti-entropy, and no repair of a read of ours.
         for copies in self.equal_copies(&keys).await.into_values() {
             self.recorder.record(&Event::Copies(copies));
         }
-        // Every TTL must have expired, so that a value hidden behind one would surface.
-        tokio::time::sleep_until((began + Duration::from_millis(2 * TTL_MS)).into()).await;
         self.read_back(history, Event::Final).await;
         for caller in &self.registers {
             registers::read_back(caller, history).await;
         }
-        // A replica can become late for one of the last writes only after the first wait has ended.
-        if unsettled.is_empty() {
-            self.without_hints(&mut unsettled).await;
+        // A strict read's write-back can leave a hint too. The same deadline applies to it.
+        for state in poll(|| self.states(), are_final, hints_deadline).await {
+            self.recorder.record(&Event::Node(state));
         }
         let after_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        for node in self.nodes.members() {
-            self.recorder.record(&Event::Node(self.state(node).await));
-        }
         Settled { after_ms, unsettled, unknown: None }
     }
 
@@ -96,26 +96,12 @@ impl Settle {
         self.each(&written_keys(history), read).await;
     }
 
-    async fn without_hints(&self, unsettled: &mut Vec<String>) {
-        let began = Instant::now();
-        loop {
-            let mut held = Vec::new();
-            for node in self.nodes.members() {
-                let state = self.state(node).await;
-                if state.hints > 0 {
-                    held.push(format!("{} still holds {} hints", state.node, state.hints));
-                } else if !state.ready {
-                    held.push(format!("{} does not report its hints: {}", state.node, state.state));
-                }
-            }
-            if held.is_empty() {
-                return;
-            }
-            if began.elapsed() > REST_WITHIN {
-                return unsettled.extend(held);
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
+    async fn states(&self) -> Vec<NodeState> {
+        let mut states = Vec::new();
+        for node in self.nodes.members() {
+            states.push(self.state(node).await);
         }
+        states
     }
 
     async fn state(&self, node: usize) -> NodeState {
@@ -254,6 +240,41 @@ impl Settle {
     }
 }
 
+/// Samples the nodes until `done` accepts a sample or `deadline` has passed. Returns the last sample.
+async fn poll<Sample: Future<Output = Vec<NodeState>>>(
+    mut sample: impl FnMut() -> Sample,
+    done: fn(&[NodeState]) -> bool,
+    deadline: Instant,
+) -> Vec<NodeState> {
+    loop {
+        let states = sample().await;
+        if done(&states) || Instant::now() > deadline {
+            return states;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Why the harness is still waiting for this node, if it is.
+fn not_at_rest(state: &NodeState) -> Option<String> {
+    if state.hints > 0 {
+        Some(format!("{} still holds {} hints", state.node, state.hints))
+    } else if !state.ready {
+        Some(format!("{} does not report its hints: {}", state.node, state.state))
+    } else {
+        None
+    }
+}
+
+fn are_at_rest(states: &[NodeState]) -> bool {
+    states.iter().all(|state| not_at_rest(state).is_none())
+}
+
+/// Whether C6 can judge this sample. Only hints get more time: a node that is not ready ends the wait.
+fn are_final(states: &[NodeState]) -> bool {
+    states.iter().all(|state| state.hints == 0) || states.iter().any(|state| !state.ready)
+}
+
 fn written_keys(history: &History) -> BTreeSet<String> {
     history.ops.iter().filter(|op| op.writes()).map(|op| op.invoke.key.clone()).collect()
 }
@@ -266,6 +287,39 @@ fn equal_within(compares_every: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A sample of two nodes, of which the first is ready and holds no hints.
+    fn sample(ready: bool, hints: u64) -> Vec<NodeState> {
+        let healthy = NodeState { ready: true, ..NodeState::default() };
+        vec![healthy, NodeState { ready, hints, ..NodeState::default() }]
+    }
+
+    /// The sample that C6 judges if the nodes report `samples` in turn, again and again.
+    async fn judged(samples: &[Vec<NodeState>], within: Duration) -> Vec<NodeState> {
+        let mut samples = samples.iter().cycle();
+        let next = || std::future::ready(samples.next().unwrap().clone());
+        let polling = poll(next, are_final, Instant::now() + within);
+        tokio::time::timeout(within + REST_WITHIN, polling).await.expect("the deadline was ignored")
+    }
+
+    #[tokio::test]
+    async fn a_late_hint_may_be_delivered_until_the_deadline() {
+        let samples = [sample(true, 1), sample(true, 0)];
+        assert_eq!(judged(&samples, REST_WITHIN).await, sample(true, 0));
+    }
+
+    #[tokio::test]
+    async fn a_hint_that_is_held_at_the_deadline_is_judged() {
+        assert_eq!(judged(&[sample(true, 1)], 2 * LOOK_EVERY).await, sample(true, 1));
+    }
+
+    #[tokio::test]
+    async fn a_node_that_stops_being_ready_gets_no_time_to_recover() {
+        for hints in [0, 1] {
+            let samples = [sample(false, hints), sample(true, 0)];
+            assert_eq!(judged(&samples, REST_WITHIN).await, sample(false, hints));
+        }
+    }
 
     #[test]
     fn copies_that_were_not_compared_yet_are_not_found_to_differ() {
