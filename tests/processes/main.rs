@@ -60,6 +60,7 @@ mod ring;
 mod selective_restore;
 mod shared_channel;
 mod shutdown;
+mod slow_link;
 mod startup;
 mod stored_data;
 #[cfg(target_os = "linux")]

@@ -454,9 +454,13 @@ impl<C: HostedWorker> Host<C> {
 
     /// Tells every worker the node's conditions.
     pub fn set_conditions(&self, conditions: Conditions) {
+        self.each_turn(|turn| turn.set_conditions(conditions));
+    }
+
+    /// Makes every worker refuse new requests. They all do when this returns.
+    pub(super) fn drain(&self) {
         self.each_turn(|turn| {
-            turn.state.confirmed = conditions.confirmed;
-            turn.input(WorkerInput::Conditions(conditions));
+            turn.set_conditions(Conditions { draining: true, ..turn.state.conditions });
         });
     }
 

@@ -30,7 +30,7 @@ use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
-use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket, Token};
+use crate::protocol::step::{Conditions, MergedPage, Page, ReadFailed, Space, Ticket, Token};
 use crate::protocol::worker::{JobId, Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::sync::lock;
@@ -179,8 +179,8 @@ pub(super) struct State<C> {
     next_ticket: u64,
     /// The placement that the worker knows.
     pub placement: PlacementTag,
-    /// Whether the worker knows that this node has forgotten nothing.
-    pub confirmed: bool,
+    /// The conditions that the worker knows.
+    pub conditions: Conditions,
     spans: Spans,
     slow: SlowRequests,
 }
@@ -205,7 +205,7 @@ impl<C> State<C> {
             waiting: FxHashMap::default(),
             next_ticket: 0,
             placement: PlacementTag::default(),
-            confirmed: false,
+            conditions: Conditions::default(),
             spans: Spans::new(traces),
             slow: SlowRequests::new(),
         }
@@ -253,6 +253,13 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
 
     fn end(self) -> Wakeups {
         self.wakeups
+    }
+
+    /// Draining is final: conditions that were published before it began must not undo it.
+    pub fn set_conditions(&mut self, mut conditions: Conditions) {
+        conditions.draining |= self.state.conditions.draining;
+        self.state.conditions = conditions;
+        self.input(WorkerInput::Conditions(conditions));
     }
 
     pub fn message(&mut self, packet: Packet) {
@@ -377,8 +384,8 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn send(&mut self, to: NodeId, trace: Option<TraceContext>, body: Body) {
-        let (around, State { placement, confirmed, .. }) = (&self.host.around, &*self.state);
-        let (from, placement, confirmed) = (around.me, *placement, *confirmed);
+        let (around, State { placement, conditions, .. }) = (&self.host.around, &*self.state);
+        let (from, placement, confirmed) = (around.me, *placement, conditions.confirmed);
         let header = Header { from, placement, synced: self.synced, confirmed, trace };
         if let Some(wake) = around.peers.send_packet(to, &Packet { header, body }) {
             self.wakeups.streams.push(wake);

@@ -135,25 +135,29 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     log_addresses(settings);
 
     let close = CancellationToken::new();
-    let spawn =
-        |runtime: &Handle, what: &'static str, serve: Server<_>, port: Result<_, PortError>| {
-            let (handle, settings) = (node.handle.clone(), settings.clone());
-            let (close, ending) = (close.clone(), node.ending().clone());
-            let task = async move {
-                let served = async {
-                    let listener = TcpListener::from_std(port?)?;
-                    serve(listener, handle, &settings, close.clone()).await
-                };
-                let ended = served.await;
-                if !close.is_cancelled() {
-                    let why = ended
-                        .err()
-                        .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
-                    ending.fail(format!("cannot serve the {what} port: {why}"));
-                }
+    let close_grpc = close.child_token();
+    let spawn = |runtime: &Handle,
+                 what: &'static str,
+                 serve: Server<_>,
+                 port: Result<_, PortError>,
+                 close: &CancellationToken| {
+        let (handle, settings) = (node.handle.clone(), settings.clone());
+        let (close, ending) = (close.clone(), node.ending().clone());
+        let task = async move {
+            let served = async {
+                let listener = TcpListener::from_std(port?)?;
+                serve(listener, handle, &settings, close.clone()).await
             };
-            runtime.spawn(task.boxed())
+            let ended = served.await;
+            if !close.is_cancelled() {
+                let why = ended
+                    .err()
+                    .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
+                ending.fail(format!("cannot serve the {what} port: {why}"));
+            }
         };
+        runtime.spawn(task.boxed())
+    };
     admin.spawn(peer_answers::answer_peers(node.handle.clone(), close.clone()).boxed());
     admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());
     admin.spawn(hint_age::watch(node.handle.clone(), close.clone()).boxed());
@@ -164,9 +168,15 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     let (handle, ending) = (node.handle.clone(), node.ending().clone());
     let watch =
         admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
-    let admin = spawn(admin.handle(), "admin", services.admin, admin_port);
-    let grpc = spawn(&Handle::current(), "client", services.grpc, client_port);
+    let admin = spawn(admin.handle(), "admin", services.admin, admin_port, &close);
+    let grpc = spawn(&Handle::current(), "client", services.grpc, client_port, &close_grpc);
     until_told(&node, redis, shutdown).await;
+    if !node.ending().has_failed() {
+        tokio::select! {
+            () = drain(&node, &close_grpc, settings.timeouts.replica) => {}
+            () = node.ending().failed() => {}
+        }
+    }
     watch.abort();
     let ending = node.ending().clone();
     stop(node).await;
@@ -218,7 +228,7 @@ fn serve_redis<W: HostedWorker, K: ControlCore + Reports>(
     is_open.then(|| redis::Server::start(listeners, node.handle.clone(), node.bus(), settings))
 }
 
-/// Waits until the node is told to stop, has left or must not go on, and then for the requests under way.
+/// Waits until the node is told to stop, has left or must not go on, and then closes the Redis port.
 async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
     node: &Node<W, K>,
     redis: Option<redis::Server>,
@@ -239,16 +249,9 @@ async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
     }
     ready.abort();
     reports.abort();
-    if !node.ending().has_failed() {
-        // First, because a draining node refuses the commands that the port has already read.
-        if let Some(redis) = redis {
-            redis.stop(DRAIN_FOR).await;
-        }
-        node.drain();
-        tokio::select! {
-            () = drained(&node.handle) => {}
-            () = node.ending().failed() => {}
-        }
+    // Before the node drains, because it then refuses the commands that the port has already read.
+    if let Some(redis) = redis.filter(|_| !node.ending().has_failed()) {
+        redis.stop(DRAIN_FOR).await;
     }
 }
 
@@ -294,18 +297,26 @@ async fn watch_disk<W: HostedWorker, K: ControlCore + Reports>(
     }
 }
 
-/// Waits until no request is under way, but not for long.
-async fn drained<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
-    let start = Instant::now();
-    loop {
-        // The workers have yet to hear of it when this begins.
-        tokio::time::sleep(LOOK_EVERY).await;
-        let left = handle.in_flight();
-        if left == 0 {
-            return;
-        }
-        if start.elapsed() > DRAIN_FOR {
+/// Refuses new requests and finishes those in flight, within [`DRAIN_FOR`].
+///
+/// Peers forward requests until they hear of the shutdown, and a forwarded write that gets no reply has
+/// an unknown outcome. The node therefore keeps answering its peers for `linger` after its last request.
+async fn drain<W: HostedWorker, K: ControlCore + Reports>(
+    node: &Node<W, K>,
+    close_grpc: &CancellationToken,
+    linger: Duration,
+) {
+    let deadline = Instant::now() + DRAIN_FOR;
+    node.drain();
+    while let left @ 1.. = node.handle.in_flight() {
+        if Instant::now() > deadline {
             return tracing::warn!(target: LOG_TARGET, left, "aborting requests that are still running");
         }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    // Clients would only be refused meanwhile, so they are sent to other nodes now.
+    close_grpc.cancel();
+    if node.has_peers() {
+        tokio::time::sleep_until(deadline.min(Instant::now() + linger).into()).await;
     }
 }

@@ -301,7 +301,13 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
 
     /// No new requests from now on.
     pub fn drain(&self) {
+        // Not by way of the control core, which may be busy, or has ended if the node has left the ring.
+        self.switchboard.host.drain();
         self.switchboard.mailbox.input(ControlInput::Draining);
+    }
+
+    pub(super) fn has_peers(&self) -> bool {
+        self.switchboard.peers.report().peers > 0
     }
 
     /// Ends everything: what was acknowledged is on disk, and so is the mark.

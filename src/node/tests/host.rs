@@ -20,7 +20,8 @@ use crate::protocol::placement::{Member, Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
 use crate::protocol::step::{
-    Change, CommitId, Effect, Input, MergedPage, RepairReport, Space, Stats, Ticket, Token,
+    Change, CommitId, Conditions, Effect, Input, MergedPage, RepairReport, Space, Stats, Ticket,
+    Token,
 };
 use crate::store::{Durability, MemoryStore, Page, Store, StoreError};
 use crate::telemetry::Traces;
@@ -29,6 +30,7 @@ use crate::types::{
 };
 
 /// Gets read the store and answer how often they did; puts commit; everything has a deadline.
+/// Once it knows the conditions, it has a request in flight until it drains.
 #[derive(Default)]
 pub(super) struct Toy {
     reads: BTreeMap<Token, Ticket>,
@@ -113,6 +115,7 @@ impl DataCore for Toy {
                 out.push(Effect::ScanReply(Ticket(token.0), Ok(MergedPage::default())));
             }
             Input::Message { .. } => self.stats.passed += 1,
+            Input::Conditions(it) => self.stats.in_flight = u64::from(!it.draining),
             _ => {}
         }
     }
@@ -436,4 +439,16 @@ async fn a_failed_node_acknowledges_nothing_any_more() {
     assert!(!waiting.is_finished());
     host.give_up();
     assert!(matches!(waiting.await.unwrap(), Outcome::Failed(_)));
+}
+
+#[tokio::test]
+async fn workers_drain_at_once_and_older_conditions_do_not_undo_that() {
+    let (host, ..) = rig(3);
+    let serving = Conditions { confirmed: true, ..Conditions::default() };
+    host.set_conditions(serving);
+    assert_eq!(host.stats().in_flight, 3);
+    host.drain();
+    assert_eq!(host.stats().in_flight, 0);
+    host.set_conditions(serving);
+    assert_eq!(host.stats().in_flight, 0);
 }

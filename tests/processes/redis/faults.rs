@@ -1,12 +1,15 @@
 //! The Redis port during restarts, with a full disk, and without a majority.
 
+use std::time::Duration;
+
 use anyhow::ensure;
+use futures_util::future::join_all;
 
 use super::{CLOSED, LONG, address, connect, open_port, start};
 use crate::cluster::{Cluster, http_get, until_logged};
 use crate::common::{eventually, wait_until};
 use crate::process::Signal;
-use crate::turn;
+use crate::{slow_link, turn};
 
 #[tokio::test]
 async fn a_node_that_shuts_down_answers_every_command_that_it_has_run() {
@@ -21,6 +24,28 @@ async fn a_node_that_shuts_down_answers_every_command_that_it_has_run() {
     }
     assert_eq!(redis.reply().await, CLOSED);
     connect(&cluster, 1).await.play("MGET a b => [50 50]").await;
+}
+
+/// The writes leave node 0 before it hears of the shutdown, and reach node 2 when that is idle.
+#[tokio::test]
+async fn a_node_that_shuts_down_answers_the_writes_that_are_on_their_way_to_it() {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+    cluster.tell_all("[timeouts]\nreplica = \"1s\"\nrequest = \"20s\"\n");
+    open_port(cluster.place_mut(0));
+    slow_link::delay_streams(&mut cluster, Duration::from_millis(100)).await;
+    let mut cluster = cluster.run().await;
+    let mut clients = join_all((0..24).map(|_| connect(&cluster, 0))).await;
+    let mut increment_to = async |expected: u32| {
+        let increments = clients.iter_mut().enumerate().map(async |(key, redis)| {
+            assert_eq!(redis.call(&format!("INCR k{key}")).await, expected.to_string());
+        });
+        join_all(increments).await;
+    };
+    increment_to(1).await;
+    assert!(cluster.metric(2, "coterie_register_takeovers_total").await.unwrap() > 0.0);
+    cluster.signal(2, Signal::TERM);
+    increment_to(2).await;
+    assert!(cluster.take(2).end_within(LONG).await.unwrap().success());
 }
 
 #[tokio::test]
