@@ -301,7 +301,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
 
     /// No new requests from now on.
     pub fn drain(&self) {
-        // Not by way of the control core, which may be busy, or has ended if the node has left the ring.
+        // Not by way of the control core, which may be busy for longer than the drain takes.
         self.switchboard.host.drain();
         self.switchboard.mailbox.input(ControlInput::Draining);
     }

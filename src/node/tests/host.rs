@@ -443,10 +443,10 @@ async fn a_failed_node_acknowledges_nothing_any_more() {
 
 #[tokio::test]
 async fn workers_drain_at_once_and_older_conditions_do_not_undo_that() {
-    let (host, ..) = rig(3);
+    let (host, ..) = rig(4);
     let serving = Conditions { confirmed: true, ..Conditions::default() };
     host.set_conditions(serving);
-    assert_eq!(host.stats().in_flight, 3);
+    assert_eq!(host.stats().in_flight, 4);
     host.drain();
     assert_eq!(host.stats().in_flight, 0);
     host.set_conditions(serving);
