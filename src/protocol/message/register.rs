@@ -51,6 +51,7 @@ pub enum RegisterMessage {
     /// Replaces `PeerMessage::Session`, and adds the sender's cluster time.
     Session(Session, TimeRange),
     /// The sender takes no requests in this lane now. The receiver must open a new session.
+    /// From feature level 5, it is also sent in the lanes of ordinary keys.
     SessionClosed,
     /// The sender does not know the session of a forward. It has run for this many microseconds.
     UnknownSession(CallId, u64),

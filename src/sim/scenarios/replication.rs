@@ -8,7 +8,8 @@ use crate::protocol::message::{PeerMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
-use crate::protocol::step::Tuning;
+use crate::protocol::step::{Conditions, Tuning};
+use crate::protocol::worker::WorkerInput;
 use crate::sim::{Scenario, Tap};
 use crate::types::RequestId;
 
@@ -180,6 +181,31 @@ fn a_passed_request_that_the_network_duplicates_runs_once() {
     s.run(4_000);
     assert_eq!(s.get(0, &k, Consistency::All).unwrap(), ["late"]);
     s.settle();
+}
+
+/// The writes have no request ID, so none could be forwarded again.
+#[test]
+fn no_write_is_on_its_way_to_a_node_that_exits_after_it_has_drained() {
+    for stopping in 0..3 {
+        let (mut s, k) = cluster_with_key(4);
+        let mut writes = Vec::new();
+        let mut write_for = |s: &mut Scenario, millis: u64| {
+            for _ in 0..millis {
+                s.run(1);
+                writes.push(s.begin(3, set(&k, "v", Consistency::Quorum)));
+            }
+        };
+        write_for(&mut s, 20);
+        let draining = Conditions { confirmed: true, draining: true, ..Conditions::default() };
+        s.world.feed_all(stopping, &WorkerInput::Conditions(draining));
+        s.world.settle(stopping);
+        write_for(&mut s, 250);
+        s.kill(stopping);
+        s.run(6_000);
+        for outcome in writes.into_iter().map(|it| s.outcome(it)) {
+            assert!(matches!(outcome, Some(Outcome::Written(_))), "node {stopping}: {outcome:?}");
+        }
+    }
 }
 
 #[test]

@@ -23,7 +23,9 @@ use super::write::ClientWrite;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{CallId, OpenSession, Pass, PassAnswer, PeerMessage, Session};
+use crate::protocol::message::{
+    CallId, OpenSession, Pass, PassAnswer, PeerMessage, RegisterMessage, Session,
+};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::placement::Version;
 use crate::protocol::quorum::{Consistency, majority};
@@ -171,18 +173,31 @@ impl Forwarder {
         open: OpenSession,
         cx: &mut Context,
     ) {
-        let session = self.issue_session((from, partition.lane()), open, &mut cx.env);
-        cx.env.send(from, partition, None, PeerMessage::Session(session));
+        let answer = match self.issue_session((from, partition.lane()), open, &mut cx.env) {
+            Some(session) => PeerMessage::Session(session),
+            None => PeerMessage::Register(RegisterMessage::SessionClosed),
+        };
+        cx.env.send(from, partition, None, answer);
     }
 
+    /// Returns `None` if this node has closed its sessions.
     pub fn issue_session(
         &mut self,
         link: (NodeId, u16),
         open: OpenSession,
         env: &mut Env,
-    ) -> Session {
-        let nonce = self.inbound.issue(link, open.boot, || env.random());
-        Session { boot: open.boot, nonce, now: env.now.mono }
+    ) -> Option<Session> {
+        (!closes_sessions(env)).then(|| {
+            let nonce = self.inbound.issue(link, open.boot, || env.random());
+            Session { boot: open.boot, nonce, now: env.now.mono }
+        })
+    }
+
+    /// The node has begun to shut down.
+    pub fn on_drain(&self, env: &mut Env) {
+        if closes_sessions(env) {
+            self.inbound.close_all(false, env);
+        }
     }
 
     pub fn outbound(&mut self) -> &mut OutboundSessions {
@@ -252,7 +267,7 @@ impl Forwarder {
         self.outbound.requested_at((node, lane)).is_some_and(is_overdue)
     }
 
-    /// A session request was not answered. The writes that waited for it try another node.
+    /// A session was closed, or its request was not answered. The writes that waited for it try another node.
     pub fn on_session_failed(
         &mut self,
         node: NodeId,
@@ -536,6 +551,11 @@ fn sickness(cx: &Context) -> Option<Reason> {
     }
     let is_slow = cx.store.is_stalled(&cx.env) || cx.rpc.peers.should_avoid(cx.env.view()?.me);
     is_slow.then_some(Reason::Overloaded)
+}
+
+/// Older builds ignore `SessionClosed` for ordinary keys, and would wait for their session.
+fn closes_sessions(env: &Env) -> bool {
+    env.conditions.draining && env.has_level(FeatureLevel::SCALE)
 }
 
 /// The nodes that should coordinate a write instead of this one, best first.

@@ -97,6 +97,11 @@ impl Worker {
             PeerMessage::Session(session) => {
                 forwarder.on_session(from, partition, session, coordinator, cx);
             }
+            PeerMessage::Register(RegisterMessage::SessionClosed)
+                if !partition.holds_registers() =>
+            {
+                forwarder.on_session_failed(from, partition.lane(), coordinator, cx);
+            }
             PeerMessage::OpenSessions(open) => self.on_open_sessions(from, partition, open),
             PeerMessage::Sessions(answer) => self.on_sessions(from, partition, *answer),
             PeerMessage::Pass(write) | PeerMessage::TwoZonePass(write) => {

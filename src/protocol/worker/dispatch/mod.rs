@@ -205,7 +205,11 @@ impl Worker {
             WorkerInput::View(view) => self.on_view(view),
             WorkerInput::Conditions(conditions) => {
                 let before = std::mem::replace(&mut cx.env.conditions, conditions);
-                self.registers.on_conditions(conditions.draining && !before.draining, cx);
+                let drains = conditions.draining && !before.draining;
+                self.registers.on_conditions(drains, cx);
+                if drains {
+                    self.forwarder.on_drain(&mut cx.env);
+                }
             }
             WorkerInput::Activity(activity) => {
                 self.slow_nodes.monitor.on_activity(activity, &mut cx.env);

@@ -15,7 +15,7 @@ impl Worker {
             let session = if first.holds_registers() {
                 registers.issue_session((from, lane), open, cx)?
             } else {
-                forwarder.issue_session((from, lane), open, &mut cx.env)
+                forwarder.issue_session((from, lane), open, &mut cx.env)?
             };
             Some((lane, session))
         };

@@ -6,9 +6,9 @@
 //! another cause only makes senders try again.
 
 use crate::protocol::expiry::{ClockBase, TOLERANCE_MS};
-use crate::protocol::message::{OpenSession, RegisterMessage, Session};
+use crate::protocol::message::{OpenSession, Session};
 use crate::protocol::worker::services::{Delivery, Env, InboundSessions};
-use crate::types::{Mono, NodeId, Now, Partition};
+use crate::types::{Mono, NodeId, Now};
 
 /// This outlasts every deadline, and keeps the sum from overflowing.
 const JUMP_MS_MAX: u64 = 3_600_000;
@@ -41,13 +41,9 @@ impl Inbound {
         self.sessions.receive(link, session, sequence)
     }
 
-    /// Tells peers to forward nothing more. A write that arrives as this node exits would get no reply.
     pub fn close_all(&mut self, env: &mut Env) {
         self.is_closing = false;
-        for (node, lane) in self.sessions.links() {
-            let partition = Partition(lane).registers();
-            env.send_register(node, partition, None, RegisterMessage::SessionClosed);
-        }
+        self.sessions.close_all(true, env);
     }
 
     /// Returns whether time was lost since the last call.

@@ -16,7 +16,9 @@ use super::context::Context;
 use super::env::Env;
 use super::peers::{DISTANT_WITNESSES, ping};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{Lanes, OpenSession, OpenSessions, PeerMessage, Session};
+use crate::protocol::message::{
+    Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session,
+};
 use crate::protocol::worker::continuation::{OpId, Timer};
 use crate::types::{Boot, LANES, Mono, NodeId, Partition};
 
@@ -74,8 +76,12 @@ impl InboundSessions {
         nonce
     }
 
-    pub fn links(&self) -> Vec<Link> {
-        self.0.keys().copied().collect()
+    /// Tells peers to forward nothing more. A write that arrives as this node exits would get no reply.
+    pub fn close_all(&self, is_for_registers: bool, env: &mut Env) {
+        for &(node, lane) in self.0.keys() {
+            let partition = lane_in(lane, is_for_registers);
+            env.send_register(node, partition, None, RegisterMessage::SessionClosed);
+        }
     }
 
     /// Records the arrival of a forwarded write.
