@@ -52,6 +52,9 @@ pub struct Vitals {
     /// The host and port for Redis clients, if that port is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<(String, u16)>,
+    /// Whether a peer has said since that it has closed that port.
+    #[serde(skip)]
+    pub(crate) is_redis_closed: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) refusals: Vec<Refusal>,
     /// `None` if its build does not know its commit.

@@ -10,8 +10,8 @@
 //! Frames travel as control messages, but never reach the control core: they change no state. A
 //! stream belongs to one node ID, so a reused address cannot answer for a peer.
 //!
-//! Every frame also has the sender's Redis [`Announcement`], so a new stream delivers it. A change is
-//! sent in an empty frame.
+//! Every frame also has the sender's Redis [`Announcement`], and whether it has closed its Redis
+//! ports, so a new stream delivers both. A change is sent in an empty frame.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -77,6 +77,24 @@ struct Frame {
     /// An empty one with a request asks for the node's own. Needs feature level 5.
     #[prost(message, optional, tag = "10")]
     top: Option<NodeTop>,
+    #[prost(bool, tag = "11")]
+    is_redis_closed: bool,
+}
+
+/// What a node tells its peers about its Redis ports.
+#[derive(Clone, Default, PartialEq)]
+enum RedisPorts {
+    #[default]
+    Unannounced,
+    Announced(Announcement),
+    /// The node is shutting down.
+    Closed,
+}
+
+impl RedisPorts {
+    fn announcement(&self) -> Option<Announcement> {
+        if let Self::Announced(announcement) = self { Some(announcement.clone()) } else { None }
+    }
 }
 
 /// A call from a peer.
@@ -93,7 +111,7 @@ pub(crate) struct PeerCalls {
     probe: Bytes,
     is_permissive: bool,
     /// It stays locked while a frame is queued, so that no frame overtakes a newer announcement.
-    announcement: Mutex<Option<Announcement>>,
+    redis: Mutex<RedisPorts>,
     state: Mutex<State>,
     probe_answered: Notify,
     incoming: mpsc::Sender<Call>,
@@ -120,7 +138,7 @@ struct State {
     /// When the last frame of each peer arrived.
     heard: BTreeMap<NodeId, Instant>,
     /// From each peer's last frame.
-    announcements: BTreeMap<NodeId, Announcement>,
+    redis: BTreeMap<NodeId, RedisPorts>,
 }
 
 impl PeerCalls {
@@ -129,7 +147,7 @@ impl PeerCalls {
         Self {
             probe: peer_call_probe(),
             is_permissive,
-            announcement: Mutex::default(),
+            redis: Mutex::default(),
             state: Mutex::default(),
             probe_answered: Notify::new(),
             incoming,
@@ -198,8 +216,14 @@ impl PeerCalls {
 
     /// The vitals that came with each peer's last answer.
     pub(crate) fn vitals(&self) -> Vec<(NodeId, Vitals)> {
-        let encoded = lock(&self.state).vitals.clone();
-        let decode = |(id, json): (NodeId, Bytes)| Some((id, serde_json::from_slice(&json).ok()?));
+        let encoded: Vec<_> = {
+            let state = lock(&self.state);
+            let is_closed = |id| state.redis.get(id) == Some(&RedisPorts::Closed);
+            state.vitals.iter().map(|(id, json)| (*id, json.clone(), is_closed(id))).collect()
+        };
+        let decode = |(id, json, is_redis_closed): (NodeId, Bytes, bool)| {
+            Some((id, Vitals { is_redis_closed, ..serde_json::from_slice(&json).ok()? }))
+        };
         encoded.into_iter().filter_map(decode).collect()
     }
 
@@ -216,12 +240,25 @@ impl PeerCalls {
     }
 
     pub(crate) fn announcements(&self) -> BTreeMap<NodeId, Announcement> {
-        lock(&self.state).announcements.clone()
+        let announced = |(id, ports): (&NodeId, &RedisPorts)| Some((*id, ports.announcement()?));
+        lock(&self.state).redis.iter().filter_map(announced).collect()
     }
 
-    /// Tells every peer, unless the announcement is the same as before.
     pub(crate) fn announce(&self, outlet: &impl Outlet, announcement: Option<Announcement>) {
-        if std::mem::replace(&mut *lock(&self.announcement), announcement.clone()) != announcement {
+        self.set_redis(outlet, announcement.map_or(RedisPorts::Unannounced, RedisPorts::Announced));
+    }
+
+    /// Tells every peer to send no more Redis clients here.
+    pub(crate) fn announce_redis_closed(&self, outlet: &impl Outlet) {
+        self.set_redis(outlet, RedisPorts::Closed);
+    }
+
+    /// Tells every peer of a change. Ports that were closed stay closed.
+    fn set_redis(&self, outlet: &impl Outlet, ports: RedisPorts) {
+        let mut own = lock(&self.redis);
+        if *own != ports && *own != RedisPorts::Closed {
+            *own = ports;
+            drop(own);
             let peers: Vec<NodeId> = lock(&self.state).support.keys().copied().collect();
             peers.into_iter().for_each(|peer| self.send(outlet, peer, Frame::default()));
         }
@@ -250,8 +287,9 @@ impl PeerCalls {
         self.end_probe(from, frame.permissive);
         let mut state = lock(&self.state);
         match frame.announcement.take() {
-            Some(announcement) => state.announcements.insert(from, announcement),
-            None => state.announcements.remove(&from),
+            Some(announcement) => state.redis.insert(from, RedisPorts::Announced(announcement)),
+            None if frame.is_redis_closed => state.redis.insert(from, RedisPorts::Closed),
+            None => state.redis.remove(&from),
         };
         if let Some(request) = frame.request {
             let (register, wants_top) = (frame.register, frame.top.is_some());
@@ -345,8 +383,10 @@ impl PeerCalls {
     }
 
     fn send(&self, outlet: &impl Outlet, to: NodeId, frame: Frame) {
-        let own = lock(&self.announcement);
-        let frame = Frame { permissive: self.is_permissive, announcement: own.clone(), ..frame };
+        let own = lock(&self.redis);
+        let (announcement, is_redis_closed) = (own.announcement(), *own == RedisPorts::Closed);
+        let frame =
+            Frame { permissive: self.is_permissive, announcement, is_redis_closed, ..frame };
         outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
     }
 }

@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::config::budget::{Budget, Threads};
 use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;
+use crate::node::health::collector::LocalNode as _;
 use crate::node::health::reports::Reports;
 use crate::node::health::{availability, disk_watch, peer_answers, readiness, rebuild_reports};
 use crate::node::host::hosted::HostedWorker;
@@ -251,6 +252,7 @@ async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
     reports.abort();
     // Before the node drains, because it then refuses the commands that the port has already read.
     if let Some(redis) = redis.filter(|_| !node.ending().has_failed()) {
+        node.handle.collector().calls.announce_redis_closed(node.handle.outlet());
         redis.stop(DRAIN_FOR).await;
     }
 }

@@ -58,7 +58,7 @@ impl SlotMap {
     }
 
     /// The map of the standalone listener at `address`. It has this node, and then the reachable nodes
-    /// with such a listener, each address once. It ranks each partition's replicas as the core does when
+    /// with such a listener open, each address once. It ranks each partition's replicas as the core does when
     /// it picks a proposer. With `has_one_master`, this node gets all slots.
     pub(super) fn local(
         backend: &impl NodeApi,
@@ -73,7 +73,7 @@ impl SlotMap {
             status.members.iter().filter(|it| it.reachable || it.node_id == status.node_id)
         {
             let id = &member.node_id;
-            let Some(reported) = vitals.get(id) else { continue };
+            let Some(reported) = vitals.get(id).filter(|it| !it.is_redis_closed) else { continue };
             let Some((host, port)) = reported.redis.clone() else { continue };
             let known = servers.iter().position(|it| it.host == host && it.port == port);
             let server = known.unwrap_or_else(|| {

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use tokio::net::TcpStream;
+
 use super::client::Redis;
 use super::{LONG, connect, open_port, scan_all};
 use crate::cluster::{Cluster, until_logged};
@@ -170,6 +172,38 @@ async fn the_slots_of_a_dead_master_move_and_a_scan_notices() {
     }
     node_redis.call("CLUSTER SHARDS").await;
     node_redis.play("DBSIZE => 0").await;
+}
+
+/// The node answers its peers for as long as the replica timeout, so they cannot go by its streams.
+#[tokio::test]
+async fn no_client_is_sent_to_the_closed_ports_of_a_node_that_shuts_down() {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+    cluster.tell_all("partitions = 256\n[timeouts]\nreplica = \"5s\"\n");
+    for node in 0..cluster.size() {
+        cluster.place_mut(node).environment.push(("COTERIE__LISTEN__REDIS_CLUSTER", "auto".into()));
+        open_port(cluster.place_mut(node));
+    }
+    let mut cluster = cluster.run().await;
+    let mut clients = [connect(&cluster, 0).await, Redis::connect(address(&cluster, 0)).await];
+    let mut until_masters = async |count: usize| {
+        let size = format!("cluster_size:{count}\r");
+        for redis in &mut clients {
+            let has_size = async || redis.call("CLUSTER INFO").await.contains(&size);
+            wait_until(LONG, "the number of masters is wrong", has_size).await;
+        }
+    };
+    until_masters(3).await;
+
+    cluster.signal(2, Signal::TERM);
+    until_masters(2).await;
+    let grpc = cluster.place(2).client;
+    wait_until(LONG, "the gRPC port is open", async || TcpStream::connect(grpc).await.is_err())
+        .await;
+    let members = cluster.answer(0).await.members;
+    assert!(members.iter().all(|it| it.reachable), "the node had to exit first: {members:?}");
+
+    cluster.restart(2).await;
+    until_masters(3).await;
 }
 
 #[tokio::test]
