@@ -52,7 +52,7 @@ pub struct Vitals {
     /// The host and port for Redis clients, if that port is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<(String, u16)>,
-    /// Whether a peer has said since that it has closed that port.
+    /// Whether the peer has announced that it is closing its Redis ports.
     #[serde(skip)]
     pub(crate) is_redis_closed: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]

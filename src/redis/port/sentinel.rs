@@ -61,13 +61,15 @@ fn sentinels<B: NodeApi>(node: &Node<B>) -> Vec<Reply> {
     let (status, mut vitals) = (node.backend.status(), node.backend.vitals());
     let others = status.members.into_iter().filter(|member| member.node_id != status.node_id);
     let described = others.filter_map(|member| {
-        let (host, port) = vitals.remove(&member.node_id)?.redis?;
+        let reported = vitals.remove(&member.node_id)?;
+        let ((host, port), is_up) =
+            (reported.redis?, member.reachable && !reported.is_redis_closed);
         Some(Reply::map([
             ("name", Reply::text(member.name)),
             ("ip", Reply::text(host)),
             ("port", Reply::text(port.to_string())),
             ("runid", Reply::text(member.node_id)),
-            ("flags", Reply::text(if member.reachable { "sentinel" } else { "sentinel,s_down" })),
+            ("flags", Reply::text(if is_up { "sentinel" } else { "sentinel,s_down" })),
         ]))
     });
     described.collect()

@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::support::{cluster_with_key, key, set, values, write};
-use crate::protocol::message::{PeerMessage, WriteAnswer};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{PeerMessage, RegisterMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
@@ -16,6 +17,12 @@ use crate::types::RequestId;
 fn strict(mut op: Op) -> Op {
     op.strict = true;
     op
+}
+
+fn drain(s: &mut Scenario, node: usize) {
+    let draining = Conditions { confirmed: true, draining: true, ..Conditions::default() };
+    s.world.feed_all(node, &WorkerInput::Conditions(draining));
+    s.world.settle(node);
 }
 
 fn is_stored_reply(message: &PeerMessage) -> bool {
@@ -196,15 +203,31 @@ fn no_write_is_on_its_way_to_a_node_that_exits_after_it_has_drained() {
             }
         };
         write_for(&mut s, 20);
-        let draining = Conditions { confirmed: true, draining: true, ..Conditions::default() };
-        s.world.feed_all(stopping, &WorkerInput::Conditions(draining));
-        s.world.settle(stopping);
+        drain(&mut s, stopping);
         write_for(&mut s, 250);
         s.kill(stopping);
         s.run(6_000);
         for outcome in writes.into_iter().map(|it| s.outcome(it)) {
             assert!(matches!(outcome, Some(Outcome::Written(_))), "node {stopping}: {outcome:?}");
         }
+    }
+}
+
+#[test]
+fn a_draining_node_closes_the_sessions_of_ordinary_keys_only_from_level_5() {
+    for level in [FeatureLevel::RESILIENCE, FeatureLevel::SCALE] {
+        let mut s = Scenario::at_feature_level(4, level);
+        let k = s.key_of(&[0, 1, 2]);
+        s.put(3, &k, "before").unwrap();
+        let has_closed = Rc::new(RefCell::new(false));
+        let seen = Rc::clone(&has_closed);
+        s.intercept(move |_, _, message| {
+            *seen.borrow_mut() |= *message == PeerMessage::Register(RegisterMessage::SessionClosed);
+            Tap::Pass
+        });
+        (0..3).for_each(|replica| drain(&mut s, replica));
+        s.put(3, &k, "after").unwrap();
+        assert_eq!(*has_closed.borrow(), level == FeatureLevel::SCALE, "{level:?}");
     }
 }
 

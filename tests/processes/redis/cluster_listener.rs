@@ -174,7 +174,7 @@ async fn the_slots_of_a_dead_master_move_and_a_scan_notices() {
     node_redis.play("DBSIZE => 0").await;
 }
 
-/// The node answers its peers for as long as the replica timeout, so they cannot go by its streams.
+/// The node's streams stay open for a replica timeout after its Redis ports close.
 #[tokio::test]
 async fn no_client_is_sent_to_the_closed_ports_of_a_node_that_shuts_down() {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
@@ -196,6 +196,9 @@ async fn no_client_is_sent_to_the_closed_ports_of_a_node_that_shuts_down() {
 
     cluster.signal(2, Signal::TERM);
     until_masters(2).await;
+    let sentinels =
+        Redis::connect(super::address(cluster.place(0))).await.call("SENTINEL SENTINELS any").await;
+    assert_eq!(sentinels.matches("s_down").count(), 1, "{sentinels}");
     let grpc = cluster.place(2).client;
     wait_until(LONG, "the gRPC port is open", async || TcpStream::connect(grpc).await.is_err())
         .await;
