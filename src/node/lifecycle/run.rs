@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -137,28 +138,6 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
 
     let close = CancellationToken::new();
     let close_grpc = close.child_token();
-    let spawn = |runtime: &Handle,
-                 what: &'static str,
-                 serve: Server<_>,
-                 port: Result<_, PortError>,
-                 close: &CancellationToken| {
-        let (handle, settings) = (node.handle.clone(), settings.clone());
-        let (close, ending) = (close.clone(), node.ending().clone());
-        let task = async move {
-            let served = async {
-                let listener = TcpListener::from_std(port?)?;
-                serve(listener, handle, &settings, close.clone()).await
-            };
-            let ended = served.await;
-            if !close.is_cancelled() {
-                let why = ended
-                    .err()
-                    .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
-                ending.fail(format!("cannot serve the {what} port: {why}"));
-            }
-        };
-        runtime.spawn(task.boxed())
-    };
     admin.spawn(peer_answers::answer_peers(node.handle.clone(), close.clone()).boxed());
     admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());
     admin.spawn(hint_age::watch(node.handle.clone(), close.clone()).boxed());
@@ -169,8 +148,16 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     let (handle, ending) = (node.handle.clone(), node.ending().clone());
     let watch =
         admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
-    let admin = spawn(admin.handle(), "admin", services.admin, admin_port, &close);
-    let grpc = spawn(&Handle::current(), "client", services.grpc, client_port, &close_grpc);
+    let admin =
+        admin.spawn(serve_port("admin", services.admin, admin_port, &node, settings, &close));
+    let grpc = tokio::spawn(serve_port(
+        "client",
+        services.grpc,
+        client_port,
+        &node,
+        settings,
+        &close_grpc,
+    ));
     until_told(&node, redis, shutdown).await;
     if !node.ending().has_failed() {
         tokio::select! {
@@ -202,6 +189,32 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
         Some(reason) => Err(Failed(reason).into()),
         None => Ok(()),
     }
+}
+
+/// A task that serves a port until `close` is cancelled. If it ends earlier, the node fails.
+fn serve_port<W: HostedWorker, K: ControlCore + Reports>(
+    what: &'static str,
+    serve: Server<NodeHandle<W, K>>,
+    port: Result<std::net::TcpListener, PortError>,
+    node: &Node<W, K>,
+    settings: &Config,
+    close: &CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let (handle, settings) = (node.handle.clone(), settings.clone());
+    let (close, ending) = (close.clone(), node.ending().clone());
+    Box::pin(async move {
+        let served = async {
+            let listener = TcpListener::from_std(port?)?;
+            serve(listener, handle, &settings, close.clone()).await
+        };
+        let ended = served.await;
+        if !close.is_cancelled() {
+            let why = ended
+                .err()
+                .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
+            ending.fail(format!("cannot serve the {what} port: {why}"));
+        }
+    })
 }
 
 fn log_addresses(settings: &Config) {

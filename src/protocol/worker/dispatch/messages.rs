@@ -87,16 +87,8 @@ impl Worker {
             PeerMessage::Probe(call, request) => {
                 replica::scan::on_probe(sender, partition, call, request, cx);
             }
-            PeerMessage::OpenSession(open) if partition.holds_registers() => {
-                self.registers.on_open_session(from, partition, open, cx);
-            }
-            PeerMessage::Session(session) if partition.holds_registers() => {
-                self.registers.on_session(from, partition, session, cx);
-            }
-            PeerMessage::OpenSession(open) => forwarder.on_open_session(from, partition, open, cx),
-            PeerMessage::Session(session) => {
-                forwarder.on_session(from, partition, session, coordinator, cx);
-            }
+            PeerMessage::OpenSession(open) => self.on_open_session(from, partition, open),
+            PeerMessage::Session(session) => self.on_session(from, partition, session),
             PeerMessage::Register(RegisterMessage::SessionClosed)
                 if !partition.holds_registers() =>
             {

@@ -1,11 +1,28 @@
-//! Issues and receives the forwarding sessions of many lanes at once, in either key space.
+//! Issues and receives forwarding sessions, of one lane or of many at once, in either key space.
 
 use super::Worker;
-use crate::protocol::message::{OpenSession, OpenSessions, PeerMessage, Sessions};
+use crate::protocol::message::{OpenSession, OpenSessions, PeerMessage, Session, Sessions};
 use crate::protocol::worker::services::lane_in;
 use crate::types::{NodeId, Partition};
 
 impl Worker {
+    pub(super) fn on_open_session(&mut self, from: NodeId, lane: Partition, open: OpenSession) {
+        if lane.holds_registers() {
+            self.registers.on_open_session(from, lane, open, &mut self.cx);
+        } else {
+            self.forwarder.on_open_session(from, lane, open, &mut self.cx);
+        }
+    }
+
+    pub(super) fn on_session(&mut self, from: NodeId, lane: Partition, session: Session) {
+        let Self { cx, coordinator, forwarder, registers, .. } = self;
+        if lane.holds_registers() {
+            registers.on_session(from, lane, session, cx);
+        } else {
+            forwarder.on_session(from, lane, session, coordinator, cx);
+        }
+    }
+
     pub(super) fn on_open_sessions(&mut self, from: NodeId, first: Partition, open: OpenSessions) {
         let Self { cx, forwarder, registers, .. } = self;
         let (own, rest): (Vec<u16>, Vec<u16>) =
@@ -26,7 +43,7 @@ impl Worker {
     }
 
     pub(super) fn on_sessions(&mut self, from: NodeId, first: Partition, answer: Sessions) {
-        let Self { cx, coordinator, forwarder, registers, .. } = self;
+        let Self { cx, registers, .. } = self;
         // Another process of this node may have sent the request, on another clock.
         if answer.issued.first().is_some_and(|(_, session)| session.boot == cx.env.config.boot) {
             cx.rpc.peers.on_round_trip(from, answer.echo, cx.env.now.mono);
@@ -36,13 +53,9 @@ impl Worker {
             registers.on_peer_time(answer.time, cx);
         }
         for (lane, session) in answer.issued {
-            let partition = lane_in(lane, is_for_registers);
-            if is_for_registers {
-                registers.on_session(from, partition, session, cx);
-            } else {
-                forwarder.on_session(from, partition, session, coordinator, cx);
-            }
+            self.on_session(from, lane_in(lane, is_for_registers), session);
         }
+        let Self { cx, forwarder, registers, .. } = self;
         let outbound = if is_for_registers { registers.outbound() } else { forwarder.outbound() };
         outbound.renew_lanes(from, answer.rest, &mut cx.env);
     }
