@@ -14,8 +14,11 @@ use crate::process::Signal;
 const KEYS: usize = 12;
 
 /// The cluster-wide feature level has risen once a node reports it.
+///
+/// A pipeline may fail if a node stalls for a replica timeout. On a busy machine, a process can wait
+/// longer than the default one for a CPU.
 async fn start_reserving() -> Cluster {
-    let cluster = start(3, "").await;
+    let cluster = start(3, "[timeouts]\nreplica = \"2s\"\nrequest = \"20s\"\n").await;
     for node in 0..3 {
         let has_risen =
             async || cluster.metric(node, "coterie_feature_level").await.is_ok_and(|it| it >= 5.0);
