@@ -69,3 +69,10 @@ pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub use self::story::Story;
 pub(crate) use self::workload::sequential::Judged;
 pub use self::world::state::{Counts, Tap};
+#[cfg(test)]
+use crate::protocol::{step::Conditions, worker::WorkerInput};
+
+/// Tells a worker that its node has begun a planned shutdown.
+#[cfg(test)]
+const DRAIN: WorkerInput =
+    WorkerInput::Conditions(Conditions { confirmed: true, clock_suspect: false, draining: true });

@@ -3,8 +3,8 @@
 use super::script::{A, B, Kind, Script, add, get, set};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::register::{Operation, RegisterError, Request, Write};
-use crate::protocol::step::{Conditions, Tuning};
-use crate::protocol::worker::WorkerInput;
+use crate::protocol::step::Tuning;
+use crate::sim::DRAIN;
 use crate::sim::model::program;
 
 /// A cluster in which A's script does not return, and the call of that script.
@@ -33,8 +33,7 @@ fn only_its_key_waits_for_a_script() {
 #[test]
 fn a_term_that_yields_during_a_script_leaves_it_to_the_next_proposer() {
     let (mut s, script) = running_script();
-    let draining = Conditions { confirmed: true, draining: true, ..Conditions::default() };
-    s.feed(A, &WorkerInput::Conditions(draining));
+    s.feed(A, &DRAIN);
     assert_eq!(s.result(script).unwrap().unwrap().value, "2");
     s.release();
     assert_eq!((s.value(B, get()), s.violation()), ("2".into(), None));

@@ -3,8 +3,9 @@
 use super::script::{A, B, C, Kind, Script};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::register::RegisterKey;
-use crate::protocol::step::{Conditions, Reach, Tuning};
+use crate::protocol::step::{Reach, Tuning};
 use crate::protocol::worker::WorkerInput;
+use crate::sim::DRAIN;
 use crate::sim::model::pipeline::Outcome;
 use crate::sim::model::program::Verb::{self, Get, Script as Publish, Set, SetAndStop};
 
@@ -80,14 +81,7 @@ fn a_proposer_that_shuts_down_serves_its_places() {
     let (mut s, [data, flag]) = start(None);
     hold_fills(&mut s);
     let pipeline = send(&mut s, B, &[(&data, SetAndStop), (&data, Publish), (&flag, Set)]);
-    s.feed(
-        A,
-        &WorkerInput::Conditions(Conditions {
-            confirmed: true,
-            draining: true,
-            ..Conditions::default()
-        }),
-    );
+    s.feed(A, &DRAIN);
     let waiting = send(&mut s, C, &[(&data, Get)]);
     s.release();
     assert!(s.wait(|s| replies(s, waiting).len() + replies(s, pipeline).len() == 4));

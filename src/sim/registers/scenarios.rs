@@ -5,13 +5,12 @@ use crate::protocol::control::Consent;
 use crate::protocol::register::{
     Ballot, Operation, Refusal, RegisterError, RegisterResult, Status,
 };
-use crate::protocol::step::{Conditions, Tuning};
+use crate::protocol::step::Tuning;
 use crate::protocol::worker::WorkerInput;
+use crate::sim::DRAIN;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::event::Event;
-
-const DRAINING: Conditions = Conditions { confirmed: true, clock_suspect: false, draining: true };
 
 fn cluster(control: bool) -> Script {
     Script::new(control, Tuning::default(), None)
@@ -108,7 +107,7 @@ fn one_full_disk_refuses_nothing_and_more_refuse_only_new_values() {
     assert_eq!(s.value(B, get()), "3");
     assert_eq!(s.ask(B, add()), refused(Refusal::DiskFull));
     // The only disk with room cannot be the proposer's.
-    s.feed(B, &WorkerInput::Conditions(DRAINING));
+    s.feed(B, &DRAIN);
     assert_eq!(s.value(A, get()), "3");
     s.restart(B);
     fill(&mut s, B);
@@ -194,7 +193,7 @@ fn a_proposer_that_shuts_down_leaves_no_outcome_unknown() {
     let mut s = cluster(false);
     s.hold(|_, _, kind| kind == Kind::Vote);
     let mut calls = vec![s.begin(B, add()), s.begin(C, add())];
-    s.feed(A, &WorkerInput::Conditions(DRAINING));
+    s.feed(A, &DRAIN);
     calls.push(s.send(C, add()));
     s.release();
     assert!(s.wait(|s| s.world.nodes[A].stats().in_flight == 0));

@@ -9,9 +9,8 @@ use crate::protocol::message::{PeerMessage, RegisterMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
-use crate::protocol::step::{Conditions, Tuning};
-use crate::protocol::worker::WorkerInput;
-use crate::sim::{Scenario, Tap};
+use crate::protocol::step::Tuning;
+use crate::sim::{DRAIN, Scenario, Tap};
 use crate::types::RequestId;
 
 fn strict(mut op: Op) -> Op {
@@ -20,8 +19,7 @@ fn strict(mut op: Op) -> Op {
 }
 
 fn drain(s: &mut Scenario, node: usize) {
-    let draining = Conditions { confirmed: true, draining: true, ..Conditions::default() };
-    s.world.feed_all(node, &WorkerInput::Conditions(draining));
+    s.world.feed_all(node, &DRAIN);
     s.world.settle(node);
 }
 
