@@ -16,13 +16,19 @@ fn address(cluster: &Cluster, node: usize) -> SocketAddr {
     SocketAddr::new(cluster.place(node).client.ip(), cluster.place(node).client.port() + 4)
 }
 
-/// Only the first node also has the standalone listener.
-async fn start(nodes: u16) -> (Cluster, Vec<Redis>) {
+/// Plans a cluster in which every node has the cluster listener.
+async fn plan(nodes: u16, settings: &str) -> Cluster {
     let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
-    cluster.tell_all("partitions = 256\n[redis]\nallow_non_atomic = true\n");
+    cluster.tell_all(&format!("partitions = 256\n{settings}"));
     for node in 0..cluster.size() {
         cluster.place_mut(node).environment.push(("COTERIE__LISTEN__REDIS_CLUSTER", "auto".into()));
     }
+    cluster
+}
+
+/// Only the first node also has the standalone listener.
+async fn start(nodes: u16) -> (Cluster, Vec<Redis>) {
+    let mut cluster = plan(nodes, "[redis]\nallow_non_atomic = true\n").await;
     open_port(cluster.place_mut(0));
     let (cluster, mut masters) = (cluster.run().await, Vec::new());
     for node in 0..cluster.size() {
@@ -177,10 +183,8 @@ async fn the_slots_of_a_dead_master_move_and_a_scan_notices() {
 /// The node's streams stay open for a replica timeout after its Redis ports close.
 #[tokio::test]
 async fn no_client_is_sent_to_the_closed_ports_of_a_node_that_shuts_down() {
-    let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
-    cluster.tell_all("partitions = 256\n[timeouts]\nreplica = \"5s\"\n");
+    let mut cluster = plan(3, "[timeouts]\nreplica = \"5s\"\n").await;
     for node in 0..cluster.size() {
-        cluster.place_mut(node).environment.push(("COTERIE__LISTEN__REDIS_CLUSTER", "auto".into()));
         open_port(cluster.place_mut(node));
     }
     let mut cluster = cluster.run().await;
