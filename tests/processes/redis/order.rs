@@ -16,7 +16,7 @@ const KEYS: usize = 12;
 /// The cluster-wide feature level has risen once a node reports it.
 ///
 /// A pipeline may fail if a node stalls for a replica timeout. On a busy machine, a process can wait
-/// longer than the default one for a CPU.
+/// longer than the default one for a CPU. The request timeout still spans several replica timeouts.
 async fn start_reserving() -> Cluster {
     let cluster = start(3, "[timeouts]\nreplica = \"2s\"\nrequest = \"20s\"\n").await;
     for node in 0..3 {
