@@ -1,13 +1,14 @@
 //! Lists the library's public API in `api.txt`, so that any change to it shows in review.
 //!
 //! After an intended change, run `RECORD_PUBLIC_API=1 cargo test --test public_api` and read the
-//! diff. A line that is removed or changed, or a new field or variant of an exhaustive type, breaks
-//! released programs.
+//! diff. A line that is removed or changed breaks released programs. [`additions`] says which new lines
+//! the test refuses to record.
 //!
 //! The list comes from the sources, because rustdoc's JSON needs a nightly compiler. It therefore
 //! lacks auto traits, names types as the source spells them, and shows a macro call in place of
 //! what that generates.
 
+mod additions;
 mod listing;
 mod modules;
 
@@ -23,11 +24,14 @@ fn the_public_api_is_as_recorded() {
     let source = fs::read_to_string(root.join("src/lib.rs")).unwrap();
     let current = listing::lines(&Modules::parse(&source, &root.join("src")));
     let record = root.join("tests/public_api/api.txt");
-    if std::env::var_os("RECORD_PUBLIC_API").is_some() {
-        fs::write(&record, Vec::from_iter(current.clone()).join("\n") + "\n").unwrap();
-    }
     let recorded: BTreeSet<_> =
-        fs::read_to_string(record).unwrap().lines().map(Into::into).collect();
+        fs::read_to_string(&record).unwrap().lines().map(Into::into).collect();
+    let refused = additions::refused(&recorded, &current);
+    assert!(refused.is_empty(), "these additions cannot be recorded:\n{}", refused.join("\n"));
+    if std::env::var_os("RECORD_PUBLIC_API").is_some() {
+        fs::write(&record, Vec::from_iter(current).join("\n") + "\n").unwrap();
+        return;
+    }
     let removed = recorded.difference(&current).map(|line| format!("- {line}"));
     let added = current.difference(&recorded).map(|line| format!("+ {line}"));
     let changes: Vec<_> = removed.chain(added).collect();
