@@ -33,7 +33,7 @@ use super::transport::Effect;
 use crate::proto;
 
 /// Keys of a batch. More save little, and fewer spread over more nodes.
-const KEYS: usize = 256;
+pub(super) const KEYS: usize = 256;
 /// Bytes of a batch: half of what a node takes at least. An entry that is larger goes alone.
 const BYTES: usize = 2 << 20;
 /// Batches of one call that are under way at a time.

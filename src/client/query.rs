@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::batch::{self, SetEntry};
 use super::error::Error;
 use super::group::Group;
+use super::options::BatchOptions;
 use super::transport::Effect;
 use crate::consistency::Consistency;
 use crate::proto;
@@ -94,7 +96,7 @@ impl Query {
         Self { consistency: Some(level), ..self }
     }
 
-    /// Replaces the client's timeout, which applies to each page.
+    /// Replaces the client's timeout, which applies to each request.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..self }
     }
@@ -132,32 +134,46 @@ impl Group {
     /// Deletes the items in the range of `query`, and returns how many there were.
     ///
     /// It is not atomic. It reads a page and deletes what that read saw, so concurrent writes survive.
-    /// After a retry, the count misses what the failed attempt deleted.
+    /// So does every write that starts after it has returned, with or without an error.
     ///
     /// # Errors
-    /// See [`Error`]. Some items may have been deleted. A query with a limit or in reverse is refused.
+    /// See [`Error`]. If the outcome is unknown, some items may have been deleted: call it again. A query
+    /// with a limit or in reverse is refused.
     pub async fn delete_range(&self, query: Query) -> Result<u64, Error> {
         if query.limit.is_some() || query.request.reverse {
             return Err(Error::invalid("a range delete has no limit and no direction".to_owned()));
         }
-        let mut message = proto::DeleteRangeRequest {
-            group: self.name.clone(),
-            range: query.request.range,
-            page_token: query.request.page_token,
-            consistency: self.client.consistency(query.consistency),
-        };
-        let (method, mut deleted) = ("coterie.v1.Groups/DeleteRange", 0);
+        let mut deleted = 0;
+        self.delete_pages(query, &mut deleted).await.map_err(|mut error| {
+            error.note_attempts(error.attempts(), deleted > 0 || !error.outcome_is_known());
+            error
+        })?;
+        Ok(deleted)
+    }
+
+    /// Does not use the `DeleteRange` RPC, which cannot be retried: a delayed attempt would read the range
+    /// again, and delete later writes. A delayed delete with a context removes only what was read here.
+    async fn delete_pages(&self, query: Query, deleted: &mut u64) -> Result<(), Error> {
+        let Query { consistency, timeout, .. } = query;
+        let options =
+            BatchOptions { consistency, timeout, strict: Some(false), all_siblings: false };
+        // One batch at a time leaves room for other requests.
+        let mut query = query.keys_only().all_siblings().contexts().limit(batch::KEYS as u64);
         loop {
-            let send = |mut stub: GroupsClient<_>, request| async move {
-                stub.delete_range(request).await
-            };
-            let page =
-                self.call(method, message.clone(), Effect::Writes, query.timeout, send).await?;
-            deleted += u64::from(page.deleted);
-            if page.page_token.is_empty() {
-                return Ok(deleted);
+            let mut page = self.query(query.clone());
+            page.read_page().await?;
+            let next = page.page_token();
+            let delete =
+                |item: Item| SetEntry { context: item.context, ..SetEntry::delete(item.sort) };
+            let results = self.set_many(page.read.into_iter().map(delete), &options).await;
+            *deleted += results.iter().flatten().count() as u64;
+            // An unknown outcome matters most, and `false` sorts first.
+            let errors = results.into_iter().filter_map(Result::err);
+            if let Some(error) = errors.min_by_key(Error::outcome_is_known) {
+                return Err(error);
             }
-            message.page_token = page.page_token;
+            let Some(token) = next else { return Ok(()) };
+            query = query.page_token(token);
         }
     }
 }

@@ -41,6 +41,8 @@ class FakeNode(grpc.GenericRpcHandler):
             handler = grpc.unary_stream_rpc_method_handler
         if service.endswith("Groups") and name in ("Get", "Set"):
             name += "Item"
+        if service.endswith("Groups") and name == "BatchSet":
+            name += "Items"
         decode = getattr(proto, f"{prefix}{name}Request").FromString
         return handler(self._answer, decode, lambda response: response.SerializeToString())
 

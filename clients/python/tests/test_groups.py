@@ -1,7 +1,6 @@
 """Sorted groups, on a real cluster and on scripted nodes."""
 
 import pytest
-from cluster import PATIENCE
 from fakes import fail
 from grpc import StatusCode
 
@@ -112,8 +111,7 @@ def test_a_page_token_continues_on_another_node(connect, cluster, key):
 
 
 def test_a_range_delete_covers_many_pages_and_nothing_else(connect, cluster, key):
-    # The count would miss the items of an attempt that timed out.
-    client = connect(cluster.addresses, attempt_timeout=PATIENCE)
+    client = connect(cluster.addresses)
     group, neighbor = client.group(key), client.group(key + "a")
     group.set_many({f"{number:04}": "v" for number in range(1100)})
     neighbor.set("0500", "v")
@@ -177,11 +175,16 @@ def test_an_older_build_is_skipped(connect, fake):
 def test_a_failed_range_delete_tells_whether_it_may_have_deleted(connect, fake):
     denied = fail(StatusCode.PERMISSION_DENIED, "DENIED")
     silent = fail(StatusCode.UNAVAILABLE, "COORDINATOR_SILENT", outcome="unknown")
+    deleted = proto.BatchSetResponse(results=[{"ok": {}}])
+    refusal = {"error": {"code": StatusCode.PERMISSION_DENIED.value[0], "outcome_known": True}}
+    half_deleted = proto.BatchSetResponse(results=[refusal, {"ok": {}}])
     for script, error in [
-        ([proto.DeleteRangeResponse(page_token=b"1"), denied], AccessDeniedError),
-        ([proto.DeleteRangeResponse(deleted=5, page_token=b"1"), denied], OutcomeUnknownError),
-        ([silent, denied], OutcomeUnknownError),
-        ([silent, proto.DeleteRangeResponse(page_token=b"1"), denied], OutcomeUnknownError),
+        ([response("", b"1"), denied], AccessDeniedError),
+        ([silent, response("a", b""), denied], AccessDeniedError),
+        ([response("a", b"1"), deleted, denied], OutcomeUnknownError),
+        ([response("ab", b""), half_deleted], OutcomeUnknownError),
+        ([response("a", b""), silent, denied], OutcomeUnknownError),
     ]:
-        with pytest.raises(error):
+        with pytest.raises(error) as caught:
             connect(fake(*script).address).group("g").delete_range()
+        assert caught.value.request_id is None

@@ -5,11 +5,11 @@ from typing import Any, cast
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
-from ._errors import CoterieError, OutcomeUnknownError
-from ._keys import KeyOperations
+from ._errors import BatchError, CoterieError, OutcomeUnknownError
+from ._keys import BATCH_KEYS, KeyOperations
 from ._operations import Operations
 from ._retry import Call, Steps
-from ._types import Data, Item, Options, Page, QueryOptions, RangeOptions
+from ._types import Data, Delete, Item, Options, Page, QueryOptions, RangeOptions
 
 BOUNDS = ("prefix", "gte", "gt", "lte", "lt")
 # The limit in a request has 32 bits.
@@ -66,27 +66,34 @@ class GroupOperations(KeyOperations):
                 return Page(items, cursor.request.page_token or None)
 
     def _delete_range(self, options: RangeOptions) -> Steps[int]:
+        """Reads each page, and deletes its items with their contexts.
+
+        The DeleteRange RPC cannot be retried: a delayed attempt would read the range again, and
+        delete later writes. A delayed delete with a context removes only what was read here.
+        """
         given: dict[str, Any] = dict(options)
         bounds = {name: given.pop(name) for name in BOUNDS if name in given}
         rest = cast(Options, given)
-        request = proto.DeleteRangeRequest(**self._selection(bounds, rest))
-        _, call = self._begin(rest)
-        deleted, has_written = 0, False
+        request = proto.QueryRequest(
+            **self._selection(bounds, rest),
+            limit=BATCH_KEYS,
+            keys_only=True,
+            all_siblings=True,
+            contexts=True,
+        )
+        deleted = 0
         while True:
+            _, call = self._begin(rest)
             try:
-                response = yield from call.one(methods.DELETE_RANGE, request)
+                page = yield from call.one(methods.QUERY, request)
+                deletes = [Delete(it.sort, context=it.context) for it in page.items]
+                yield from self._set_many(deletes, {**rest, "strict": False})
             except CoterieError as error:
-                if not has_written:
-                    raise
-                # The other errors promise that nothing was written.
-                partial = OutcomeUnknownError(f"stopped after deleting {deleted} items; {error}")
-                vars(partial).update(vars(error))
-                raise partial from error
-            deleted += response.deleted
-            has_written |= deleted > 0 or call.doubt is not None
-            if not response.page_token:
+                raise _range_error(error, deleted) from None
+            deleted += len(deletes)
+            if not page.page_token:
                 return deleted
-            request.page_token = response.page_token
+            request.page_token = page.page_token
 
     def _selection(self, bounds: dict[str, Any], options: Options) -> dict[str, Any]:
         """The fields that the requests of a query and a range delete share."""
@@ -95,6 +102,21 @@ class GroupOperations(KeyOperations):
         settings, _ = self._begin(options)
         encoded = {name: arguments.data(name, it) for name, it in bounds.items()}
         return {"group": self._group, "range": encoded, "consistency": settings.consistency}
+
+
+def _range_error(error: CoterieError, deleted: int) -> CoterieError:
+    """The error of a range delete whose earlier pages have deleted so many items."""
+    if isinstance(error, BatchError):
+        deleted += len(error.results) - len(error.errors)
+        # An unknown outcome matters most, and False sorts first.
+        error = min(error.errors.values(), key=lambda it: it.outcome_known)
+    error.request_id = None  # It belongs to one item.
+    if not deleted:
+        return error
+    # The other errors promise that nothing was written.
+    partial = OutcomeUnknownError(f"stopped after deleting {deleted} items; {error}")
+    vars(partial).update(vars(error))
+    return partial
 
 
 class Cursor:

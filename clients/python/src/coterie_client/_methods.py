@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 from . import _proto as proto
 from ._arguments import Settings, Write
 from ._failure import Failure
-from ._retry import Method, Resend, Send, Stream
+from ._retry import Method, Send, Stream
 from ._types import Entry, Item, Record, RegisterEntry, Sibling, Written
 
 R = TypeVar("R")
@@ -91,14 +91,6 @@ def batch_set(settings: Settings, group: bytes | None) -> Method[Write, Written]
 
 QUERY: Method[proto.QueryRequest, proto.QueryResponse] = Method(
     "Query", proto.QueryResponse, itemgetter(0), attrgetter("responses"), service="Groups"
-)
-DELETE_RANGE: Method[proto.DeleteRangeRequest, proto.DeleteRangeResponse] = Method(
-    "DeleteRange",
-    proto.DeleteRangeResponse,
-    itemgetter(0),
-    attrgetter("responses"),
-    service="Groups",
-    resend=Resend.IDEMPOTENT,
 )
 
 

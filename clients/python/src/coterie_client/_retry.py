@@ -114,7 +114,7 @@ class Method(Generic[T, R]):
     stream: Stream | None = None
     enough: Callable[[Any], bool] = lambda _: True
     service: str = "Kv"
-    resend: Resend | None = None  # Set only for a write to a register, or a range delete.
+    resend: Resend | None = None  # Set only for a write to a register.
     hold: float = 0.0  # For how long the node may hold its answer back.
     waits_for_quorum: bool = True
 

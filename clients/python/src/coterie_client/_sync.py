@@ -191,9 +191,9 @@ class Group(GroupOperations, Keys):
     def delete_range(self, **options: Unpack[RangeOptions]) -> int:
         """Deletes the items in a range, or the whole group, and returns their number.
 
-        It is not atomic, and concurrent writes survive. If it fails after it may have deleted an
-        item, it raises OutcomeUnknownError: call it again. The count omits what a failed attempt
-        deleted.
+        It is not atomic. Concurrent writes survive, and so does every write that starts after it
+        has returned or raised. If it fails after it may have deleted an item, it raises
+        OutcomeUnknownError: call it again.
         """
         return self._run(self._delete_range(options))
 
