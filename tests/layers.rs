@@ -244,6 +244,48 @@ fn the_core_is_pure() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// Other code asks for a `Capability`, so that one table says what each level enables.
+#[test]
+fn only_the_upgrade_protocol_names_a_feature_level() {
+    /// These negotiate or store the numbers.
+    const OWNERS: &[&str] = &[
+        "src/protocol/feature.rs",
+        "src/protocol/control/upgrade.rs",
+        "src/protocol/control/wire/features.rs",
+    ];
+    /// Uses that compare nothing: two initial values, and the newest directory format.
+    const VALUES: &[&str] = &[
+        "(ExpiryClock::Unverified, FeatureLevel::BASE);",
+        "feature_level: FeatureLevel::WITHOUT_REGISTERS,",
+        "format_of(FeatureLevel::NEWEST);",
+    ];
+    let is_followed_by = |line: &str, text: &str, is_next: fn(char) -> bool| {
+        line.split(text).skip(1).any(|rest| rest.starts_with(is_next))
+    };
+    let names_a_level = |line: &str| {
+        let compared = line.replace("()", "").replace(".0 ", " ");
+        let compares = |it: &str| {
+            is_followed_by(&compared, &format!("feature_level {it} "), |c| c.is_ascii_digit())
+        };
+        is_followed_by(line, "FeatureLevel::", char::is_uppercase)
+            || is_followed_by(line, "FeatureLevel(", |c| c.is_ascii_digit())
+            || ["<", "<=", "==", "!=", ">=", ">"].into_iter().any(compares)
+    };
+    assert!(names_a_level("level >= FeatureLevel::NEWEST") && names_a_level("FeatureLevel(5)"));
+    assert!(names_a_level("view.feature_level().0 >= 5"));
+    let mut wrong = vec![];
+    for (path, text) in sources("src") {
+        let name = path.to_str().unwrap();
+        if OWNERS.contains(&name) || name.contains("tests") || module_of(&path) == "sim" {
+            continue;
+        }
+        let code = without_comments(text.split("#[cfg(test)]\nmod tests {").next().unwrap());
+        let lines = code.lines().filter(|line| !VALUES.iter().any(|it| line.ends_with(it)));
+        wrong.extend(lines.filter(|it| names_a_level(it)).map(|it| format!("{name}: {it}")));
+    }
+    assert!(wrong.is_empty(), "ask for a capability:\n{}", wrong.join("\n"));
+}
+
 /// Checks that the type `name` only composes and dispatches, and that no component names it.
 fn assert_only_composes(name: &str, folder: &str) {
     let (mut fields, mut methods, mut wrong) = (0, 0, vec![]);

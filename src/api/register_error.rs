@@ -5,7 +5,7 @@ use tonic::{Code, Status};
 use super::error::{self, not_begun};
 use super::node::NodeApi;
 use crate::protocol::control::FeatureReport;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::op::Reason;
 use crate::protocol::register::{Refusal, RegisterError};
 
@@ -40,7 +40,7 @@ pub(crate) fn explain(
             rejected("WRONG_TYPE", &format!("the {noun} does not hold a plain value"))
         }
         RegisterError::NotStarted(Refusal::UpgradeRequired) => {
-            let why = why_upgrade(&format!("{noun}s"), FeatureLevel::REGISTERS, backend);
+            let why = why_upgrade(&format!("{noun}s"), Capability::Registers, backend);
             rejected("UPGRADE_REQUIRED", &why)
         }
         RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
@@ -93,16 +93,12 @@ pub(crate) fn explain(
 }
 
 /// The status of a request that needs a higher feature level. It names the nodes to upgrade.
-pub(crate) fn upgrade_required(
-    plural: &str,
-    needed: FeatureLevel,
-    backend: &impl NodeApi,
-) -> Status {
+pub(crate) fn upgrade_required(plural: &str, needed: Capability, backend: &impl NodeApi) -> Status {
     let message = why_upgrade(plural, needed, backend) + NOTHING_CHANGED;
     not_begun("UPGRADE_REQUIRED", Code::FailedPrecondition, message)
 }
 
-pub(crate) fn why_upgrade(plural: &str, needed: FeatureLevel, backend: &impl NodeApi) -> String {
+pub(crate) fn why_upgrade(plural: &str, needed: Capability, backend: &impl NodeApi) -> String {
     let FeatureReport { level, mut blockers, .. } = backend.features();
     blockers.truncate(BLOCKERS_MAX);
     let why = if blockers.is_empty() {
@@ -110,5 +106,5 @@ pub(crate) fn why_upgrade(plural: &str, needed: FeatureLevel, backend: &impl Nod
     } else {
         format!("but the cluster is at level {level}: {}", blockers.join("; "))
     };
-    format!("{plural} need feature level {}, {why}", needed.0)
+    format!("{plural} need feature level {}, {why}", needed.level())
 }

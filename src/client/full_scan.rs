@@ -13,7 +13,7 @@ use super::registers;
 use super::scan::{Scan, ScanOptions, ScanPage};
 use crate::proto::cluster_client::ClusterClient;
 use crate::proto::{CollectRequest, RegisterScanResponse};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::RegisterKey;
 
 /// Without a prefix, the registers come in the order of their partitions and stored keys. With a
@@ -121,8 +121,9 @@ async fn has_reached_level(client: &Client) -> Result<bool, Error> {
         match client.ask_cluster(&node.address, CollectRequest::default(), collect).await {
             Ok(view) => {
                 let nodes = view.iter().flat_map(|view| &view.nodes);
-                let mut levels = nodes.filter_map(|it| it.report.as_ref()?.features.as_ref());
-                return Ok(levels.any(|it| it.feature_level >= FeatureLevel::REGISTERS.0.into()));
+                let reports = nodes.filter_map(|it| it.report.as_ref()?.features.as_ref());
+                let mut levels = reports.map(|it| FeatureLevel::reported(it.feature_level));
+                return Ok(levels.any(|it| it.supports(Capability::Registers)));
             }
             Err(error)
                 if error.kind() == ErrorKind::Refused || error.code() == Code::Unimplemented =>

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::proto::FeatureLevelResponse;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::{Capability, FeatureLevel};
 
 /// What a node runs.
 #[derive(Clone, Debug, Serialize)]
@@ -67,7 +67,8 @@ impl ClusterLevel {
 
     /// Whether all nodes run builds that copy their data before a ring change is acknowledged.
     pub(crate) fn has_early_copy(&self) -> bool {
-        self.feature_level >= Some(FeatureLevel::SCALE.0.into())
+        self.feature_level
+            .is_some_and(|it| FeatureLevel::reported(it).supports(Capability::EarlyCopy))
     }
 
     pub(crate) fn blockers(&self) -> &[String] {

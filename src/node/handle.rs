@@ -42,7 +42,7 @@ use crate::health::vitals::Vitals;
 use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, Refusal};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
@@ -428,7 +428,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
     }
 
     fn scan_pool(&self) -> Option<Arc<Semaphore>> {
-        (self.view()?.feature_level() >= FeatureLevel::RESILIENCE).then(|| self.0.scan_pool.clone())
+        self.view()?.supports(Capability::ScanReadAhead).then(|| self.0.scan_pool.clone())
     }
 }
 

@@ -15,7 +15,7 @@ use super::commands::sorted_sets::Order::{Ascending, Descending};
 use super::commands::{self, Entry, bits, hashes, keys, lists, select, sets, sorted_sets, strings};
 use super::reply::{Error, OK, Outcome, Reply, integer};
 use super::unsupported::unknown_command;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::register::Kind;
 
 /// No command has a longer name.
@@ -31,7 +31,7 @@ pub(super) struct Command {
     pub(super) keys: Keys,
     pub(super) access: Access,
     pub(super) run: Run,
-    level: FeatureLevel,
+    capability: Capability,
 }
 
 /// Which arguments are keys.
@@ -117,9 +117,9 @@ pub(super) enum ExclusiveCommand {
     Watch,
 }
 
-/// Each heading is the feature level that the rows below it need.
+/// Each heading is the capability that the rows below it need.
 macro_rules! table {
-    ($([$level:ident] $($name:literal, $arity:literal, $keys:expr, $access:expr, $run:expr;)*)*) => {
+    ($([$capability:ident] $($name:literal, $arity:literal, $keys:expr, $access:expr, $run:expr;)*)*) => {
         &[$($(Command {
             name: $name,
             label: concat!("redis/", $name),
@@ -127,13 +127,13 @@ macro_rules! table {
             keys: $keys,
             access: $access,
             run: $run,
-            level: FeatureLevel::$level,
+            capability: Capability::$capability,
         },)*)*]
     };
 }
 
 pub(super) static COMMANDS: &[Command] = table! {
-    [REGISTERS]
+    [Registers]
     "auth", -2, NoKey, Open, Connection(ConnectionCommand::Auth);
     "client", -2, NoKey, User, Connection(ConnectionCommand::Client);
     "command", -1, NoKey, User, Connection(ConnectionCommand::Command);
@@ -229,7 +229,7 @@ pub(super) static COMMANDS: &[Command] = table! {
     "subscribe", -2, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
     "unsubscribe", -1, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
 
-    [RESILIENCE]
+    [ExtendedCommands]
     "cluster", -2, NoKey, User, Connection(ConnectionCommand::Cluster);
     "publish", 3, NoKey, User, Connection(ConnectionCommand::Publish);
     "pubsub", -2, NoKey, User, Exclusive(ExclusiveCommand::Pubsub);
@@ -263,6 +263,7 @@ pub(super) static COMMANDS: &[Command] = table! {
     "lset", 4, First, Update, Pure(lists::set);
     "rpushx", -3, First, Update, Pure(|entry, args| lists::push_if_present(entry, args, Right));
 
+    [SortedSets]
     "zadd", -4, First, Update, Pure(sorted_sets::add);
     "zcard", 2, First, Read, Pure(|entry, _| sorted_sets::length(entry));
     "zcount", 4, First, Read, Pure(|entry, args| sorted_sets::count(entry, args, Score));
@@ -329,9 +330,9 @@ impl Command {
         (std::ptr::from_ref(self).addr() - COMMANDS.as_ptr().addr()) / size_of::<Self>()
     }
 
-    /// The feature level from which every node has it.
-    pub(super) fn level(&self) -> FeatureLevel {
-        self.level
+    /// What every node must support before it can run.
+    pub(super) fn capability(&self) -> Capability {
+        self.capability
     }
 
     pub(super) fn is_subscription(&self) -> bool {

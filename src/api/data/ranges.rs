@@ -16,7 +16,7 @@ use crate::api::register_error::upgrade_required;
 use crate::api::request::Fields;
 use crate::api::scan::token::{PageToken, TokenError, prefix_hash};
 use crate::api::scan::walk::{Scope, Show};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put};
 use crate::protocol::query::{Query, intersection};
 use crate::protocol::quorum::Consistency;
@@ -137,9 +137,9 @@ impl Selection {
         let ((cluster, partitions), backend) = (service.cluster()?, &service.backend);
         let direction = if message.reverse { Direction::Backward } else { Direction::Forward };
         if message.reverse
-            && backend.view().is_some_and(|it| it.feature_level() < FeatureLevel::SCALE)
+            && backend.view().is_some_and(|it| !it.supports(Capability::RangeQueries))
         {
-            return Err(upgrade_required("reverse queries", FeatureLevel::SCALE, backend));
+            return Err(upgrade_required("reverse queries", Capability::RangeQueries, backend));
         }
         let hashes = [&keys.start, &keys.end].map(|bound| prefix_hash(bound).to_le_bytes());
         let fingerprint = prefix_hash(hashes.as_flattened()) ^ u64::from(message.reverse);

@@ -20,7 +20,7 @@ use crate::metrics::Limit;
 use crate::proto::register_condition::Kind;
 use crate::proto::registers_server::Registers;
 use crate::proto::{self, RegisterState, RegisterWriteResponse};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::register::{
     self, Answer, Condition, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
 };
@@ -143,7 +143,7 @@ impl<B: NodeApi> RegisterService<B> {
 
     fn check_level(&self) -> Result<(), Status> {
         let backend = &self.keys.backend;
-        if backend.view().is_some_and(|view| view.feature_level() < FeatureLevel::REGISTERS) {
+        if backend.view().is_some_and(|view| !view.supports(Capability::Registers)) {
             let refusal = RegisterError::NotStarted(Refusal::UpgradeRequired);
             return Err(register_failed(refusal, backend));
         }
@@ -151,9 +151,9 @@ impl<B: NodeApi> RegisterService<B> {
     }
 
     fn check_sorted_sets(&self) -> Result<(), Status> {
-        let (backend, needed) = (&self.keys.backend, FeatureLevel::RESILIENCE);
+        let (backend, needed) = (&self.keys.backend, Capability::SortedSets);
         match backend.view() {
-            Some(view) if view.feature_level() >= needed => Ok(()),
+            Some(view) if view.supports(needed) => Ok(()),
             Some(_) => Err(upgrade_required("sorted sets", needed, backend)),
             None => {
                 Err(register_failed(RegisterError::NotStarted(Refusal::NotBootstrapped), backend))

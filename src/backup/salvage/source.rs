@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::protocol::control::{META_PREFIX, StoredCluster, level_to_store};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::Sealed;
@@ -80,8 +80,9 @@ impl Source {
         let cluster = StoredCluster::read(&control, store.node.as_ref());
         let change = |(key, value)| Change { space: Space::Meta, key, value: Some(value) };
         let level = level_to_store(&control.into_iter().map(change).collect::<Vec<_>>());
-        let may_have_registers =
-            is_damaged || cluster.is_none() || level >= Some(FeatureLevel::REGISTERS);
+        let may_have_registers = is_damaged
+            || cluster.is_none()
+            || level.is_some_and(|it| it.supports(Capability::Registers));
         let mut hints = store.scan(Space::Hints, b"");
         let targets: BTreeSet<_> =
             hints.by_ref().filter_map(|(key, _)| hint_prefix(&key, 0)).collect();

@@ -27,7 +27,7 @@ use crate::peers::bus::Bus;
 use crate::peers::{PacketInbox, Peers};
 use crate::protocol::broadcast;
 use crate::protocol::control::{Agreed, ConnId, ControlInput, OrderId, Refusal};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{Body, Header, Packet};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, CommitId, Conditions, Reach};
@@ -294,10 +294,10 @@ impl<W: HostedWorker, K: ControlCore> Outlet for Switchboard<W, K> {
 
     fn view(&self, view: Arc<View>) {
         self.collector.note_ring(view.is_changing());
-        if view.feature_level() >= FeatureLevel::LARGE_DATA {
+        if view.supports(Capability::SharedFrames) {
             self.peers.share_frames();
         }
-        if view.feature_level() >= FeatureLevel::SCALE {
+        if view.supports(Capability::SilentStreams) {
             self.peers.stop_keep_alives();
         }
         let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());

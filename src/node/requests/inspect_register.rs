@@ -4,7 +4,7 @@ use super::inspect;
 use crate::node::health::collector::LocalNode;
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::record::{Content, Record, Sibling};
 use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, State};
 use crate::protocol::worker::inspect::StoredCopy;
@@ -17,7 +17,7 @@ pub(crate) async fn collect(
 ) -> Result<InspectRegisterResponse, RegisterError> {
     let view = node.view().ok_or(RegisterError::NotStarted(Refusal::NotBootstrapped))?;
     // From this level on, every peer understands the call.
-    if view.feature_level() < FeatureLevel::REGISTERS {
+    if !view.supports(Capability::Registers) {
         return Err(RegisterError::NotStarted(Refusal::UpgradeRequired));
     }
     let (partition, members) = (key.partition(view.partitions()), node.status().members);

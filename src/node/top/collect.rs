@@ -13,7 +13,7 @@ use crate::health::top::merge::Reports;
 use crate::health::top::report::NodeTop;
 use crate::node::health::collector::LocalNode;
 use crate::proto::LargeKey;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 
 /// How long a node reads its store for one report.
 const MEASURE_FOR: Duration = Duration::from_millis(800);
@@ -46,7 +46,7 @@ async fn ask(node: &impl LocalNode, member: &MemberStatus) -> Result<NodeTop, St
     match member.node_id.parse() {
         Ok(id) if node.id() == id => Ok(own(node).await),
         Ok(id) if member.reachable => {
-            if node.view().is_none_or(|view| view.feature_level() < FeatureLevel::SCALE) {
+            if node.view().is_none_or(|view| !view.supports(Capability::Top)) {
                 return Err("other nodes report only once every node is upgraded".to_owned());
             }
             node.collector().calls.call_top(node.outlet(), id).await

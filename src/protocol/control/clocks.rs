@@ -20,7 +20,7 @@ use super::interface::Level;
 use super::wire::messages::ControlMessage;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::expiry::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::quorum::majority;
 use crate::types::{Mono, NodeId, Now, Wall};
 
@@ -345,7 +345,7 @@ impl Clocks {
     /// The margin for the expiry times of builds that set them by their own wall clock.
     fn lag_ms(&mut self, now: Mono, time: ClockBase, members: &Members) -> u64 {
         let is_older =
-            |peer: &&Heard| peer.supports.is_some_and(|it| it < FeatureLevel::RESILIENCE);
+            |peer: &&Heard| peer.supports.is_some_and(|it| !it.supports(Capability::ClusterTime));
         for peer in members.heard.iter().filter(is_older) {
             let lag_ms = peer.clock.min(time).distance_ms(time);
             self.lags_ms.insert(peer.id, (lag_ms, now.after_millis(LAG_KEPT_MS)));
@@ -369,16 +369,18 @@ impl Poll {
         let agreeing = stances.iter().filter(|(_, stance)| *stance == Stance::Agrees).count();
         let own = members.includes_me.then(|| Interval::at(local));
         let clocks = answers().filter_map(|(_, answer)| Some(answer?.wall)).chain(own);
-        let told = |level| {
-            let answers = answers().filter(|(peer, _)| peer.supports >= level);
+        let told = |is_believed: fn(&Heard) -> bool| {
+            let answers = answers().filter(|(peer, _)| is_believed(peer));
             answers.filter_map(|(_, answer)| answer?.cluster_time).max_by_key(|it| it.low)
         };
         Self {
             stances,
             backs_local: agreeing + usize::from(members.includes_me) >= majority,
             median: median(clocks, majority),
-            told: told(None),
-            vouched: told(Some(FeatureLevel::SCALE)),
+            told: told(|_| true),
+            vouched: told(|peer| {
+                peer.supports.is_some_and(|it| it.supports(Capability::TimeChecks))
+            }),
             is_complete: answers().all(|(_, answer)| answer.is_some()),
         }
     }

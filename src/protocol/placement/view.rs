@@ -14,7 +14,7 @@ use super::member::Member;
 use super::ring::Ring;
 use super::table::Placement;
 use crate::protocol::expiry::ExpiryClock;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::message::PlacementTag;
 use crate::types::{Boot, ClusterId, NodeId, NodeName, Partition};
 
@@ -212,7 +212,7 @@ impl View {
             removed: Arc::default(),
             names: BTreeMap::new(),
             // A driver that knows only the released effects cannot carry register messages.
-            feature_level: FeatureLevel::LARGE_DATA,
+            feature_level: FeatureLevel::WITHOUT_REGISTERS,
             fingerprint: None,
             expiry_clock: ExpiryClock::Local,
         };
@@ -258,6 +258,11 @@ impl View {
     /// The level whose formats this node may write. It can read every level that it supports.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         self.feature_level
+    }
+
+    /// Whether every node of the cluster supports `capability`.
+    pub(crate) fn supports(&self, capability: Capability) -> bool {
+        self.feature_level.supports(capability)
     }
 
     /// The same view, of the cluster with this fingerprint.
@@ -426,7 +431,7 @@ impl View {
     /// Whether a partition exists. Register partitions do from feature level 3.
     pub(crate) fn has_partition(&self, partition: Partition) -> bool {
         partition.ordinary().0 < self.partitions()
-            && (!partition.holds_registers() || self.feature_level >= FeatureLevel::REGISTERS)
+            && (!partition.holds_registers() || self.supports(Capability::Registers))
     }
 
     /// The partitions of both key spaces, in order.

@@ -133,7 +133,7 @@ impl Cluster {
             live: (vec![placement.clone()], 0, 0),
             placement,
             defect,
-            level: FeatureLevel::LARGE_DATA,
+            level: FeatureLevel(2),
             now: Now { mono: Mono(SECOND), wall: Wall(1_000_000) },
             messages: VecDeque::new(),
             sent: vec![],

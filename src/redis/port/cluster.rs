@@ -15,7 +15,7 @@ use super::routing::DOWN;
 use super::slot_map::{Server, SlotMap, Slots, padded};
 use crate::api::node::NodeApi;
 use crate::metrics::quiet::Quiet;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::register::RegisterKey;
 use crate::redis::reply::{Error, Outcome, Protocol, Reply, is};
 
@@ -28,7 +28,7 @@ pub(super) fn command<B: NodeApi>(
     args: &[Bytes],
 ) -> Outcome {
     if node.routes.is_some() {
-        node.require_level("CLUSTER commands on listen.redis_cluster", FeatureLevel::SCALE)?;
+        node.require("CLUSTER commands on listen.redis_cluster", Capability::ClusterPort)?;
     } else if client.detects_cluster_mode() {
         return Err(Error::fixed("This instance has cluster support disabled"));
     } else if asks_for_map(args)

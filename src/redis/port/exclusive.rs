@@ -16,7 +16,7 @@ use crate::api::admission::access::Grant;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::metrics::Reason;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::register::{
     Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
 };
@@ -65,7 +65,7 @@ impl Exclusive {
         let (Some(routes), Some(router), true) = (&node.routes, router, covers_keyspace) else {
             return self.run_within(node, client, watch, None).await;
         };
-        node.require_level("commands over a master's slots", FeatureLevel::SCALE)?;
+        node.require("commands over a master's slots", Capability::ClusterPort)?;
         let shard = routes.agreed_shard(node.timeout).await?;
         // Any cursor but 0 has a tag of its own.
         if self.which != ExclusiveCommand::Scan || integer(&self.args[1]) == Ok(0) {

@@ -13,7 +13,7 @@ use super::plan::Plan;
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::metrics::{CommandMeters, ProcessUsage};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::redis::reply::{Reply, is};
 
 /// Like [`report`], but it may count the keys first.
@@ -121,7 +121,7 @@ fn includes(args: &[Bytes], section: &str) -> bool {
 
 fn shows_keys<B: NodeApi>(node: &Node<B>, grant: &Grant) -> bool {
     (grant.may_monitor() || grant.may_read(b""))
-        && node.has_level(FeatureLevel::REGISTERS)
+        && node.supports(Capability::Registers)
         && !node.is_cut_off()
 }
 

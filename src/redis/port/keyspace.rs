@@ -21,7 +21,7 @@ use crate::api::node::NodeApi;
 use crate::api::register_error::register_failed;
 use crate::api::scan::pager::{Order, Page, Pager, Position, Selection};
 use crate::metrics::Reason;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State};
 use crate::redis::glob::Glob;
@@ -190,7 +190,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         let refused =
             |it| unavailable(node, &register_failed(RegisterError::NotStarted(it), &node.backend));
         let view = node.backend.view().ok_or_else(|| refused(Refusal::NotBootstrapped))?;
-        if view.feature_level() < FeatureLevel::REGISTERS {
+        if !view.supports(Capability::Registers) {
             return Err(refused(Refusal::UpgradeRequired));
         }
         let (partitions, place) = (view.partitions(), node.walks.acquire().await.ok());

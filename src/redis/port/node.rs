@@ -21,7 +21,7 @@ use crate::config::{Config, Redis};
 use crate::health::refusals::RecentRefusals;
 use crate::metrics::{CommandMeters, Limit, Reason, RequestResult, Tally};
 use crate::peers::bus::Bus;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::register::{
     Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
 };
@@ -221,22 +221,22 @@ impl<B: NodeApi> Node<B> {
         !self.backend.reaches_majority() || self.backend.not_serving().is_some()
     }
 
-    pub(super) fn has_level(&self, level: FeatureLevel) -> bool {
-        self.backend.view().is_some_and(|view| view.feature_level() >= level)
+    pub(super) fn supports(&self, capability: Capability) -> bool {
+        self.backend.view().is_some_and(|view| view.supports(capability))
     }
 
-    pub(super) fn require_level(&self, plural: &str, level: FeatureLevel) -> Result<(), Error> {
-        if self.has_level(level) { Ok(()) } else { Err(self.needs_upgrade(plural, level)) }
+    pub(super) fn require(&self, plural: &str, capability: Capability) -> Result<(), Error> {
+        if self.supports(capability) { Ok(()) } else { Err(self.needs_upgrade(plural, capability)) }
     }
 
-    /// The error for commands that need `level`. It names the nodes to upgrade.
-    pub(super) fn needs_upgrade(&self, plural: &str, level: FeatureLevel) -> Error {
+    /// The error for commands that need `capability`. It names the nodes to upgrade.
+    pub(super) fn needs_upgrade(&self, plural: &str, capability: Capability) -> Error {
         if self.backend.view().is_none() {
             let error = RegisterError::NotStarted(Refusal::NotBootstrapped);
             let (_, why) = explain("key", error, &self.backend);
             return self.failure(error, &why).error;
         }
-        Error::refusal(why_upgrade(plural, level, &self.backend))
+        Error::refusal(why_upgrade(plural, capability, &self.backend))
             .unchanged()
             .because(Reason::Upgrade)
     }

@@ -17,7 +17,7 @@ use crate::metrics::Reason;
 use crate::peers::bus::Listener;
 use crate::protocol::broadcast::frame::{Counts, Verb};
 use crate::protocol::broadcast::publish::{self, Message, sum};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::redis::channels::{check_channel, check_name, is_sentinel_channel, is_sentinel_event};
 use crate::redis::commands::check_size;
 use crate::redis::glob::Glob;
@@ -314,7 +314,7 @@ fn check_connected<B: NodeApi>(node: &Node<B>) -> Result<(), Failure> {
 }
 
 fn has_bus<B: NodeApi>(node: &Node<B>) -> bool {
-    node.backend.view().is_some_and(|view| view.feature_level() >= FeatureLevel::RESILIENCE)
+    node.backend.view().is_some_and(|view| view.supports(Capability::PubSub))
 }
 
 /// A closed connection is how a Redis client learns that it may have missed messages.

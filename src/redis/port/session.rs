@@ -21,7 +21,7 @@ use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::metrics::{Reason, RequestResult};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::register::RegisterKey;
 use crate::redis::channels::is_sentinel_channel;
 use crate::redis::commands::{Entry, check_size};
@@ -100,7 +100,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
     /// Without `has_memory`, a transaction takes no further command. `is_last` if no input follows.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool, is_last: bool) {
         let order = &mut self.pipeline.order;
-        order.can_reserve = order.can_reserve || self.node.has_level(FeatureLevel::SCALE);
+        order.can_reserve = order.can_reserve || self.node.supports(Capability::Reservations);
         let mut plan = Plan::new(self.client.protocol);
         // No slot is ever being imported, so ASKING has as little effect as READONLY.
         let asking = || {
@@ -151,7 +151,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
         }
         let node = self.node;
         self.pipeline.explain_upgrade(|| {
-            node.needs_upgrade("this script's commands", FeatureLevel::RESILIENCE)
+            node.needs_upgrade("this script's commands", Capability::ExtendedCommands)
         });
         self.pipeline.take_replies(out, |plan, result| {
             if let Some((command, began)) = plan.counted {
@@ -339,12 +339,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
     fn check_level(&self, command: &Command, args: &[Bytes]) -> Result<(), Error> {
         let listens = matches!(command.name, "subscribe" | "psubscribe")
             && !args[1..].iter().all(|name| is_sentinel_channel(name));
-        let level = if listens { FeatureLevel::RESILIENCE } else { command.level() };
-        if level == FeatureLevel::REGISTERS || self.node.has_level(level) {
+        let needed = if listens { Capability::PubSub } else { command.capability() };
+        if needed == Capability::Registers || self.node.supports(needed) {
             return Ok(());
         }
         let plural = format!("{} commands", command.name.to_uppercase());
-        let error = self.node.needs_upgrade(&plural, level);
+        let error = self.node.needs_upgrade(&plural, needed);
         // Standalone clients probe with CLUSTER, and go on only after `ERR`.
         let is_probe = command.name == "cluster" && error.is_refusal();
         Err(if is_probe { Error::from(error.message()).because(Reason::Upgrade) } else { error })
@@ -435,7 +435,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             }
             (Run::Script, _) => {
                 script_keys(&args)?;
-                if self.node.has_level(FeatureLevel::RESILIENCE) {
+                if self.node.supports(Capability::ExtendedCommands) {
                     plan.channels = Some(grant.write_prefixes());
                 }
                 if command.name.starts_with("evalsha") {

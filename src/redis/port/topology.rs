@@ -18,7 +18,7 @@ use super::slot_map::{Server, SlotMap, padded};
 use crate::api::backend::MemberStatus;
 use crate::api::node::NodeApi;
 use crate::health::refusals::RecentRefusals;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::View;
 use crate::types::NodeId;
@@ -108,7 +108,7 @@ pub(super) fn start(
 
 impl<B: Host> Topology<B> {
     fn update(&mut self, is_withdrawn: bool) -> Option<Routing> {
-        let view = self.backend.view().filter(|it| it.feature_level() >= FeatureLevel::SCALE)?;
+        let view = self.backend.view().filter(|it| it.supports(Capability::ClusterPort))?;
         let mut announced = self.backend.announcements();
         let serves = !is_withdrawn && self.backend.not_serving().is_none();
         announced.extend(serves.then(|| (view.me, self.own.clone())));

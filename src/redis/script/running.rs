@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mlua::{Lua, MultiValue, Value};
 
 use super::convert::to_argument;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::redis::channels::check_channel;
 use crate::redis::commands::{Entry, check_size};
 use crate::redis::error_wire::{NEEDS_UPGRADE, stopped};
@@ -94,7 +94,7 @@ impl Running {
         let named = Command::named(name).ok_or_else(|| unavailable(name))?;
         let command = Command::called(Some(named), &args)
             .map_err(|_| Error::fixed("Wrong number of args calling command from script"))?;
-        if command.level() > FeatureLevel::REGISTERS && self.allowance.channels.is_none() {
+        if command.capability() != Capability::Registers && self.allowance.channels.is_none() {
             return Err(NEEDS_UPGRADE);
         } else if (command.writes() || command.name == "publish") && !self.allowance.may_write {
             return Err(READ_ONLY);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::sickness::Sickness;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::step::Space;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::describe;
@@ -147,7 +147,7 @@ impl World {
     fn pause_machine(&mut self, node: usize) {
         self.pause(node);
         let mut views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
-        if self.nodes[node].paused && views.all(|it| it.feature_level() >= FeatureLevel::SCALE) {
+        if self.nodes[node].paused && views.all(|it| it.supports(Capability::TimeChecks)) {
             self.trace.say(self.time, Some(node), || "its clocks stop".into());
             self.nodes[node].clock.freeze(self.time);
         }

@@ -145,7 +145,7 @@ fn a_node_that_starts_alone_with_a_slow_clock_shows_no_expired_key() {
 
 #[test]
 fn below_level_4_a_restart_with_a_slow_clock_brings_no_expired_key_back() {
-    for level in [FeatureLevel::WRITE_HISTORY, FeatureLevel::REGISTERS] {
+    for level in [FeatureLevel(1), FeatureLevel(3)] {
         let mut s = Scenario::at_feature_level(3, level);
         set(&mut s, 0, "live", HOUR_MS);
         set(&mut s, 0, "expired", 100);

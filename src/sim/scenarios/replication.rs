@@ -213,7 +213,7 @@ fn no_write_is_on_its_way_to_a_node_that_exits_after_it_has_drained() {
 
 #[test]
 fn a_draining_node_closes_the_sessions_of_ordinary_keys_only_from_level_5() {
-    for level in [FeatureLevel::RESILIENCE, FeatureLevel::SCALE] {
+    for level in [FeatureLevel(4), FeatureLevel(5)] {
         let mut s = Scenario::at_feature_level(4, level);
         let k = s.key_of(&[0, 1, 2]);
         s.put(3, &k, "before").unwrap();
@@ -225,7 +225,7 @@ fn a_draining_node_closes_the_sessions_of_ordinary_keys_only_from_level_5() {
         });
         (0..3).for_each(|replica| drain(&mut s, replica));
         s.put(3, &k, "after").unwrap();
-        assert_eq!(*has_closed.borrow(), level == FeatureLevel::SCALE, "{level:?}");
+        assert_eq!(*has_closed.borrow(), level == FeatureLevel(5), "{level:?}");
     }
 }
 

@@ -160,7 +160,7 @@ fn the_called_node_decides_and_its_refusal_names_the_cause() {
     let (down, layout) = (ZoneShortage::Unreachable, ZoneShortage::Layout);
     for (zones, level, why, refusal) in [
         (2, FeatureLevel::NEWEST, down, Refusal::Zones(down)),
-        (2, FeatureLevel::REGISTERS, down, Refusal::ZonesNeedUpgrade),
+        (2, FeatureLevel(3), down, Refusal::ZonesNeedUpgrade),
         (1, FeatureLevel::NEWEST, layout, Refusal::Zones(layout)),
     ] {
         let mut world = world(1, zones);

@@ -4,7 +4,7 @@
 use rand::RngExt as _;
 use rand::rngs::ChaCha8Rng;
 
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::sim::checks::ttls::Slack;
 use crate::sim::faults::clocks::USUAL_DRIFT_PPM;
 use crate::sim::faults::inject::Fault;
@@ -33,7 +33,7 @@ pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
     let (sick, at) = (rng.random_range(0..nodes), rng.random_range(11 * SECOND..15 * SECOND));
     let late = match seed % 11 {
         // Until it has caught up, a node that is behind may show values that have expired.
-        6.. if level >= FeatureLevel::SCALE => plan.draw_paused_machine(sick, at, rng),
+        6.. if level.supports(Capability::TimeChecks) => plan.draw_paused_machine(sick, at, rng),
         6.. if nodes == 5 => plan.draw_cold_start(nodes, &[0, 1], at, rng),
         _ => draw_step(&mut plan.faults, nodes, sick, at, rng),
     };
@@ -51,9 +51,9 @@ pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
 fn feature_level(seed: u64) -> FeatureLevel {
     match seed % 7 {
         0 => FeatureLevel::BASE,
-        1 => FeatureLevel::WRITE_HISTORY,
-        2 => FeatureLevel::LARGE_DATA,
-        3 | 4 => FeatureLevel::REGISTERS,
+        1 => Capability::WriteHistory.level(),
+        2 => Capability::DigestReads.level(),
+        3 | 4 => Capability::Registers.level(),
         _ => FeatureLevel::NEWEST,
     }
 }

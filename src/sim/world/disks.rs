@@ -10,7 +10,7 @@ use rand::RngExt;
 
 use super::state::World;
 use crate::protocol::control::{goes_on_as, was_removed};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
 use crate::protocol::step::Space;
 use crate::sim::model::event::Event;
@@ -116,7 +116,7 @@ impl World {
             let mut marks = node.disk.scan(Space::Meta, LOST_PREFIX, b"", usize::MAX).entries;
             // Register partitions are rebuilt only from feature level 3.
             let view = node.process.as_ref().and_then(|process| process.view.as_ref());
-            if view.is_none_or(|view| view.feature_level() >= FeatureLevel::REGISTERS) {
+            if view.is_none_or(|view| view.supports(Capability::Registers)) {
                 marks.extend(
                     node.disk.scan(Space::Meta, LOST_REGISTERS_PREFIX, b"", usize::MAX).entries,
                 );

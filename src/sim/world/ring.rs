@@ -14,7 +14,7 @@ use std::sync::Arc;
 use rand::RngExt;
 
 use super::state::{LevelLimit, World};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
 use crate::protocol::progress::Progress;
@@ -153,7 +153,7 @@ impl World {
         match self.config.level_limit {
             LevelLimit::None => None,
             LevelLimit::UntilRestart => {
-                (at == 0 && self.nodes[at].starts == 1).then_some(FeatureLevel::WRITE_HISTORY)
+                (at == 0 && self.nodes[at].starts == 1).then_some(Capability::WriteHistory.level())
             }
             LevelLimit::Always(level) => Some(level),
         }

@@ -199,7 +199,7 @@ fn a_starting_node_takes_a_peers_cluster_time_unless_an_older_build_tells_it() {
     let range = |supports| {
         Node { are_peers_sure: true, supports, ..Node::starting(3) }.range(0, -900, &[0])
     };
-    assert_eq!([NEWEST, Some(FeatureLevel::RESILIENCE)].map(range), [(0, 0), (-900, 0)]);
+    assert_eq!([NEWEST, Some(FeatureLevel(4))].map(range), [(0, 0), (-900, 0)]);
 }
 
 #[test]

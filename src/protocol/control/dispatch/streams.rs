@@ -21,7 +21,7 @@ use crate::protocol::control::recovery::fencing::{Rejecter, concerns_other_prede
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::upgrade::PROBE;
 use crate::protocol::control::wire::messages::{ControlMessage, Hello, Push};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::types::{Boot, CommitNumber, NodeId, NodeName, Wall};
 
 impl Control {
@@ -151,8 +151,8 @@ impl Control {
     }
 
     fn on_challenge(&mut self, from: NodeId, process: Boot, by: Boot) {
-        let wants_time =
-            sent_at(process, by).is_some() && self.upgrade.level() >= FeatureLevel::RESILIENCE;
+        let wants_time = sent_at(process, by).is_some()
+            && self.upgrade.level().supports(Capability::ClusterTime);
         let time = self.clocks.cluster_time(self.env.now).filter(|_| wants_time);
         let answer =
             time.map_or(ControlMessage::Alive(by), |time| ControlMessage::ClusterTime(by, time));

@@ -36,7 +36,7 @@ impl Build {
         match self {
             Self::First if is_raised => return Err(ControlError::Config("newer format".into())),
             Self::First => control.upgrade.imitate(FeatureLevel::BASE, FORMAT),
-            Self::Second => control.upgrade.imitate(FeatureLevel::WRITE_HISTORY, FORMAT),
+            Self::Second => control.upgrade.imitate(FeatureLevel(1), FORMAT),
             Self::Current => {}
             Self::Held => control.limit_feature_level(FeatureLevel::BASE),
             Self::Next => control.upgrade.imitate(FeatureLevel(FeatureLevel::NEWEST.0 + 1), FORMAT),

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::schedule::Schedule;
 use super::trees::MerkleTrees;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::worker::continuation::{Goal, Timer};
 use crate::protocol::worker::services::{Context, Env};
 use crate::types::{Mono, NodeId, Partition};
@@ -214,7 +214,7 @@ impl RegisterLag {
 /// An empty copy leaves the comparison to the peers that hold data, so a cluster without registers
 /// sends nothing. An older build would not start it.
 fn needs_verifying(partition: Partition, trees: &MerkleTrees, env: &Env) -> bool {
-    trees.may_have_records(partition) || !env.has_level(FeatureLevel::RESILIENCE)
+    trees.may_have_records(partition) || !env.supports(Capability::SettledPartitions)
 }
 
 /// The peers that serve reads of a partition together with this node. Transfers fill any others, which

@@ -30,7 +30,7 @@ use super::rescan::{Completed, RescanReason, Rescans};
 use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
 use crate::protocol::change_log::Position;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{Cursor, PeerMessage, SyncAsk};
 use crate::protocol::step::{Change, Page, ReadFailed};
 use crate::protocol::tree::{Tree, delta};
@@ -202,7 +202,7 @@ impl MerkleTrees {
         }
         entry.outstanding += 1;
         // Without either hash, a damaged record is deleted. The hash that the tree counts is unknown.
-        let is_logged = cx.env.has_level(FeatureLevel::SCALE) && (before, after) != (None, None);
+        let is_logged = cx.env.supports(Capability::ChangeLog) && (before, after) != (None, None);
         let marks = !is_logged && !entry.has_dirty_marker;
         if is_logged {
             changes.push(self.log.append(id, delta(&id.key, before, after), cx));
@@ -309,7 +309,7 @@ impl MerkleTrees {
                 || cx.losses.is_lost(partition)
                 || cx.gc.is_late(partition);
             if !may_have_data {
-                let is_indexed = cx.env.has_level(FeatureLevel::SCALE);
+                let is_indexed = cx.env.supports(Capability::DueIndex);
                 self.install(partition, Summary { is_indexed, ..Summary::default() }, cx);
             }
         }
@@ -370,7 +370,7 @@ impl MerkleTrees {
     }
 
     fn advance_checkpoint(&mut self, cx: &mut Context) {
-        let has_log = cx.env.has_level(FeatureLevel::SCALE) || self.log.has_old_streams();
+        let has_log = cx.env.supports(Capability::ChangeLog) || self.log.has_old_streams();
         let reported = self.log.reported();
         let save = |partition| match self.entries.get_mut(&partition).filter(|it| it.is_known) {
             Some(entry) => entry.save(partition, reported, has_log),
@@ -433,7 +433,7 @@ impl MerkleTrees {
 
     /// Reads the known partitions that the due index does not cover. The others are read anyway.
     pub fn complete_index(&mut self, cx: &mut Context) {
-        if !cx.env.has_level(FeatureLevel::SCALE) {
+        if !cx.env.supports(Capability::DueIndex) {
             return;
         }
         for &partition in &self.partitions {
@@ -506,7 +506,7 @@ impl MerkleTrees {
             summary.scrubbed = entry.summary.scrubbed;
         }
         summary.is_indexed |= entry.summary.is_indexed;
-        let lacks_index = !summary.is_indexed && cx.env.has_level(FeatureLevel::SCALE);
+        let lacks_index = !summary.is_indexed && cx.env.supports(Capability::DueIndex);
         (entry.summary, entry.is_known) = (summary, true);
         if lacks_index {
             self.rescans.retry_index(&mut cx.env);
@@ -546,7 +546,7 @@ impl Entry {
 /// a proposer also compares again after a reconnect.
 fn report_correction(partition: Partition, cx: &mut Context) {
     cx.env.signal(Signal::TreeCorrected(partition));
-    let settles = partition.holds_registers() && cx.env.has_level(FeatureLevel::RESILIENCE);
+    let settles = partition.holds_registers() && cx.env.supports(Capability::SettledPartitions);
     let Some(route) = cx.env.route(partition).filter(|_| settles) else { return };
     for node in route.others().flatten() {
         let notice = PeerMessage::Sync(cx.rpc.next_call(&cx.env), SyncAsk::loss_notice());

@@ -22,7 +22,7 @@ use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     CallId, OpenSession, Pass, PassAnswer, PeerMessage, RegisterMessage, Session,
 };
@@ -541,7 +541,7 @@ impl ForwardedWrite {
 
 /// Older nodes cannot be told to wait for a second zone. A sick node then refuses the write instead.
 fn can_forward(write: &ClientWrite, env: &Env) -> bool {
-    write.min_zones == MinZones::One || env.has_level(FeatureLevel::RESILIENCE)
+    write.min_zones == MinZones::One || env.supports(Capability::MinZones)
 }
 
 /// Why this node should leave all writes to others, if so.
@@ -555,7 +555,7 @@ fn sickness(cx: &Context) -> Option<Reason> {
 
 /// Older builds ignore `SessionClosed` for ordinary keys, and would wait for their session.
 fn closes_sessions(env: &Env) -> bool {
-    env.conditions.draining && env.has_level(FeatureLevel::SCALE)
+    env.conditions.draining && env.supports(Capability::SessionClosing)
 }
 
 /// The nodes that should coordinate a write instead of this one, best first.

@@ -18,7 +18,7 @@ use super::majority_check::MajorityCheck;
 use super::time_check;
 use super::write::{Applied, ClientWrite, DotKind};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Offer, PeerMessage, WriteRequest};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
@@ -64,7 +64,7 @@ pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mon
         && put.context.is_none()
         && put.value.as_ref().is_none_or(|it| it.len() <= VALUE_BYTES_MAX);
     let may_offer = is_plain
-        && route.view.feature_level() >= FeatureLevel::RESILIENCE
+        && route.view.supports(Capability::Offers)
         && route.view.live().len() == 1
         && route.targets.len() == REPLICAS
         && route.own.is_some()

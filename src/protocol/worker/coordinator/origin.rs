@@ -1,7 +1,7 @@
 //! Replying to whoever sent a request.
 
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, PassAnswer, PeerMessage};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::step::Ticket;
@@ -93,5 +93,5 @@ impl Origin {
 
 /// Whether every node of the cluster understands write history and unchecked writes.
 pub fn has_write_history(env: &Env) -> bool {
-    env.has_level(FeatureLevel::WRITE_HISTORY)
+    env.supports(Capability::WriteHistory)
 }

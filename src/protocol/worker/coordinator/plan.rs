@@ -11,7 +11,7 @@
 use super::majority_check::majority_read_due;
 use super::offer::offer_due;
 use super::write::ClientWrite;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, VersionVector};
 use crate::protocol::worker::services::{Context, Route};
@@ -66,7 +66,7 @@ impl Plan {
             };
         let as_digest = attempt != Attempt::WithValues
             && context.is_none()
-            && cx.env.has_level(FeatureLevel::LARGE_DATA);
+            && cx.env.supports(Capability::DigestReads);
         Self::Read(ReadPolicy { required, majority_due, as_digest })
     }
 }

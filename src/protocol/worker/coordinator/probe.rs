@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
@@ -68,7 +68,7 @@ struct Tally {
 impl Probes {
     /// Probes this worker's share of the query's partitions.
     pub fn start(&mut self, ticket: Ticket, query: ProbeQuery, deadline: Mono, cx: &mut Context) {
-        let view = cx.env.view().filter(|view| view.feature_level() >= FeatureLevel::LARGE_DATA);
+        let view = cx.env.view().filter(|view| view.supports(Capability::ScanFilters));
         let Some(view) = view.cloned() else {
             return cx.env.emit(WorkerEffect::ProbeReply(ticket, vec![]));
         };

@@ -17,7 +17,7 @@ use super::timing::Status;
 use super::write::ClientWrite;
 use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer,
 };
@@ -167,7 +167,7 @@ impl Coordinator {
         forwarded: usize,
         cx: &mut Context,
     ) {
-        let has_ranges = cx.env.has_level(FeatureLevel::SCALE);
+        let has_ranges = cx.env.supports(Capability::RangeQueries);
         if !has_ranges && query.scan.direction == Direction::Backward {
             let refusal = Failure::before(Reason::NotFounded);
             return cx.env.emit(WorkerEffect::ScanReply(ticket, Err(refusal)));

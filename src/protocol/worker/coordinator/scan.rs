@@ -12,7 +12,7 @@ use super::page_merge::{Corrupt, ReplicaPage, common_end, is_well_formed, merge_
 use super::timing::{RequestTimer, Status};
 use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::query::RangeQuery;
@@ -70,7 +70,7 @@ impl PageScan {
         deadline: Mono,
         cx: &mut Context,
     ) -> Self {
-        if route.view.feature_level() < FeatureLevel::LARGE_DATA {
+        if !route.view.supports(Capability::ScanFilters) {
             query.filter = ScanFilter::default();
         }
         if range.is_some() {

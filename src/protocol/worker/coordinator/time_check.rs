@@ -4,7 +4,7 @@
 //! the right time. Most writes get that answer from their majority read. The others ask here.
 
 use super::write::ClientWrite;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, ReadRequest};
 use crate::protocol::op::Failure;
 use crate::protocol::worker::continuation::{OpId, Purpose};
@@ -14,7 +14,7 @@ use crate::types::NodeId;
 /// A write that needs no peer's acknowledgement must not wait for a peer's time either.
 pub fn is_needed(write: &ClientWrite, route: &Route, env: &Env) -> bool {
     write.put.ttl_ms.is_some()
-        && env.has_level(FeatureLevel::SCALE)
+        && env.supports(Capability::TimeChecks)
         && route.needed(write.consistency, write.strict).most() > 1
 }
 

@@ -6,7 +6,7 @@
 use super::majority_check::MajorityCheck;
 use crate::protocol::context::ContextError;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::op::{Failure, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
@@ -130,12 +130,13 @@ impl ClientWrite {
         let content = self.put.value.clone().map_or(Content::Tombstone, Content::Value);
         let sibling = Sibling { dot, content, expiry, request: self.put.request };
         // History in a record proves that the level has risen, even before this node hears of it.
-        let (level, checked) = (route.view.feature_level(), check == MajorityCheck::Passed);
+        let keeps_history = route.view.supports(Capability::WriteHistory) || base.has_history();
+        let checked = check == MajorityCheck::Passed;
         let mut record = if cx.env.has(SeededDefect::LoseContext) {
             base.write(&VersionVector::default(), sibling)
         } else if let Some(digest) = digest {
             digest.overwrite(checked, sibling)
-        } else if level >= FeatureLevel::WRITE_HISTORY || base.has_history() {
+        } else if keeps_history {
             base.write_with_history(self.put.context.as_ref(), checked, sibling)
         } else {
             base.write(context, sibling)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Worker;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::placement::{Version, View};
 use crate::protocol::step::Reach;
 use crate::protocol::worker::rebalance::{InFlight, Movers, Rebalance};
@@ -41,10 +41,11 @@ impl Worker {
         self.update_rebalance();
         let cx = &mut self.cx;
         self.coordinator.on_view_applied(cx);
-        let is_indexed = |view: &View| view.feature_level() >= FeatureLevel::SCALE;
-        if is_indexed(&view) && !is_indexed(&before) && !moved {
-            // The drivers of GC change too.
+        let gains = |capability| view.supports(capability) && !before.supports(capability);
+        if gains(Capability::DueIndex) && !moved {
             self.trees.complete_index(cx);
+        }
+        if gains(Capability::SpreadGc) && !moved {
             self.gc.on_members_changed(&view, cx);
         }
         if moved {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 
 use super::notice::LossNotice;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::lost::{Mark, unmark};
 use crate::protocol::step::{Change, Page};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
@@ -341,13 +341,13 @@ pub fn lost_arcs(cx: &Context) -> BTreeSet<Partition> {
 }
 
 fn lost_arc_count(cx: &Context) -> usize {
-    cx.losses.count(cx.env.has_level(FeatureLevel::REGISTERS))
+    cx.losses.count(cx.env.supports(Capability::Registers))
 }
 
 /// A lost register partition can be rebuilt only from feature level 3, and nothing needs it before.
 fn is_due(partition: Partition, cx: &Context) -> bool {
     cx.losses.is_lost(partition)
-        && (!partition.holds_registers() || cx.env.has_level(FeatureLevel::REGISTERS))
+        && (!partition.holds_registers() || cx.env.supports(Capability::Registers))
 }
 
 fn request_sessions(partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::iter;
 
 use super::partitions::{PartitionRebuild, lost_arcs};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::step::RepairReport;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
 use crate::protocol::worker::services::Context;
@@ -23,7 +23,7 @@ pub fn repair_report(
     let mut report =
         RepairReport { rebuilding: rebuild.remaining(cx) as u64, ..RepairReport::default() };
     // Operators see one partition for both key spaces.
-    let has_registers = cx.env.has_level(FeatureLevel::REGISTERS);
+    let has_registers = cx.env.supports(Capability::Registers);
     let spaces = |arc: Partition| iter::once(arc).chain(has_registers.then(|| arc.registers()));
     for arc in lost_arcs(cx) {
         let awaited: BTreeSet<_> = spaces(arc).flat_map(|it| awaited_replicas(it, cx)).collect();

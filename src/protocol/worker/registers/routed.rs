@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use super::round::is_majority;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Confirmation, PlacementTag};
 use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::Ticket;
@@ -139,7 +139,7 @@ impl Routed {
         if !zones::span_two(&route, |_| true) {
             return Err(Refusal::Zones(ZoneShortage::Layout));
         }
-        if env.has_level(FeatureLevel::RESILIENCE) {
+        if env.supports(Capability::MinZones) {
             (self.request.min_zones, self.zones_checked) = (MinZones::Two, None);
         } else if zones::one_has_majority(&route) {
             return Err(Refusal::ZonesNeedUpgrade);

@@ -22,7 +22,7 @@ use super::round::is_quorum;
 use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Forward, RegisterMessage, Session};
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::{Reach, Ticket};
@@ -90,7 +90,7 @@ impl Router {
         let partition = match cx.env.view() {
             _ if cx.env.conditions.draining => Err(Refusal::ShuttingDown),
             None => Err(Refusal::NotBootstrapped),
-            Some(_) if !cx.env.has_level(FeatureLevel::REGISTERS) => Err(Refusal::UpgradeRequired),
+            Some(_) if !cx.env.supports(Capability::Registers) => Err(Refusal::UpgradeRequired),
             Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
             Some(view) => Ok(request.key.partition(view.partitions())),
         };
@@ -555,7 +555,7 @@ impl Router {
             }
             Origin::Peer { from, call, .. } => {
                 if result == Err(RegisterError::NotStarted(Refusal::UncertainClock))
-                    && !env.has_level(FeatureLevel::RESILIENCE)
+                    && !env.supports(Capability::ClusterTime)
                 {
                     result = Err(RegisterError::NotStarted(Refusal::NoQuorum));
                 }
@@ -589,7 +589,7 @@ mod tests {
 
     fn set_live(live: &[Arc<Placement>], env: &mut Env) {
         let view = env.view().unwrap().with_live(live, live[0].tag, Some(live[0].tag));
-        env.set_view(view.at_feature_level(FeatureLevel::REGISTERS).into());
+        env.set_view(view.at_feature_level(Capability::Registers.level()).into());
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! stops in an idle cluster. Safety does not depend on it.
 
 use super::proposer::Proposer;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::RegisterMessage;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::{Activity, WorkerEffect};
@@ -85,7 +85,7 @@ impl Warming {
     }
 
     fn arm(&mut self, millis: u64, env: &mut Env) {
-        if !self.is_armed && env.has_level(FeatureLevel::RESILIENCE) {
+        if !self.is_armed && env.supports(Capability::SessionWarming) {
             self.is_armed = true;
             env.arm(env.now.mono.after_millis(millis), Timer::Register(RegisterTimer::Warming));
         }
@@ -95,7 +95,7 @@ impl Warming {
 /// The monitors spread the announcement by gossip. Below feature level 5 it goes to every lane of every
 /// peer, because peers may have any number of workers.
 fn announce(cx: &mut Context) {
-    if cx.env.has_level(FeatureLevel::SCALE) {
+    if cx.env.supports(Capability::HeartbeatGossip) {
         let activity = Activity { announces_registers: true, ..Activity::default() };
         return cx.env.emit(WorkerEffect::Activity(activity));
     }

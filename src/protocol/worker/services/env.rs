@@ -14,7 +14,7 @@ use crate::protocol::allowance::Allowance;
 use crate::protocol::clock::Clock;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::expiry::{ClockFault, ExpiryClock, PeerTime, TimeRange};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, RegisterMessage};
 use crate::protocol::meta::partition_of;
 use crate::protocol::placement::View;
@@ -125,14 +125,14 @@ impl Env {
         self.view.as_ref()
     }
 
-    /// Whether every node of the cluster understands the formats of `level`.
-    pub(crate) fn has_level(&self, level: FeatureLevel) -> bool {
-        self.view().is_some_and(|view| view.feature_level() >= level)
+    /// Whether every node of the cluster supports `capability`.
+    pub(crate) fn supports(&self, capability: Capability) -> bool {
+        self.view().is_some_and(|view| view.supports(capability))
     }
 
     /// The allowance to send with a request. Older nodes understand none.
     pub fn peer_allowance(&self, allowance: Allowance) -> Allowance {
-        if self.has_level(FeatureLevel::RESILIENCE) { allowance } else { Allowance::UNLIMITED }
+        if self.supports(Capability::Allowances) { allowance } else { Allowance::UNLIMITED }
     }
 
     /// The number of views taken so far. Routes and calls carry it, so that rebalancing can wait
@@ -203,7 +203,7 @@ impl Env {
 
     /// The time for an answer to a coordinator. Older nodes understand none.
     pub fn time_for_peer(&self) -> Option<TimeRange> {
-        self.has_level(FeatureLevel::SCALE).then(|| self.expiry_clock().range(self.now))
+        self.supports(Capability::TimeChecks).then(|| self.expiry_clock().range(self.now))
     }
 
     /// Notes the time in a replica's answer.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::context::Context;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, RoundMessage};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::{Rounds, Stay};
@@ -131,7 +131,7 @@ impl Context {
         let newest = self.env.view()?.newest();
         // Members are sorted by name.
         let mut replicas = newest.homes(partition).iter();
-        let is_spread = self.env.has_level(FeatureLevel::SCALE);
+        let is_spread = self.env.supports(Capability::SpreadGc);
         newest.id(*if is_spread { replicas.next() } else { replicas.min() }?)
     }
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::context::Context;
 use super::env::Env;
 use super::peers::{DISTANT_WITNESSES, ping};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session,
 };
@@ -173,7 +173,7 @@ impl OutboundSessions {
     pub fn request(&mut self, node: NodeId, partition: Partition, env: &mut Env) {
         let open = OpenSession { boot: env.config.boot };
         env.send(node, partition, None, PeerMessage::OpenSession(open));
-        if env.has_level(FeatureLevel::SCALE) {
+        if env.supports(Capability::BatchedSessions) {
             self.renew_if_due(node, env);
         }
     }
@@ -183,7 +183,7 @@ impl OutboundSessions {
         let mut partitions =
             lanes.iter().map(|lane| lane_in(lane, self.is_for_registers)).peekable();
         let (Some(&first), boot) = (partitions.peek(), env.config.boot) else { return };
-        if env.has_level(FeatureLevel::SCALE) {
+        if env.supports(Capability::BatchedSessions) {
             let open = OpenSessions { boot, lanes, sent: env.now.mono };
             env.send(node, first, None, PeerMessage::OpenSessions(open));
         } else {
@@ -234,7 +234,7 @@ impl OutboundSessions {
         let renewed = self.renewals.get(&link.0).copied();
         // From level 5, batches measure the distance. In the lane of pings, this may answer an earlier request.
         if let Some(sent) = self.requested_at(link).into_iter().chain(renewed).min()
-            && !cx.env.has_level(FeatureLevel::SCALE)
+            && !cx.env.supports(Capability::BatchedSessions)
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {
             cx.rpc.peers.on_round_trip(link.0, sent, now);

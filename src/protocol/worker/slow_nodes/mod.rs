@@ -24,7 +24,7 @@ use self::monitor::{INTERVAL_MS, Monitor};
 use super::continuation::Timer;
 use super::interface::{Activity, WorkerEffect};
 use super::services::Context;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 
 /// One worker's part in the measurement.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl SlowNodes {
         self.has_clients |= was_request;
         if !self.is_report_due
             && (self.has_clients || cx.store.is_waiting())
-            && cx.env.has_level(FeatureLevel::RESILIENCE)
+            && cx.env.supports(Capability::SlowNodeDetection)
         {
             self.is_report_due = true;
             cx.env.arm(cx.env.now.mono.after_millis(INTERVAL_MS), Timer::Activity);

@@ -7,7 +7,7 @@ use super::history::History;
 use super::reports::Reports;
 use super::verdict::slow_nodes;
 use super::watch_list::WatchList;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{Gossip, Heartbeat, PeerMessage, Pong};
 use crate::protocol::placement::View;
 use crate::protocol::worker::continuation::{Timer, Waiter};
@@ -86,7 +86,7 @@ impl Monitor {
     pub fn on_message(&mut self, from: NodeId, message: Heartbeat, cx: &mut Context) {
         let env = &mut cx.env;
         match message {
-            _ if !env.has_level(FeatureLevel::RESILIENCE) => {}
+            _ if !env.supports(Capability::SlowNodeDetection) => {}
             Heartbeat::Ping { sent, is_busy, gossip } => {
                 if is_busy {
                     self.wake(env);
@@ -144,7 +144,7 @@ impl Monitor {
     }
 
     fn gossip(&self, env: &mut Env) -> Option<Box<Gossip>> {
-        env.has_level(FeatureLevel::SCALE).then(|| {
+        env.supports(Capability::HeartbeatGossip).then(|| {
             let reports = self.reports.to_spread(env.now.mono, || env.random());
             let (activity, announcements) = (self.activity_count, self.announcements);
             Box::new(Gossip { activity, announcements, reports })
@@ -172,7 +172,7 @@ impl Monitor {
     /// A visit lasts while this node may become or remain a witness. The next goes to any peer that
     /// suspects this node, because a single bad link needs the word of both ends.
     fn choose_watched(&mut self, view: &View, peers: &Peers, env: &Env) {
-        if env.has_level(FeatureLevel::SCALE) {
+        if env.supports(Capability::HeartbeatGossip) {
             let is_open = |node: &NodeId| {
                 let is_awaited = |it: &Member| it.pinged.is_some() || it.is_late;
                 let may_be_slow = self.members.get(node).is_some_and(is_awaited)

@@ -10,10 +10,7 @@ fn an_oversized_request_moves_and_changes_nothing_through_any_node() {
         let (mut cluster, key) = (Cluster::new(4, 3), Key::new("k").unwrap());
         for node in 0..4 {
             let view = View::clone(cluster.workers[node].cx.env.view().unwrap());
-            cluster.input(
-                node,
-                WorkerInput::View(view.at_feature_level(FeatureLevel::RESILIENCE).into()),
-            );
+            cluster.input(node, WorkerInput::View(view.at_feature_level(FeatureLevel(4)).into()));
         }
         cluster.set(0, &key, "v".repeat(bytes).leak());
         cluster.sent.clear();

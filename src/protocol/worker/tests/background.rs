@@ -21,7 +21,7 @@ impl Cluster {
         for node in 0..nodes {
             (0..LARGE_RECORDS).for_each(|number| cluster.plant(node, &name_of(number), &value));
         }
-        cluster.level = FeatureLevel::SCALE;
+        cluster.level = FeatureLevel(5);
         (0..nodes).for_each(|node| cluster.crash(node));
         cluster.pass(2 * ROUND);
         cluster.take_bytes_read();
@@ -153,7 +153,7 @@ proptest! {
         steps in prop::collection::vec((0..12u8, 0..3usize), 0..120),
     ) {
         let mut cluster = Cluster::new(1, 1);
-        cluster.level = FeatureLevel::SCALE;
+        cluster.level = FeatureLevel(5);
         cluster.crash(0);
         cluster.pass(ROUND / 5);
         for (at, (step, number)) in steps.into_iter().chain([(11, 0)]).enumerate() {
@@ -290,11 +290,11 @@ fn the_scrub_leads_to_the_deletion_of_stale_entries() {
 #[test]
 fn a_full_disk_indexes_old_records_only_once_they_are_due_and_does_not_read_them_meanwhile() {
     let mut cluster = Cluster::new(1, 1);
-    cluster.level = FeatureLevel::RESILIENCE;
+    cluster.level = FeatureLevel(4);
     cluster.crash(0);
     cluster.write_expiring(&small(0), Some("value"), Some(60_000));
     cluster.input(0, WorkerInput::DiskFull(true));
-    cluster.level = FeatureLevel::SCALE;
+    cluster.level = FeatureLevel(5);
     cluster.show(0);
     cluster.pass(ROUND);
     cluster.take_bytes_read();
@@ -319,13 +319,13 @@ fn a_rebuild_that_ends_before_the_trees_are_loaded_does_not_revive_the_tree_from
 #[test]
 fn records_from_before_the_index_are_collected_once_the_level_rises() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.level = FeatureLevel::RESILIENCE;
+    cluster.level = FeatureLevel(4);
     (0..3).for_each(|node| cluster.crash(node));
     let keys: Vec<Key> = (0..30).map(small).collect();
     keys.iter().for_each(|key| cluster.write_expiring(key, Some("value"), Some(2_000)));
     cluster.pass(SECOND);
     assert_eq!([LOG_PREFIX, b"due/"].map(|prefix| cluster.meta_keys(0, prefix)), [[], []]);
-    cluster.level = FeatureLevel::SCALE;
+    cluster.level = FeatureLevel(5);
     (0..3).for_each(|node| cluster.show(node));
     cluster.pass(2 * ROUND);
     assert_eq!([0, 1, 2].map(|node| cluster.held(node, &keys)), [0; 3]);

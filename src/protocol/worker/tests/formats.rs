@@ -32,7 +32,7 @@ fn format_2_is_written_only_once_some_node_has_seen_the_level_rise() {
         cluster.nodes[2].disk[&place(&key)][FORMAT_AT]
     };
     assert_eq!(format_after_set(&mut cluster, 0), 1);
-    set_level(&mut cluster, 1, FeatureLevel::WRITE_HISTORY);
+    set_level(&mut cluster, 1, FeatureLevel(1));
     assert_eq!(format_after_set(&mut cluster, 1), 2);
     assert_eq!(format_after_set(&mut cluster, 0), 2, "the history must not be dropped");
 }
@@ -48,7 +48,7 @@ fn format_3_is_written_only_from_level_4() {
         .insert(place(&key), record.seal(key.partition(64), &key).stored().clone());
     cluster.restart(0);
     cluster.input(0, WorkerInput::DiskFull(true));
-    for (level, format) in [(FeatureLevel::REGISTERS, 1), (FeatureLevel::RESILIENCE, 3)] {
+    for (level, format) in [(FeatureLevel(3), 1), (FeatureLevel(4), 3)] {
         set_level(&mut cluster, 0, level);
         cluster.pass(5 * SECOND);
         assert_eq!(cluster.nodes[0].disk[&place(&key)][FORMAT_AT], format);

@@ -380,7 +380,7 @@ fn a_relayed_request_opens_a_round_only_on_a_non_replica_with_the_drivers_ring_v
         let entries = vec![GcEntry { hop: Hop::Request, request, members: vec![] }];
         let batch = PeerMessage::GcBatch(GcBatch { workers: 1, entries });
         let sender = Sender { from: NodeId(2), placement, confirmed: true, trace: None };
-        let mut lone = Lone::start_with(Disk::new(), view.at_feature_level(FeatureLevel::SCALE));
+        let mut lone = Lone::start_with(Disk::new(), view.at_feature_level(FeatureLevel(5)));
         lone.input(WorkerInput::Message(sender, partition, batch));
         let mut effects = vec![];
         let later = Now { mono: NOW.mono.after_millis(100), ..NOW };

@@ -130,8 +130,7 @@ fn replicas_send_neither_other_keys_nor_large_values() {
 fn below_feature_level_2_scans_use_only_the_released_messages() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("value");
     let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
-    cluster
-        .input(0, WorkerInput::View(Arc::new(view.at_feature_level(FeatureLevel::WRITE_HISTORY))));
+    cluster.input(0, WorkerInput::View(Arc::new(view.at_feature_level(FeatureLevel(1)))));
     cluster.sent.clear();
     assert_eq!(probe(&mut cluster, "k", Consistency::Quorum).len(), 64);
     assert_eq!(page_of_keys(&mut cluster, &key, "k").entries.len(), 1);

@@ -16,7 +16,7 @@ use super::members::all_reachable;
 use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times, uses_index};
 use super::sweep::{DEAD_CREDIT, rest_after};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::record::Record;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{RecordId, Sweeper, Task, Timer, Waiter};
@@ -276,7 +276,7 @@ fn cutoff(grace_ms: u64, env: &Env) -> Option<Wall> {
     let is_local = env.has(SeededDefect::FreeByLocalClock);
     let now = if is_local { env.now.wall } else { env.expiry_clock().earliest(env.now) };
     let cutoff = now.0.checked_sub(env.config.tuning.skew_ms_max.saturating_add(grace_ms))?;
-    env.has_level(FeatureLevel::RESILIENCE).then_some(Wall(cutoff))
+    env.supports(Capability::FreedValues).then_some(Wall(cutoff))
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ use super::continuation::{
     AfterCommit, Durable, Incoming, LookId, Outbox, RecordId, Sender, SweepRead, Sweeper, Waiter,
 };
 use super::services::{Context, Env};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
 use crate::protocol::placement::View;
 use crate::protocol::record::Record;
@@ -226,7 +226,7 @@ impl TombstoneGc {
 
     /// A partition has been scrubbed. The expiry sweep then checks even the entries of its tombstones.
     pub fn on_scrubbed(&mut self, partition: Partition, env: &mut Env) {
-        if env.has_level(FeatureLevel::SCALE) {
+        if env.supports(Capability::DueIndex) {
             self.expired.note_expiry((partition, None), Wall(0), env);
         }
     }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::members::round_members;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     GcBatch, GcEntry, GcRequest, GcStep, Hop, PeerMessage, RoundMessage,
 };
@@ -43,7 +43,7 @@ type Queue = BTreeMap<(NodeId, Partition, NodeId, Hop), GcEntry>;
 
 /// Whether members that do not replicate a partition are reached through a relay.
 pub fn is_used(env: &Env) -> bool {
-    env.has_level(FeatureLevel::SCALE)
+    env.supports(Capability::GcRelay)
 }
 
 /// How long a driver waits for confirmations before it asks again, in microseconds. It is twice what

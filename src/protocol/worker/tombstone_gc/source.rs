@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::stored::data_prefix;
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::Capability;
 use crate::protocol::step::{Page, Space};
 use crate::protocol::worker::continuation::{
     DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper,
@@ -48,7 +48,7 @@ pub struct Item {
 }
 
 pub fn uses_index(hint_for: Option<&NodeName>, env: &Env) -> bool {
-    hint_for.is_none() && env.has_level(FeatureLevel::SCALE)
+    hint_for.is_none() && env.supports(Capability::DueIndex)
 }
 
 /// Reads the page after a cursor. Entries of the index are due up to the time `cutoff`.
