@@ -38,10 +38,12 @@ use super::engine::{
     Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys,
     scan_each,
 };
+use super::flush_note::FlushNotes;
 use super::folder::sync_folder_of;
 use super::layout::{KEYSPACES, index};
 use super::lookup::Reach;
 use super::reclaim::Reclaimer;
+use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout, space};
 use crate::protocol::scan::RangeScan;
@@ -66,6 +68,8 @@ const SEALED_MEMTABLES_MAX: usize = 2;
 const JOURNALS_MAX: usize = 4;
 /// Beside the engine's folder: a background thread has failed, and the tables have to be read before they are trusted.
 const SUSPECT: &str = "suspect";
+/// Beside the engine's directory: a read has met a corrupt block.
+const CORRUPT: &str = "corrupt";
 /// A longer value is shared with the engine: copying it would cost more than the block that it may keep
 /// alive, most of which it fills.
 const COPIED_BYTES_MAX: usize = 4 << 10;
@@ -110,6 +114,7 @@ pub struct FjallStore {
     /// Whether there were more journals than [`JOURNALS_MAX`] at the last look.
     journals_pile_up: AtomicBool,
     checkpoints: Mutex<Checkpoints>,
+    flush_notes: Mutex<FlushNotes>,
     memtable_bytes: u64,
     /// See [`FjallStore::delay_reads`].
     read_delay: OnceLock<Duration>,
@@ -167,6 +172,13 @@ impl FjallStore {
         self.read_delay.get_or_init(|| delay);
     }
 
+    /// Records which tables the journal relies on: see [`super::flush_note`].
+    pub(crate) fn note_flushes(&self) {
+        if let Err(reason) = lock(&self.flush_notes).maintain(&self.trees) {
+            tracing::debug!(%reason, "postponed a flush note");
+        }
+    }
+
     pub(super) fn keyspace(&self, space: Space) -> &Keyspace {
         &self.trees.keyspaces[index(space)]
     }
@@ -179,13 +191,27 @@ impl FjallStore {
         StoreError::Write(Box::new(error))
     }
 
+    /// Remembers a corrupt block, for a recovery at the next start.
+    fn read_failed(&self, error: EngineError) -> StoreError {
+        if !is_system_error(&error) {
+            self.leave_note(corrupt);
+        }
+        read_failed(error)
+    }
+
     /// Has the next start read all tables. Background work may have failed at a corrupt one, and would
     /// meet it again after each restart.
     fn suspect_tables(&self) {
-        // The note must not be the only file in a data directory that was emptied.
+        self.leave_note(suspect);
+    }
+
+    fn leave_note(&self, path_beside: fn(&Path) -> PathBuf) {
         let engine = self.trees.disk.directory();
-        if engine.join(KEYSPACES_FOLDER).exists()
-            && let Err(error) = std::fs::write(suspect(engine), b"")
+        let note = path_beside(engine);
+        // The note must not be the only file in a data directory that was emptied.
+        if !note.exists()
+            && engine.join(KEYSPACES_FOLDER).exists()
+            && let Err(error) = std::fs::write(note, b"")
         {
             tracing::warn!(%error, "failed to record that the tables need to be verified");
         }
@@ -212,7 +238,7 @@ impl FjallStore {
             for entry in keyspace.iter() {
                 match entry.into_inner() {
                     Ok(_) => {}
-                    Err(error) if is_of_the_disk(&error) => return Err(read_failed(error)),
+                    Err(error) if is_system_error(&error) => return Err(read_failed(error)),
                     Err(error) => return Ok(Some(error.to_string())),
                 }
             }
@@ -221,9 +247,9 @@ impl FjallStore {
     }
 }
 
-/// Whether the system could not read, rather than that what it read made no sense.
-fn is_of_the_disk(error: &EngineError) -> bool {
-    anyhow::Chain::new(error).any(<dyn std::error::Error>::is::<std::io::Error>)
+/// The note that a read has met a corrupt block of the engine in this directory.
+pub(super) fn corrupt(engine: &Path) -> PathBuf {
+    engine.with_extension(CORRUPT)
 }
 
 /// The note that the tables of the engine in this folder have to be read before they are trusted.
@@ -276,6 +302,7 @@ fn open_or_make(
         trees,
         journals_pile_up: AtomicBool::default(),
         checkpoints: Mutex::default(),
+        flush_notes: Mutex::default(),
         memtable_bytes: resources.memtable_bytes,
         read_delay: OnceLock::new(),
     })
@@ -315,7 +342,7 @@ impl Store for FjallStore {
             Some(found) => found.map_err(EngineError::from),
             None => self.keyspace(space).get(key),
         };
-        Ok(found.map_err(read_failed)?.map(to_bytes))
+        Ok(found.map_err(|error| self.read_failed(error))?.map(to_bytes))
     }
 
     fn try_get(&self, space: Space, key: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
@@ -344,7 +371,7 @@ impl Store for FjallStore {
         let mut page = Page::default();
         let mut bytes = 0;
         for entry in snapshot.range::<&[u8], _>(self.keyspace(space), (start, end)) {
-            let (key, value) = entry.into_inner().map_err(read_failed)?;
+            let (key, value) = entry.into_inner().map_err(|error| self.read_failed(error))?;
             bytes += key.len() + value.len();
             if bytes > bytes_max && !page.entries.is_empty() {
                 return Ok(page);
@@ -363,14 +390,14 @@ impl Store for FjallStore {
         let entries =
             snapshot.range::<&[u8], _>(self.keyspace(space), &keys.start[..]..&keys.end[..]);
         scan.try_page_of(entries.map(|entry| {
-            let (key, value) = entry.into_inner().map_err(read_failed)?;
+            let (key, value) = entry.into_inner().map_err(|error| self.read_failed(error))?;
             Ok((to_bytes(key), to_bytes(value)))
         }))
     }
 
     fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {
         match self.trees.views.occupied(index(space), prefixes) {
-            Some(found) => found.map_err(|error| read_failed(error.into())),
+            Some(found) => found.map_err(|error| self.read_failed(error.into())),
             None => scan_each(self, space, prefixes),
         }
     }
@@ -420,6 +447,7 @@ impl Store for FjallStore {
         let pile_up = self.trees.database.journal_count() > JOURNALS_MAX;
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
         lock(&self.checkpoints).maintain(&self.trees);
+        self.note_flushes();
         self.reclaimer.wake();
     }
 

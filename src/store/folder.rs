@@ -12,7 +12,7 @@
 //!              which holds the truth
 //!  SECURED     empty; exists if the node last ran with security, so that a salvage is private too
 //!  engine/     the engine's own
-//!  forgotten-N an engine that had lost writes, set aside at opening N; of no further use to the node
+//!  forgotten-N a quarantined engine: see `quarantine`
 //! ```
 //!
 //! Invariants: nothing is written into a folder that is not ours, nor before the lock is held;
@@ -59,6 +59,11 @@ const FILE_FORMAT: u8 = 1;
 const SMALL_FILE_BYTES_MAX: u64 = 4096;
 /// What a folder may hold before it is ours: an interrupted first start, a new volume's own.
 const HARMLESS: [&str; 3] = [LOCK, "FORMAT.tmp", "lost+found"];
+
+/// The advice for a damaged directory that the node does not open.
+pub(crate) const IF_NOT_RESTORED: &str = "If the other replicas are healthy, you can move the data \
+    directory away and start with an empty one. If it may hold the last copy, start with `--set \
+    recovery.accept_rollback=true` to recover what is still readable";
 
 /// How long a process in another container may take to end that was killed: Kubernetes gives it as much.
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
@@ -131,19 +136,13 @@ pub enum FolderError {
         expected: NodeName,
     },
     /// A file that must be there is not.
-    #[error(
-        "{path} is missing from a directory that holds data: restore it, or move the data \
-         directory away and start with an empty one (the other replicas hold the data)"
-    )]
+    #[error("{path} is missing from a directory that holds data: restore it. {IF_NOT_RESTORED}")]
     Missing {
         /// The file.
         path: PathBuf,
     },
     /// A file of ours is damaged.
-    #[error(
-        "{path} is damaged: restore it, or move the data directory away and start with an empty \
-         one (the other replicas hold the data)"
-    )]
+    #[error("{path} is damaged: restore it. {IF_NOT_RESTORED}")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -207,6 +206,49 @@ impl DataFolder {
         let (id, secret) = identity(path, name)?;
         let generation = raise_generation(path)?;
         Ok(Self { path: path.into(), id, name: name.clone(), secret, generation, _lock: lock })
+    }
+
+    /// Locks a directory that [`Self::open`] has refused as damaged, and calls `prepare`. Then it
+    /// writes new files in place of the unusable ones. The node must not keep its ID afterwards.
+    pub(super) fn repair(
+        path: &Path,
+        name: &NodeName,
+        prepare: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), FolderError> {
+        check_not_newer(path)?;
+        let _lock = lock_in_time(path)?;
+        let identity = match known_identity(path, name) {
+            Err(FolderError::Missing { .. } | FolderError::Damaged { .. }) => None,
+            known => known?,
+        };
+        prepare().map_err(|error| failure("quarantine the engine in", path, error))?;
+        if read(&path.join(FORMAT))?.and_then(|it| parse_format(&it)).is_none() {
+            raise_format(path, FeatureLevel::NEWEST)?;
+        }
+        if identity.is_none() {
+            let identity = encode_identity(NodeId(rand::random()), name, Secret(rand::random()));
+            write(&path.join(IDENTITY), &identity)?;
+        }
+        if read(&path.join(GENERATION))?.is_none_or(|it| decode_generation(&it).is_err()) {
+            write(&path.join(GENERATION), &encode_generation(Generation(0)))?;
+        }
+        Ok(())
+    }
+
+    /// Whether the files beside the engine show that the directory has belonged to a cluster, or has
+    /// lost writes. What cannot be listed counts as such a trace.
+    pub(crate) fn has_past(path: &Path) -> bool {
+        let is_trace = |entry: io::Result<std::fs::DirEntry>| {
+            let name = entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
+            name.ok().is_none_or(|name| name == CLUSTER || name.starts_with(QUARANTINED))
+        };
+        std::fs::read_dir(path).ok().is_none_or(|mut entries| entries.any(is_trace))
+    }
+
+    /// Whether an engine has been open here, as far as the files other than the mark tell.
+    pub(super) fn had_engine(&self) -> bool {
+        let format = read(&self.path.join(FORMAT)).ok().flatten().and_then(|it| parse_format(&it));
+        format.is_some_and(|format| format > FORMAT_VERSION) || Self::has_past(&self.path)
     }
 
     /// Makes a new data directory readable only by its owner. Call it before [`Self::open`].
@@ -307,11 +349,6 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Where a damaged engine is set aside at this opening.
-    pub(super) fn aside(&self) -> PathBuf {
-        self.path.join(format!("{QUARANTINED}{}", self.generation.0))
-    }
-
     /// The node's name.
     #[must_use]
     pub fn name(&self) -> &NodeName {
@@ -409,12 +446,21 @@ enum Recognised {
 fn recognise(path: &Path) -> Result<Recognised, FolderError> {
     let format = path.join(FORMAT);
     if let Some(bytes) = read(&format)? {
-        let foreign = || FolderError::Foreign { path: path.into(), found: FORMAT.into() };
-        return match parse_format(&bytes).ok_or_else(foreign)? {
+        let unusable = || {
+            if holds_an_engine(path) {
+                FolderError::Damaged { path: format, source: DecodeError::Malformed("format") }
+            } else {
+                FolderError::Foreign { path: path.into(), found: FORMAT.into() }
+            }
+        };
+        return match parse_format(&bytes).ok_or_else(unusable)? {
             FORMAT_VERSION..=FORMAT_NEWEST => Ok(Recognised::Ours),
             1..FORMAT_VERSION => Ok(Recognised::Older),
             found => Err(FolderError::Newer { path: path.into(), found }),
         };
+    }
+    if holds_an_engine(path) {
+        return Err(FolderError::Missing { path: format });
     }
     let failed = |error| failure("list", path, error);
     let mut stranger = None;
@@ -431,6 +477,11 @@ fn recognise(path: &Path) -> Result<Recognised, FolderError> {
         Some(found) => Err(FolderError::Foreign { path: path.into(), found }),
         None => Ok(Recognised::Empty),
     }
+}
+
+/// Whether a directory has files that only a node writes, whatever its `FORMAT` says.
+fn holds_an_engine(path: &Path) -> bool {
+    stored_identity(path).is_some() || path.join(ENGINE).join("keyspaces/0").is_dir()
 }
 
 /// The format version that a format file names; none if it is not one of ours.

@@ -76,56 +76,119 @@ pub struct JournalError {
     pub source: io::Error,
 }
 
-/// Looks through all journals of an engine's folder, which may not exist yet. `secret` is that of the data folder. A tail that would
-/// keep the engine from opening, and that nobody was promised, is copied beside the engine's
-/// folder and cut off.
+/// One journal file.
+#[derive(Clone, Debug)]
+pub(super) struct Journal {
+    /// The engine counts its journals from zero.
+    pub id: u64,
+    pub path: PathBuf,
+}
+
+/// Where the first batch of some journals is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Start {
+    pub journal: u64,
+    pub sequence: u64,
+}
+
+/// What some consecutive journals hold, up to the first damage.
+#[derive(Debug, Default)]
+pub(super) struct Scan {
+    pub loss: Option<Loss>,
+    pub start: Option<Start>,
+    pub first_commit: Option<BatchPoint>,
+    pub last_commit: Option<CommitNumber>,
+    last_sequence: Option<u64>,
+    /// Unacknowledged writes at the end of a journal that would keep the engine from opening.
+    torn_tails: Vec<(PathBuf, Range<u64>)>,
+}
+
+/// Reads journals, oldest first, and passes each intact write to `visit`. `secret` is that of the
+/// data directory. It changes nothing.
 ///
 /// # Errors
-/// If a file cannot be read or cut.
-pub(super) fn check(engine: &Path, secret: Secret) -> Result<Option<Loss>, JournalError> {
-    let mut newest = None;
-    let mut sequence = None;
-    for path in journals(engine)? {
-        let unreadable = |error| failure("read", &path, error);
-        let file = File::open(&path).map_err(unreadable)?;
+/// If a file cannot be read.
+pub(super) fn scan(
+    journals: &[Journal],
+    secret: Secret,
+    mut visit: impl FnMut(Item),
+) -> Result<Scan, JournalError> {
+    let mut scan = Scan::default();
+    for journal in journals {
+        let read = scan.read(journal, secret, &mut visit);
+        read.map_err(|error| failure("read", &journal.path, error))?;
+        if scan.loss.is_some() {
+            break;
+        }
+    }
+    Ok(scan)
+}
+
+impl Journal {
+    /// Deletes a journal whose writes are all in tables.
+    pub fn delete_left_over(&self) -> Result<(), JournalError> {
+        std::fs::remove_file(&self.path).map_err(|error| failure("delete", &self.path, error))?;
+        tracing::warn!(
+            journal = %self.path.display(),
+            "deleted a journal that was left over from an earlier copy of the data directory; \
+             the tables have all of its writes",
+        );
+        Ok(())
+    }
+}
+
+impl Scan {
+    /// Copies each torn tail beside the engine's directory, and cuts it off.
+    pub fn cut_torn_tails(&self, engine: &Path) -> Result<(), JournalError> {
+        for (path, range) in &self.torn_tails {
+            let tail = File::open(path).and_then(|file| read(&file, range.clone()));
+            let tail = tail.map_err(|error| failure("read", path, error))?;
+            set_aside(engine, path, range.start, &tail)?;
+        }
+        Ok(())
+    }
+
+    fn read(
+        &mut self,
+        Journal { id, path }: &Journal,
+        secret: Secret,
+        visit: &mut impl FnMut(Item),
+    ) -> io::Result<()> {
+        let file = File::open(path)?;
         read_from_disk(&file);
-        let end = written_len(&file).map_err(unreadable)?;
+        let end = written_len(&file)?;
         let mut window = Window::new(&file, end);
-        let (cut, fault, loss) = loop {
+        self.loss = loop {
             let cut = window.offset();
             let damaged = |whole| Loss::DamagedJournal { path: path.clone(), cut, whole };
             match next_batch(&mut window, secret) {
-                Ok(batch) if lost_before(batch.point, newest) => {
-                    break (cut, None, Some(damaged(cut)));
+                Ok(batch) if lost_before(batch.point, self.last_commit) => {
+                    break Some(damaged(cut));
                 }
-                Ok(batch) if !in_order(sequence, batch.sequence) => {
-                    break (
-                        cut,
-                        None,
-                        Some(Loss::DisorderedJournal { path: path.clone(), at: cut }),
-                    );
+                Ok(batch) if !in_order(self.last_sequence, batch.sequence) => {
+                    break Some(Loss::DisorderedJournal { path: path.clone(), at: cut });
                 }
                 Ok(batch) => {
-                    sequence = Some(batch.sequence);
-                    newest = batch.point.map(|found| found.point.number).or(newest);
+                    self.start.get_or_insert(Start { journal: *id, sequence: batch.sequence });
+                    self.first_commit = self.first_commit.or(batch.point);
+                    self.last_commit = batch.point.map(|it| it.point.number).or(self.last_commit);
+                    self.last_sequence = Some(batch.sequence);
+                    items(&window.rest()[..batch.len]).for_each(&mut *visit);
                     window.advance(batch.len);
                 }
                 Err(fault) => {
-                    let whole = promised_behind(&mut window, newest, sequence, secret);
-                    break (cut, Some(fault), whole.map(damaged));
+                    if fault == Fault::LooksWhole {
+                        self.torn_tails.push((path.clone(), cut..end));
+                    }
+                    let whole =
+                        promised_behind(&mut window, self.last_commit, self.last_sequence, secret);
+                    break whole.map(damaged);
                 }
             }
         };
         // A failed read looks like damage, but says nothing about the data.
-        window.close().map_err(unreadable)?;
-        if loss.is_some() {
-            return Ok(loss);
-        }
-        if fault == Some(Fault::LooksWhole) {
-            set_aside(engine, &path, cut, &read(&file, cut..end).map_err(unreadable)?)?;
-        }
+        window.close()
     }
-    Ok(None)
 }
 
 /// Why no batch begins here.
@@ -293,16 +356,16 @@ pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The journals of an engine's folder, oldest first.
-pub(super) fn journals(engine: &Path) -> Result<Vec<PathBuf>, JournalError> {
+pub(super) fn journals(engine: &Path) -> Result<Vec<Journal>, JournalError> {
     let mut found = Vec::new();
     for path in entries(engine).map_err(|error| failure("find", engine, error))? {
         let id = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jnl"));
         if let Some(Ok(id)) = id.map(str::parse::<u64>) {
-            found.push((id, path));
+            found.push(Journal { id, path });
         }
     }
-    found.sort();
-    Ok(found.into_iter().map(|(_, path)| path).collect())
+    found.sort_by_key(|journal| journal.id);
+    Ok(found)
 }
 
 /// Has what is read of a file come from the disk. After a sync that failed, the system keeps what it could not write, and

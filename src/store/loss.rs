@@ -45,8 +45,8 @@ pub enum Loss {
         /// Where a whole batch begins behind it.
         whole: u64,
     },
-    /// A list of the engine's tables is not the newest one, or not whole.
-    #[error("table manifests: {path} {how}")]
+    /// A file that describes the engine's tables is missing, damaged or out of date.
+    #[error("{path} {how}")]
     DamagedManifest {
         /// The file.
         path: PathBuf,

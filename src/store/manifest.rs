@@ -15,7 +15,7 @@
 //! keyspace was whole on disk once. Their numbers say nothing: the engine begins at 1, or behind what it finds.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -42,7 +42,7 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
     let mut folders = entries(&keyspaces).map_err(|source| unreadable(&keyspaces, source))?;
     folders.sort_unstable();
     if is_marked && folders.len() < KEYSPACES {
-        return Ok(Some(damaged(&keyspaces, "are incomplete")));
+        return Ok(Some(damaged(&keyspaces, "is missing or incomplete")));
     }
     for folder in folders {
         let path = folder.join(CURRENT);
@@ -89,6 +89,18 @@ pub(super) fn tables(keyspace: &Path) -> Option<Vec<u64>> {
     Some(ids)
 }
 
+/// The files that make up a keyspace, relative to its directory. The engine never changes one in place.
+pub(super) fn files(keyspace: &Path) -> Option<Vec<PathBuf>> {
+    let list = [CURRENT.to_owned(), format!("v{}", version(keyspace)?)];
+    let tables = tables(keyspace)?.into_iter().map(|table| format!("tables/{table}"));
+    Some(list.into_iter().chain(tables).map(PathBuf::from).collect())
+}
+
+/// The version of a keyspace's list of tables. It rises with each flush and each merge.
+pub(super) fn version(keyspace: &Path) -> Option<u64> {
+    decode(&std::fs::read(keyspace.join(CURRENT)).ok()?).map(|(version, _)| version)
+}
+
 /// The version that a file `current` names, and its checksum.
 fn decode(current: &[u8]) -> Option<(u64, u128)> {
     let current: &[u8; CURRENT_BYTES] = current.try_into().ok()?;
@@ -99,7 +111,7 @@ fn decode(current: &[u8]) -> Option<(u64, u128)> {
 }
 
 /// A file's bytes; none if there is no such file.
-fn content(path: &Path) -> Result<Option<Vec<u8>>, JournalError> {
+pub(super) fn content(path: &Path) -> Result<Option<Vec<u8>>, JournalError> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

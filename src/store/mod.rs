@@ -24,11 +24,15 @@ mod background;
 mod checkpoint;
 mod committer;
 mod compaction;
+mod continuity;
+#[cfg(test)]
+mod continuity_tests;
 mod desk;
 mod engine;
 mod fjall;
 #[cfg(test)]
 mod fjall_tests;
+mod flush_note;
 mod folder;
 mod format;
 pub(crate) mod journal;
@@ -42,15 +46,19 @@ mod memtables;
 pub(crate) mod offline;
 mod open;
 pub(crate) mod point;
+mod quarantine;
 mod queue;
 mod reclaim;
+mod recover;
 mod seek;
 mod space;
 #[cfg(test)]
 mod suite;
+mod tables;
 #[cfg(test)]
 mod testing;
 mod trees;
+mod verify;
 mod view;
 pub(crate) mod window;
 
@@ -60,15 +68,17 @@ pub use self::engine::{
 };
 pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
-pub(crate) use self::folder::replace as replace_file;
 pub use self::folder::{DataFolder, FolderError};
+pub(crate) use self::folder::{IF_NOT_RESTORED, replace as replace_file};
 pub(crate) use self::format::FormatGuard;
 pub use self::journal::JournalError;
 pub use self::loss::Loss;
 pub use self::mark::{Mark, MarkError};
 pub use self::memory::MemoryStore;
-pub(crate) use self::open::open_anew_with;
 pub use self::open::{Amnesia, Begin, OpenError, Opened, open, open_anew, scan_meta, set_aside};
+pub(crate) use self::open::{open_anew_with, open_for_recovery};
 pub use self::point::{COMMIT_KEY, CommitPoint};
+pub(crate) use self::quarantine::quarantined_engines;
 pub use self::queue::{Completion, Meters, NOTES, Submission};
+pub(crate) use self::recover::Recovery;
 pub(crate) use crate::files::Visibility;

@@ -1,7 +1,7 @@
 //! Opening what a node keeps, in the order that safety asks for.
 //!
 //! ```text
-//!  lock ─▶ format, identity, generation ─▶ mark ─▶ manifests and journals, raw ─▶ engine recovers
+//!  lock ─▶ format, identity, generation ─▶ mark ─▶ the engine's files, raw ─▶ engine recovers
 //!       ─▶ sync ─▶ commit point ≥ mark? ─▶ Opened
 //! ```
 //!
@@ -16,14 +16,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
-use super::fjall::{FjallStore, Resources, StoreOptions, suspect};
-use super::folder::{DataFolder, FolderError, sync_folder_of};
-use super::journal::{self, JournalError};
+use super::fjall::{FjallStore, Resources, StoreOptions, corrupt, suspect};
+use super::folder::{DataFolder, ENGINE, FolderError, IF_NOT_RESTORED};
+use super::journal::JournalError;
 use super::loss::Loss;
-use super::manifest;
 use super::mark::{Mark, MarkError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
+use super::quarantine::quarantine;
+use super::tables::is_system_error;
+use super::verify::{Verdict, find_unreadable_table, verify};
 use crate::protocol::control::META_PREFIX;
+use crate::protocol::worker::TREE_PREFIX;
 use crate::types::{CommitNumber, NodeId, NodeName};
 
 /// Bytes of one page of [`scan_meta`].
@@ -59,9 +62,7 @@ pub enum OpenError {
     Journal(JournalError),
     /// The engine does not open.
     #[error(
-        "cannot open the storage engine in {folder}. No requests were served. The other replicas \
-         hold the data: move the data directory away, and start the node with an empty one to \
-         rebuild it"
+        "cannot open the storage engine in {folder}. No requests were served. {IF_NOT_RESTORED}"
     )]
     Engine {
         /// The engine's folder.
@@ -85,8 +86,8 @@ pub enum OpenError {
 /// The disk has lost writes that this node had acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{folder}: {loss}. Writes that this node had acknowledged are missing from its disk; the other \
-     replicas hold the data"
+    "{folder}: {loss}. Writes that this node had acknowledged are missing from its disk; keep the \
+     directory unless other replicas hold the data"
 )]
 pub struct Amnesia {
     /// The data folder.
@@ -152,14 +153,12 @@ pub(crate) fn open_anew_with(
         | Loss::DamagedTable(_)
         | Loss::DamagedManifest { .. } => true,
         // Nobody has looked further.
-        Loss::DamagedMark(_) => unsound(&folder, true)?.is_some(),
+        Loss::DamagedMark(_) => matches!(verify_engine(&folder, true)?, Verdict::Lost(_)),
         Loss::Short { .. } | Loss::NoMark { .. } | Loss::NoNumber | Loss::DamagedNumber(_) => false,
     };
     // A start that was killed in the midst of this has set it aside already.
     if is_unsound && engine.exists() {
-        let aside = folder.aside();
-        let moved = std::fs::rename(&engine, &aside).and_then(|()| sync_folder_of(&aside));
-        moved.map_err(|source| OpenError::Aside { folder: engine.clone(), source })?;
+        quarantine_engine(&folder)?;
     }
     let failed = |source| OpenError::Engine { folder: engine.clone(), source };
     let store = FjallStore::open_with(&engine, options, resources).map_err(failed)?;
@@ -192,10 +191,42 @@ pub(crate) fn open_anew_with(
 pub fn set_aside(opened: Opened) -> Result<PathBuf, OpenError> {
     let Opened { folder, store, .. } = opened;
     drop(store);
-    let (engine, aside) = (folder.engine(), folder.aside());
-    let moved = std::fs::rename(&engine, &aside).and_then(|()| sync_folder_of(&aside));
-    moved.map_err(|source| OpenError::Aside { folder: engine, source })?;
-    Ok(aside)
+    quarantine_engine(&folder)
+}
+
+/// As [`open_anew_with`], for an operator who has asked for a recovery. It also quarantines an engine
+/// that does not open or has a corrupt block, and replaces damaged files beside it.
+pub(crate) fn open_for_recovery(
+    path: &Path,
+    name: &NodeName,
+    options: &StoreOptions,
+    resources: Resources,
+    begin: Begin<'_>,
+) -> Result<(Opened, Option<Loss>), OpenError> {
+    let engine = path.join(ENGINE);
+    if !corrupt(&engine).exists() {
+        match open_anew_with(path, name, options, resources, begin) {
+            Err(OpenError::Folder(FolderError::Missing { .. } | FolderError::Damaged { .. })) => {}
+            Err(OpenError::Engine { folder, source }) if !is_system_error(&source) => {
+                let noted = std::fs::write(corrupt(&engine), b"");
+                noted.map_err(|source| OpenError::Aside { folder, source })?;
+            }
+            opened => return opened,
+        }
+    }
+    let quarantine = || if engine.exists() { quarantine(path, 0).map(drop) } else { Ok(()) };
+    DataFolder::repair(path, name, quarantine)?;
+    open_anew_with(path, name, options, resources, begin)
+}
+
+/// Where a recovery builds the engine that is to replace this one.
+pub(super) fn recovery_directory(engine: &Path) -> PathBuf {
+    engine.with_extension("recovered")
+}
+
+fn quarantine_engine(folder: &DataFolder) -> Result<PathBuf, OpenError> {
+    quarantine(folder.path(), folder.generation().0)
+        .map_err(|source| OpenError::Aside { folder: folder.engine(), source })
 }
 
 fn open_folder(
@@ -213,14 +244,27 @@ fn open_folder(
     };
     let marked = mark.as_ref().map(|mark| mark.at().number).unwrap_or_default();
     let engine = folder.engine();
+    // An interrupted recovery has left it. It holds only copies.
+    let _ = std::fs::remove_dir_all(recovery_directory(&engine));
+    // If the block is still corrupt, a read notes that again.
+    let _ = std::fs::remove_file(corrupt(&engine));
+    let was_open = mark.is_some() || folder.had_engine();
     if marked > CommitNumber(0) && !engine.exists() {
         return Err(amnesia(Loss::Short { recovered: CommitNumber(0), marked }));
     }
-    if let Some(loss) = unsound(&folder, mark.is_some())? {
-        return Err(amnesia(loss));
-    }
+    let is_unproven = match verify_engine(&folder, was_open)? {
+        Verdict::Lost(loss) => return Err(amnesia(loss)),
+        Verdict::Unproven => true,
+        Verdict::Sound => false,
+    };
     let failed = |source| OpenError::Engine { folder: engine.clone(), source };
-    let store = FjallStore::open_with(&engine, options, resources).map_err(failed)?;
+    let store = match FjallStore::open_with(&engine, options, resources) {
+        Ok(store) => store,
+        Err(error) => {
+            let loss = find_unreadable_table(&engine).map_err(OpenError::Journal)?;
+            return Err(loss.map_or_else(|| failed(error), amnesia));
+        }
+    };
     let suspect = suspect(&engine);
     if suspect.exists() {
         // First: who is ended because it reads for too long must not do so at each start.
@@ -229,6 +273,9 @@ fn open_folder(
             return Err(amnesia(Loss::DamagedTable(damage)));
         }
     }
+    if is_unproven {
+        delete_saved_trees(&store).map_err(failed)?;
+    }
     store.sync().map_err(failed)?;
     let recovered = recovered(&store, folder.secret()).map_err(failed)?.map_err(amnesia)?;
     let mark = match mark {
@@ -236,7 +283,7 @@ fn open_folder(
             return Err(amnesia(Loss::Short { recovered: recovered.number, marked }));
         }
         Some(mark) => mark,
-        None if recovered.number > CommitNumber(0) => {
+        None if was_open || recovered.number > CommitNumber(0) => {
             return Err(amnesia(Loss::NoMark { recovered: recovered.number }));
         }
         None => Mark::create(&folder.mark(), recovered).map_err(OpenError::Mark)?,
@@ -244,14 +291,16 @@ fn open_folder(
     Ok(Opened { folder, store: Arc::new(store), recovered, mark })
 }
 
-/// What the engine would not notice in its files, if anything is wrong with them. `is_marked` says that it was open once.
-fn unsound(folder: &DataFolder, is_marked: bool) -> Result<Option<Loss>, OpenError> {
-    let engine = folder.engine();
-    let manifests = manifest::check(&engine, is_marked).map_err(OpenError::Journal)?;
-    match manifests {
-        Some(loss) => Ok(Some(loss)),
-        None => journal::check(&engine, folder.secret()).map_err(OpenError::Journal),
-    }
+fn verify_engine(folder: &DataFolder, was_open: bool) -> Result<Verdict, OpenError> {
+    verify(&folder.engine(), folder.secret(), was_open).map_err(OpenError::Journal)
+}
+
+/// Has the node compute its Merkle trees from its records, so that anti-entropy finds a gap in them.
+fn delete_saved_trees(store: &FjallStore) -> Result<(), StoreError> {
+    let saved = scan_meta(store, TREE_PREFIX)?.into_iter();
+    let removals: Vec<_> =
+        saved.map(|(key, _)| Change { space: Space::Meta, key, value: None }).collect();
+    store.commit(&removals, Durability::Fsync)
 }
 
 /// All entries of `Space::Meta` whose name starts with `prefix`, in order.

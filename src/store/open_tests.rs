@@ -541,7 +541,7 @@ proptest! {
         fs::create_dir(&engine).unwrap();
         let bytes = if tags { bytes.iter().map(|byte| byte % 5).collect() } else { bytes };
         fs::write(engine.join("1.jnl"), bytes).unwrap();
-        let _ = journal::check(&engine, Secret::default());
+        let _ = verify(&engine, Secret::default(), false);
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
+use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode};
 
 use super::space::{Disk, Usage};
 use super::view::Views;
@@ -132,15 +132,18 @@ impl Trees {
 
     /// Writes an entry that changes nothing, so that the next flush of each keyspace makes a table.
     pub fn touch(&self, keyspaces: &[Keyspace]) -> Result<(), Halt> {
+        self.write_own(|batch| keyspaces.iter().for_each(|it| batch.remove(it, ABSENT)))
+    }
+
+    /// Writes a small batch that is not a commit, if there is room to flush it.
+    pub fn write_own(&self, fill: impl FnOnce(&mut OwnedWriteBatch)) -> Result<(), Halt> {
         let usage = self.usage();
         if !self.disk.prepare_flush(usage) {
             return Err(Halt::NoRoom(usage.unflushed));
         }
         // Synced, because the journal check takes a hole before a commit for lost data.
         let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
-        for keyspace in keyspaces {
-            batch.remove(keyspace, ABSENT);
-        }
+        fill(&mut batch);
         Ok(batch.commit()?)
     }
 

@@ -5,14 +5,19 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::keyspace::{Caches, Entries, Keyspace};
+use bytes::Bytes;
+
+use super::keyspace::{Entries, Keyspace};
 use super::replay::Replay;
 use crate::store::engine::Space;
 use crate::store::folder::{self, FolderError};
-use crate::store::layout::{KEYSPACES, index};
-use crate::store::mark;
+use crate::store::journal::{self, Journal};
+use crate::store::layout::index;
 use crate::store::point::{BatchPoint, COMMIT_KEY, Secret};
-use crate::types::{CommitNumber, NodeId, NodeName};
+use crate::store::quarantine::is_quarantined_engine;
+use crate::store::tables::{Tables, USUAL_IDS};
+use crate::store::{continuity, mark};
+use crate::types::{CommitNumber, NodeId, NodeName, Stamp};
 
 /// Why a directory cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +28,7 @@ pub(crate) enum OfflineError {
     Denied { path: PathBuf },
     #[error(
         "{path} is not a data directory: specify a node's node.data, which contains FORMAT and \
-         engine{}", example.as_ref().map(|it| format!(", such as {}", it.display())).unwrap_or_default()
+         engine, or a forgotten-N inside it{}", example.as_ref().map(|it| format!(", such as {}", it.display())).unwrap_or_default()
     )]
     NotData { path: PathBuf, example: Option<PathBuf> },
     #[error(
@@ -41,8 +46,12 @@ pub(crate) struct OfflineStore {
     pub(crate) path: PathBuf,
     /// Whose current engine this is. `None` if it is quarantined or the identity is unreadable.
     pub(crate) node: Option<(NodeId, NodeName)>,
+    /// The node that had quarantined it, if that is known.
+    pub(crate) former_node: Option<NodeName>,
     pub(crate) is_quarantined: bool,
     pub(crate) last_commit: CommitNumber,
+    /// The node's clock at that commit.
+    pub(crate) clock: Stamp,
     /// The damage that was found when it was opened. Scans can find more.
     pub(crate) problems: Vec<String>,
     has_lost_writes: bool,
@@ -52,26 +61,25 @@ pub(crate) struct OfflineStore {
 
 impl OfflineStore {
     /// Opens the current engine of the data directory at `path`, and then its quarantined engines.
+    /// `path` may also be one quarantined engine.
     pub(crate) fn open_all(path: &Path) -> Result<Vec<Self>, OfflineError> {
         let children = list(path)?;
-        if !is_data_directory(path) {
+        if is_engine(path) {
+            return Self::open_given_engine(path).map(|engine| vec![engine]);
+        }
+        let quarantined: Vec<_> = children.iter().filter(|it| is_quarantined_engine(it)).collect();
+        if !is_data_directory(path) && quarantined.is_empty() {
             let example = children.into_iter().find(|child| is_data_directory(child));
             return Err(OfflineError::NotData { path: path.into(), example });
         }
-        let is_quarantined = |child: &&PathBuf| {
-            let name = child.file_name().unwrap_or_default().to_string_lossy();
-            name.starts_with(folder::QUARANTINED) && child.is_dir()
-        };
-        let quarantined: Vec<&PathBuf> = children.iter().filter(is_quarantined).collect();
         let lock = Rc::new(lock_shared(path)?);
         let own = [folder::FORMAT, folder::IDENTITY, folder::MARK, folder::ENGINE];
         own.iter().try_for_each(|name| check_permissions(&path.join(name)))?;
-        quarantined.iter().try_for_each(|engine| check_permissions(engine))?;
         folder::check_not_newer(path).map_err(OfflineError::Newer)?;
 
         let identity = folder::stored_identity(path);
         let secret = identity.as_ref().map(|(_, _, secret)| *secret).unwrap_or_default();
-        let mut current = Self::open(&path.join(folder::ENGINE), secret, &lock);
+        let mut current = Self::open(&path.join(folder::ENGINE), secret);
         current.path = path.into();
         match identity {
             Some((id, name, _)) => {
@@ -80,10 +88,42 @@ impl OfflineStore {
             }
             None => current.note_loss("IDENTITY is missing or corrupt".to_owned()),
         }
-        let quarantined = quarantined
-            .into_iter()
-            .map(|engine| Self { is_quarantined: true, ..Self::open(engine, secret, &lock) });
-        Ok(std::iter::once(current).chain(quarantined).collect())
+        let quarantined = quarantined.into_iter().map(|engine| Self::open_quarantined(engine));
+        let all = std::iter::once(Ok(current)).chain(quarantined);
+        all.map(|engine| Ok(Self { _lock: lock.clone(), ..engine? })).collect()
+    }
+
+    /// Opens a quarantined engine. No node uses it, so it needs no lock.
+    pub(crate) fn open_quarantined(engine: &Path) -> Result<Self, OfflineError> {
+        check_permissions(engine)?;
+        // Earlier releases did not copy IDENTITY and MARK into it. A node keeps its secret.
+        let own = folder::stored_identity(engine);
+        let identity = own.clone().or_else(|| folder::stored_identity(&engine.join("..")));
+        let secret = identity.as_ref().map(|(_, _, secret)| *secret).unwrap_or_default();
+        let mut store = Self::open(engine, secret);
+        store.is_quarantined = true;
+        store.former_node = identity.map(|(_, name, _)| name);
+        if own.is_some() {
+            store.check_mark(&engine.join(folder::MARK));
+        } else {
+            store.problems.push("nothing shows whether its newest writes are missing".to_owned());
+        }
+        Ok(store)
+    }
+
+    /// The readable entries under a prefix of the current engine's metadata, in key order.
+    pub(crate) fn read_meta(directory: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
+        let secret = folder::stored_identity(directory).map(|(_, _, secret)| secret);
+        let engine = directory.join(folder::ENGINE);
+        let tables = Tables::new(&engine);
+        let mut meta = Keyspace::open(&tables, keyspace_ids(&tables)[index(Space::Meta)], false);
+        let journals = journal::journals(&engine).unwrap_or_default();
+        Replay::run(&journals, secret.unwrap_or_default(), CommitNumber(0), |sequence, item| {
+            if item.keyspace == meta.id && item.key.starts_with(prefix) {
+                meta.apply(sequence, item.key, item.value);
+            }
+        });
+        meta.scan(prefix, false).collect()
     }
 
     /// The readable entries under `prefix`, in key order.
@@ -91,32 +131,65 @@ impl OfflineStore {
         self.keyspaces[index(space)].scan(prefix, self.has_lost_writes)
     }
 
-    fn open(engine: &Path, secret: Secret, lock: &Rc<Option<File>>) -> Self {
-        let caches = Caches::default();
-        let mut keyspaces =
-            keyspace_ids(engine, &caches).map(|id| Keyspace::open(engine, id, &caches));
+    /// The directory of the records' tables, if its list is right and all of them open.
+    pub(in crate::store) fn intact_records(&self) -> Option<&Path> {
+        self.keyspaces[index(Space::Records)].as_listed()
+    }
+
+    /// The writes that those tables lack.
+    pub(in crate::store) fn unflushed_records(
+        &self,
+    ) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+        self.keyspaces[index(Space::Records)].unflushed()
+    }
+
+    /// Opens an engine that was named instead of a data directory.
+    fn open_given_engine(path: &Path) -> Result<Self, OfflineError> {
+        let engine = path.canonicalize().unwrap_or_else(|_| path.into());
+        let directory = crate::files::parent(&engine);
+        if engine.ends_with(folder::ENGINE) && is_data_directory(directory) {
+            return Err(OfflineError::NotData {
+                path: path.into(),
+                example: Some(directory.into()),
+            });
+        }
+        folder::check_not_newer(directory).map_err(OfflineError::Newer)?;
+        Self::open_quarantined(path)
+    }
+
+    fn open(engine: &Path, secret: Secret) -> Self {
+        let tables = Tables::new(engine);
+        let ids = keyspace_ids(&tables);
+        let (journals, gap) = needed_journals(engine, &tables, ids, secret);
+        let mut keyspaces = ids.map(|id| Keyspace::open(&tables, id, gap.is_some()));
         let last_commit = |keyspaces: &[Keyspace; 3]| {
             let stored = keyspaces[index(Space::Meta)].scan(COMMIT_KEY, false).next();
             let point = stored.and_then(|(_, value)| BatchPoint::decode(&value, secret).ok());
-            point.map(|it| it.point.number).unwrap_or_default()
+            point.map(|it| it.point).unwrap_or_default()
         };
-        let replay = Replay::run(engine, secret, last_commit(&keyspaces), |sequence, item| {
+        let flushed = last_commit(&keyspaces).number;
+        let replay = Replay::run(&journals, secret, flushed, |sequence, item| {
             if let Some(keyspace) = keyspaces.iter_mut().find(|it| it.id == item.keyspace) {
                 keyspace.apply(sequence, item.key, item.value);
             }
         });
-        let has_lost_writes = !replay.problems.is_empty();
         let mut problems = replay.problems;
+        // The replay describes a damaged journal more exactly.
+        problems.extend(gap.filter(|_| problems.is_empty()));
+        let has_lost_writes = !problems.is_empty();
         problems.extend(keyspaces.iter().flat_map(|keyspace| keyspace.problems.clone()));
+        let last = last_commit(&keyspaces);
         Self {
             path: engine.into(),
             node: None,
+            former_node: None,
             is_quarantined: false,
-            last_commit: last_commit(&keyspaces),
+            last_commit: last.number,
+            clock: last.clock,
             problems,
             has_lost_writes,
             keyspaces,
-            _lock: lock.clone(),
+            _lock: Rc::default(),
         }
     }
 
@@ -139,18 +212,33 @@ impl OfflineStore {
     }
 }
 
-/// The IDs of records, hints and metadata. The engine's own keyspace maps `n ‖ ID` to a name. If
-/// that is unreadable, the IDs are those that a new engine assigns.
-fn keyspace_ids(engine: &Path, caches: &Caches) -> [u64; 3] {
-    let mut ids = [1, 2, 3];
-    let names = Keyspace::open(engine, 0, caches);
-    for (key, name) in names.scan(b"n", false) {
-        let at = KEYSPACES.iter().position(|known| name == known.as_bytes());
-        if let (Some(at), Ok(id)) = (at, key[1..].try_into()) {
-            ids[at] = u64::from_be_bytes(id);
-        }
+/// The IDs of records, hints and metadata. If they are unreadable, those that a new engine assigns.
+fn keyspace_ids(tables: &Tables) -> [u64; 3] {
+    tables.keyspace_ids().ok().flatten().unwrap_or(USUAL_IDS)
+}
+
+/// The journals that are not left over, and the evidence of a gap in the engine's history.
+fn needed_journals(
+    engine: &Path,
+    tables: &Tables,
+    ids: [u64; 3],
+    secret: Secret,
+) -> (Vec<Journal>, Option<String>) {
+    let Ok(mut journals) = journal::journals(engine) else {
+        return (Vec::new(), Some("the journals cannot be listed".to_owned()));
+    };
+    if journals.is_empty() {
+        return (journals, Some("it has no journal".to_owned()));
     }
-    ids
+    match continuity::check(&journals, tables, ids, secret) {
+        Ok(Ok(found)) => (journals.split_off(found.left_over.len()), None),
+        Ok(Err(loss)) => (journals, Some(loss.to_string())),
+        Err(error) => (journals, Some(error.to_string())),
+    }
+}
+
+fn is_engine(path: &Path) -> bool {
+    path.join("keyspaces").is_dir() || is_quarantined_engine(path)
 }
 
 fn is_data_directory(path: &Path) -> bool {

@@ -1,11 +1,11 @@
 //! Reads every intact batch of an engine's journals, including those after a damaged one.
 
 use std::fs::File;
-use std::path::Path;
 
-use crate::store::journal::{self, Batch, Fault, Item};
+use crate::store::journal::{self, Batch, Fault, Item, Journal};
 use crate::store::point::Secret;
 use crate::store::window::Window;
+use crate::text::count;
 use crate::types::CommitNumber;
 
 /// A replay in progress.
@@ -22,19 +22,15 @@ impl Replay {
     /// Passes each write and its sequence number to `apply`, oldest first. `flushed` is the newest
     /// commit in the tables.
     pub(super) fn run(
-        engine: &Path,
+        journals: &[Journal],
         secret: Secret,
         flushed: CommitNumber,
         mut apply: impl FnMut(u64, Item),
     ) -> Self {
         let mut replay = Self { problems: Vec::new(), secret, commit: flushed, sequence: None };
-        let Ok(journals) = journal::journals(engine) else {
-            replay.problems.push("the journals cannot be listed".to_owned());
-            return replay;
-        };
-        for path in journals {
+        for Journal { path, .. } in journals {
             let name = path.file_name().unwrap_or_default().display();
-            let problem = match File::open(&path).and_then(|it| Ok((it.metadata()?.len(), it))) {
+            let problem = match File::open(path).and_then(|it| Ok((it.metadata()?.len(), it))) {
                 Ok((len, file)) => replay.read(Window::new(file, len), &mut apply),
                 Err(error) => Some(format!("cannot be read: {error}")),
             };
@@ -63,10 +59,13 @@ impl Replay {
                 }
             };
             let is_in_order = journal::in_order(self.sequence, batch.sequence);
+            let missing = || self.missing_before(&batch);
             if let Some(from) = skipped_from.take() {
-                problem.get_or_insert_with(|| format!("is corrupt at byte {from}"));
+                problem.get_or_insert_with(|| format!("is corrupt at byte {from}{}", missing()));
             } else if !is_in_order || journal::lost_before(batch.point, Some(self.commit)) {
-                problem.get_or_insert_with(|| format!("lacks writes before byte {offset}"));
+                problem.get_or_insert_with(|| {
+                    format!("lacks writes before byte {offset}{}", missing())
+                });
             }
             // The checksum does not cover the sequence number, so the position in the file decides.
             let sequence = match self.sequence {
@@ -79,6 +78,15 @@ impl Replay {
             window.advance(batch.len);
         }
         problem.or_else(|| window.close().is_err().then(|| "has unreadable sectors".to_owned()))
+    }
+
+    /// The number of commits between the last one and `batch`, as the end of a sentence.
+    fn missing_before(&self, batch: &Batch) -> String {
+        let number = batch.point.map_or(0, |it| it.point.number.0);
+        match number.saturating_sub(self.commit.0.saturating_add(1)) {
+            0 => String::new(),
+            missing => format!(" (up to {} lost)", count(missing, "commit")),
+        }
     }
 
     /// Whether a batch that was found by searching is one of this journal's, and not part of a value.

@@ -56,6 +56,11 @@ impl Ballast {
     }
 }
 
+/// Frees the ballast of an engine that is no longer used.
+pub fn remove_ballast(engine: &Path) {
+    let _ = std::fs::remove_file(engine.join(NAME));
+}
+
 /// Empties the ballast if the disk has less free space than it holds. Opening a data directory writes
 /// small files and may flush the journal, and the ballast is sized for that.
 pub fn release_for_startup(engine: &Path) {

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use self::ballast::Ballast;
-pub(super) use self::ballast::release_for_startup;
+pub(super) use self::ballast::{release_for_startup, remove_ballast};
 pub(super) use self::free::free_bytes;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, Space, StoreError};

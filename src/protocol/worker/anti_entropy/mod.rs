@@ -55,7 +55,7 @@ use self::rate_limit::RateLimit;
 pub use self::rate_limit::{duration, weight};
 #[cfg(test)]
 pub use self::rescan::RescanReason;
-pub use self::saved_tree::DIRTY_PREFIX;
+pub use self::saved_tree::{DIRTY_PREFIX, TREE_PREFIX};
 use self::schedule::Schedule;
 pub use self::serve::Request;
 use self::serve::{Responder, SERVED_MAX};

@@ -1,0 +1,133 @@
+//! A note in the journal that says which tables the journal relies on.
+//!
+//! The engine deletes a journal once its writes are in tables, and does not record that. A directory
+//! whose tables were copied earlier than its journals would therefore open without those writes.
+//! Sequence numbers cannot show the gap, because a keyspace need not be written to, and a merge can
+//! drop its newest entries. The version of a table list only rises, so the note names versions.
+//!
+//! Metadata needs no note: every commit writes its number there. Builds that do not know the note
+//! ignore it, and it stays true while they run.
+//!
+//! ```text
+//!  format (1) ‖ oldest journal (8) ‖ records ‖ hints          little-endian
+//!  each keyspace: version (8) ‖ journal with unflushed writes (8; all ones if there is none)
+//! ```
+
+use std::path::Path;
+
+use bytes::{BufMut as _, Bytes};
+use fjall::{AbstractTree as _, Keyspace};
+
+use super::engine::Space;
+use super::journal;
+use super::layout::index;
+use super::trees::{Halt, Trees};
+use crate::protocol::codec::Reader;
+
+/// Where the note is stored in the metadata.
+pub(super) const FLUSH_NOTE_KEY: &[u8] = b"flushed";
+/// The keyspaces that a note describes.
+pub(super) const NOTED_SPACES: [Space; 2] = [Space::Records, Space::Hints];
+const FORMAT: u8 = 1;
+const NO_JOURNAL: u64 = u64::MAX;
+
+/// The state of an engine at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct FlushNote {
+    /// Every write of an earlier journal was in the tables.
+    pub oldest_journal: u64,
+    /// In the order of [`NOTED_SPACES`].
+    pub keyspaces: [Flushed; 2],
+}
+
+/// The state of one keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Flushed {
+    /// The version of its table list.
+    pub version: u64,
+    /// That version lacks writes which are in this journal or an earlier one.
+    pub unflushed_in: Option<u64>,
+}
+
+/// Keeps the note up to date.
+#[derive(Default)]
+pub(super) struct FlushNotes {
+    written: Option<FlushNote>,
+}
+
+impl Flushed {
+    /// The oldest version that the table list can have if the journals start with this one.
+    pub fn version_needed(self, oldest_journal: u64) -> u64 {
+        let must_have_flushed = self.unflushed_in.is_some_and(|journal| journal < oldest_journal);
+        self.version + u64::from(must_have_flushed)
+    }
+}
+
+impl FlushNote {
+    pub fn decode(bytes: Bytes) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        reader.u8().ok().filter(|format| *format == FORMAT)?;
+        let oldest_journal = reader.u64().ok()?;
+        let mut keyspace = || {
+            let version = reader.u64().ok()?;
+            let unflushed_in = Some(reader.u64().ok()?).filter(|it| *it != NO_JOURNAL);
+            Some(Flushed { version, unflushed_in })
+        };
+        Some(Self { oldest_journal, keyspaces: [keyspace()?, keyspace()?] })
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let mut out = vec![FORMAT];
+        out.put_u64_le(self.oldest_journal);
+        for keyspace in self.keyspaces {
+            out.put_u64_le(keyspace.version);
+            out.put_u64_le(keyspace.unflushed_in.unwrap_or(NO_JOURNAL));
+        }
+        out
+    }
+}
+
+impl FlushNotes {
+    /// Writes a note if the last one is out of date.
+    pub fn maintain(&mut self, trees: &Trees) -> Result<(), Halt> {
+        let meta = &trees.keyspaces[index(Space::Meta)];
+        // Metadata without a commit number would look like a loss.
+        if meta.tree.get_highest_seqno().is_none() {
+            return Ok(());
+        }
+        let note = self.observe(trees, trees.disk.directory());
+        if let Some(note) = note.filter(|note| self.written != Some(*note)) {
+            trees.write_own(|batch| batch.insert(meta, FLUSH_NOTE_KEY, note.encode()))?;
+            self.written = Some(note);
+        }
+        Ok(())
+    }
+
+    /// `None` if a table list has changed meanwhile.
+    fn observe(&self, trees: &Trees, engine: &Path) -> Option<FlushNote> {
+        let keyspaces = NOTED_SPACES.map(|space| &trees.keyspaces[index(space)]);
+        let versions = keyspaces.map(version);
+        let is_unflushed = keyspaces.map(has_unflushed_writes);
+        // Listed afterwards, so that the newest journal is no older than any of those writes.
+        let journals = journal::journals(engine).ok()?;
+        let oldest_journal = journals.first()?.id;
+        let newest_journal = journals.last()?.id;
+        let flushed = |at: usize| {
+            let before = self.written.map(|note| note.keyspaces[at]);
+            let since =
+                before.filter(|it| it.version == versions[at]).and_then(|it| it.unflushed_in);
+            let unflushed_in = since.or(is_unflushed[at].then_some(newest_journal));
+            Flushed { version: versions[at], unflushed_in }
+        };
+        let note = FlushNote { oldest_journal, keyspaces: std::array::from_fn(flushed) };
+        (keyspaces.map(version) == versions).then_some(note)
+    }
+}
+
+fn version(keyspace: &Keyspace) -> u64 {
+    keyspace.tree.current_version().id()
+}
+
+fn has_unflushed_writes(keyspace: &Keyspace) -> bool {
+    keyspace.tree.active_memtable().size() > 0 || keyspace.tree.sealed_memtable_count() > 0
+}

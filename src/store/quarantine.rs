@@ -1,0 +1,58 @@
+//! Quarantined engines: `forgotten-N` in a data directory. A node never deletes one, because it may
+//! hold the last copy of some data.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::fjall::{corrupt, suspect};
+use super::folder::{ENGINE, IDENTITY, MARK, QUARANTINED, sync_folder_of};
+use super::journal::entries;
+use super::space;
+
+/// In a quarantined engine: it has met a corrupt block, which a scan need not find.
+const CORRUPT: &str = "CORRUPT";
+
+/// The quarantined engines of a data directory, newest first.
+pub(crate) fn quarantined_engines(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut engines = entries(directory)?;
+    engines.retain(|path| is_quarantined_engine(path));
+    engines.sort_by_cached_key(|path| (std::cmp::Reverse(number(path)), path.clone()));
+    Ok(engines)
+}
+
+pub(super) fn is_quarantined_engine(path: &Path) -> bool {
+    suffix(path).is_some() && path.is_dir()
+}
+
+/// Whether a quarantined engine had met a corrupt block.
+pub(super) fn has_met_corruption(engine: &Path) -> bool {
+    engine.join(CORRUPT).exists()
+}
+
+/// Quarantines the engine of a locked data directory, durably, and returns where it is now. Its
+/// number is at least `generation`.
+pub(super) fn quarantine(directory: &Path, generation: u64) -> io::Result<PathBuf> {
+    let engine = directory.join(ENGINE);
+    let newest = quarantined_engines(directory)?.first().and_then(|path| number(path));
+    let number = generation.max(newest.map_or(1, |newest| newest.saturating_add(1)));
+    let target = directory.join(format!("{QUARANTINED}{number}"));
+    std::fs::rename(&engine, &target)?;
+    sync_folder_of(&target)?;
+    // The rest only helps, and must not keep a node with a full disk from starting.
+    space::remove_ballast(&target);
+    let _ = std::fs::remove_file(suspect(&engine));
+    let _ = std::fs::rename(corrupt(&engine), target.join(CORRUPT));
+    // These say whose engine it was and how far it had come, wherever it is moved.
+    for name in [IDENTITY, MARK] {
+        let _ = std::fs::copy(directory.join(name), target.join(name));
+    }
+    Ok(target)
+}
+
+fn suffix(path: &Path) -> Option<&str> {
+    path.file_name()?.to_str()?.strip_prefix(QUARANTINED)
+}
+
+fn number(path: &Path) -> Option<u64> {
+    suffix(path)?.parse().ok()
+}

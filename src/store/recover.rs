@@ -1,0 +1,176 @@
+//! Makes a working engine from what is readable in a quarantined one, which stays as it is.
+//!
+//! The new engine is built beside the current one, and takes its place once it is durable. If the
+//! tables of the records are intact, it shares them through hard links, so a damaged journal can be
+//! recovered on a volume that is mostly full. Otherwise the readable records are copied.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::engine::{Change, Durability, Space, Store as _, StoreError};
+use super::fjall::{FjallStore, Resources, StoreOptions};
+use super::flush_note::FLUSH_NOTE_KEY;
+use super::folder::sync_folder_of;
+use super::layout::index;
+use super::manifest;
+use super::offline::OfflineStore;
+use super::open::{Opened, recovery_directory};
+use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
+use super::quarantine::has_met_corruption;
+use super::space::change_bytes;
+use super::tables::{Tables, USUAL_IDS};
+use crate::protocol::control::META_PREFIX;
+use crate::types::CommitNumber;
+
+/// The size of one commit of copied entries.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Why an engine was not recovered. The quarantined engine is unchanged.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecoveryError {
+    #[error(
+        "the volume has no room for a second copy of the records, which a damaged table needs: \
+         enlarge it, or save the data to another disk with `coterie salvage`"
+    )]
+    NoRoom(#[source] StoreError),
+    #[error("cannot write the recovered engine")]
+    Store(#[source] StoreError),
+    #[error("cannot write the recovered engine")]
+    Io(#[from] io::Error),
+}
+
+/// What a recovery is made from.
+pub(crate) struct Recovery<'a> {
+    /// `None` if nothing is left.
+    pub source: Option<&'a OfflineStore>,
+    /// Whether every block of the source's records has been read without an error.
+    pub has_intact_blocks: bool,
+    /// These take the place of the source's control entries, and are written last.
+    pub control: Vec<Change>,
+}
+
+impl Recovery<'_> {
+    /// Replaces the engine of `opened`, which must hold no data. The directory must be opened again.
+    pub fn run(
+        self,
+        opened: Opened,
+        options: &StoreOptions,
+        resources: Resources,
+    ) -> Result<(), RecoveryError> {
+        let engine = opened.folder.engine();
+        let new = recovery_directory(&engine);
+        // Reads work on a volume below storage.min_free, and deletes can then make room.
+        let options = StoreOptions { min_free: 0, ..options.clone() };
+        if let Err(error) = self.build(&new, &opened, &options, resources) {
+            let _ = std::fs::remove_dir_all(&new);
+            return Err(error);
+        }
+        let Opened { folder: _locked, store, .. } = opened;
+        drop(store);
+        // A crash here leaves no engine, and the node waits for another recovery.
+        let old = new.join("replaced");
+        std::fs::rename(&engine, &old)?;
+        std::fs::remove_dir_all(&old)?;
+        std::fs::rename(&new, &engine)?;
+        Ok(sync_folder_of(&engine)?)
+    }
+
+    fn build(
+        self,
+        new: &Path,
+        opened: &Opened,
+        options: &StoreOptions,
+        resources: Resources,
+    ) -> Result<(), RecoveryError> {
+        let open = || FjallStore::open_with(new, options, resources);
+        let mut store = open()?;
+        let mut point = opened.recovered;
+        if let Some(source) = self.source {
+            let is_intact = self.has_intact_blocks && !has_met_corruption(&source.path);
+            let intact = source.intact_records().filter(|_| is_intact);
+            let mut is_shared = false;
+            if let Some(tables) = intact {
+                drop(store);
+                is_shared = share_records(tables, new)?;
+                store = open()?;
+            }
+            if is_shared {
+                copy(&store, Space::Records, source.unflushed_records())?;
+            } else {
+                copy(&store, Space::Records, entries(source, Space::Records))?;
+            }
+            copy(&store, Space::Hints, entries(source, Space::Hints))?;
+            copy(
+                &store,
+                Space::Meta,
+                entries(source, Space::Meta).filter(|(key, _)| is_kept(key)),
+            )?;
+            point.clock = point.clock.max(source.clock);
+        }
+        let point = CommitPoint { number: CommitNumber(point.number.0 + 1), ..point };
+        let point = BatchPoint { point, synced: CommitNumber(0) }.encode(opened.folder.secret());
+        let mut last = self.control;
+        last.push(Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(point) });
+        store.commit(&last, Durability::Fsync)?;
+        Ok(store.sync()?)
+    }
+}
+
+impl From<StoreError> for RecoveryError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::Full { .. } => Self::NoRoom(error),
+            StoreError::Read(_) | StoreError::Write(_) => Self::Store(error),
+        }
+    }
+}
+
+fn entries(source: &OfflineStore, space: Space) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+    source.scan(space, b"").map(|(key, value)| (key, Some(value)))
+}
+
+/// Whether an entry of the metadata describes the data, rather than the node or its engine.
+fn is_kept(key: &[u8]) -> bool {
+    !key.starts_with(META_PREFIX) && key != COMMIT_KEY && key != FLUSH_NOTE_KEY
+}
+
+fn copy(
+    store: &FjallStore,
+    space: Space,
+    entries: impl Iterator<Item = (Bytes, Option<Bytes>)>,
+) -> Result<(), StoreError> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    let mut changes = entries.map(|(key, value)| Change { space, key, value }).peekable();
+    while let Some(change) = changes.next() {
+        bytes += change_bytes(&change);
+        batch.push(change);
+        if bytes >= BATCH_BYTES || changes.peek().is_none() {
+            store.commit(&std::mem::take(&mut batch), Durability::Buffered)?;
+            store.tidy();
+            bytes = 0;
+        }
+    }
+    Ok(())
+}
+
+/// Gives a new, closed engine the tables of the keyspace directory `from` as its records. Returns
+/// false, and changes nothing, if the file system cannot link them.
+fn share_records(from: &Path, engine: &Path) -> io::Result<bool> {
+    let linked = engine.join("linked");
+    std::fs::create_dir_all(linked.join("tables"))?;
+    let files: Vec<PathBuf> = manifest::files(from).unwrap_or_default();
+    let link = |file: &PathBuf| std::fs::hard_link(from.join(file), linked.join(file));
+    if files.is_empty() || files.iter().try_for_each(link).is_err() {
+        return std::fs::remove_dir_all(&linked).map(|()| false);
+    }
+    for directory in [linked.join("tables"), linked.clone()] {
+        std::fs::File::open(directory)?.sync_all()?;
+    }
+    let records = Tables::new(engine).directory(USUAL_IDS[index(Space::Records)]);
+    std::fs::remove_dir_all(&records)?;
+    std::fs::rename(&linked, &records)?;
+    Ok(true)
+}
