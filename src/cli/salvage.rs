@@ -23,15 +23,16 @@ use crate::types::Wall;
 The nodes must be stopped. The directories are only read, so they can be on read-only media. Give
 every directory that you have, including damaged and old ones. Load the backup into a new cluster
 with `coterie restore`. With an old copy, the result may be complete only as of its time.
+Quarantined engines (forgotten-N) inside a directory are read too, and can be named instead of it.
 
-Exit codes: 0 the backup was written, 4 a partition lacks a majority of its copies and --accept-loss
-was not given, 1 any other error.
+Exit codes: 0 the backup was written, 4 a partition lacks a majority of its copies or a quarantined
+engine was skipped, and --accept-loss was not given, 1 any other error.
 
 Examples:
   coterie salvage /mnt/node-0 /mnt/node-3 --to rescue
   coterie salvage /var/lib/coterie --to rescue --accept-loss")]
 pub struct SalvageArgs {
-    /// Data directories (node.data) of one cluster
+    /// Data directories (node.data) or quarantined engines of one cluster
     #[arg(required = true, value_name = "DIRECTORY")]
     directories: Vec<PathBuf>,
     /// New or empty directory for the backup
@@ -86,12 +87,22 @@ pub fn salvage(args: &SalvageArgs) -> anyhow::Result<Exit> {
         return Ok(Exit::Ok);
     }
     let Incomplete { minority, missing } = salvage.incomplete();
-    let message = format!(
-        "no backup was written, because {} of {} lack a majority of their copies: add more data \
-         directories, or use --accept-loss to save what is left",
+    let partitions = format!(
+        "{} of {}",
         term::grouped((minority.len() + missing.len()) as u64),
         term::count(salvage.partitions().into(), "partition"),
     );
+    let message = if salvage.has_skipped_quarantined() {
+        format!(
+            "no backup was written, because a quarantined engine was skipped, and {partitions} may \
+             be incomplete: salvage that engine separately, and use --accept-loss to save the rest"
+        )
+    } else {
+        format!(
+            "no backup was written, because {partitions} lack a majority of their copies: add more \
+             data directories, or use --accept-loss to save what is left"
+        )
+    };
     Err(Coded::error(Exit::Degraded, message))
 }
 
@@ -104,7 +115,7 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
     // The survey can take long, so a destination that is likely to be refused is tried first.
     let is_occupied =
         args.to.is_file() || args.to.read_dir().is_ok_and(|mut it| it.next().is_some());
-    let is_secured = args.directories.iter().any(|path| DataFolder::was_secured(path));
+    let is_secured = args.directories.iter().any(|path| was_secured(path));
     let visibility = Visibility::owner_if(is_secured);
     let create = |salvage: &Salvage| Writer::create(&args.to, salvage.origin(), visibility);
     let writer = (is_occupied || args.accept_loss).then(|| create(salvage)).transpose()?;
@@ -127,6 +138,11 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
     }
     salvage.warnings().into_iter().for_each(|warning| writer.warn(warning));
     writer.finish(salvage.incomplete()).map(Some)
+}
+
+/// Whether the node of a data directory, or of a quarantined engine inside one, ran with security.
+fn was_secured(path: &Path) -> bool {
+    DataFolder::was_secured(path) || DataFolder::was_secured(&path.join(".."))
 }
 
 /// Refuses to write into a directory that is being salvaged.
@@ -205,10 +221,14 @@ fn print(
     let complete = usize::from(salvage.partitions()) - minority.len() - missing.len();
     let partitions = |number: usize| term::count(number as u64, "partition");
     term::line(format_args!("complete: {} with a majority of copies", partitions(complete)))?;
-    for (label, numbers, meaning) in [
-        ("incomplete", minority, "with fewer copies, so writes and deletes may be missing"),
-        ("missing", missing, "with no copy"),
-    ] {
+    let incomplete = if salvage.has_skipped_quarantined() {
+        "with fewer copies or a skipped one, so writes and deletes may be missing"
+    } else {
+        "with fewer copies, so writes and deletes may be missing"
+    };
+    for (label, numbers, meaning) in
+        [("incomplete", minority, incomplete), ("missing", missing, "with no copy")]
+    {
         if !numbers.is_empty() {
             let count = partitions(numbers.len());
             term::line(format_args!(

@@ -26,7 +26,7 @@ pub(super) enum Coverage {
 pub(super) struct Facts<'a> {
     /// The member whose copy this is, unless the copy was being rebuilt.
     pub(super) member: Option<&'a NodeName>,
-    /// It has records, and they are not hints.
+    /// It has records that are not hints, or it is a replica's quarantined copy.
     pub(super) has_records: bool,
     /// Single records were being rebuilt.
     pub(super) lacks_records: bool,

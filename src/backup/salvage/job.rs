@@ -17,13 +17,15 @@ use crate::protocol::register::Ballot;
 use crate::protocol::rounds::Verdict;
 use crate::store::offline::OfflineStore;
 use crate::text::count;
-use crate::types::{Partition, RoundNumber, Wall};
+use crate::types::{NodeName, Partition, RoundNumber, Wall};
 
 /// The surviving directories of one cluster.
 pub(crate) struct Salvage {
     sources: Vec<Source>,
     membership: Membership,
     warnings: Vec<String>,
+    /// A quarantined engine was left out as a whole.
+    has_dropped_quarantined: bool,
     /// One for each source.
     tallies: Vec<Tally>,
     /// One for each partition that has been surveyed.
@@ -88,13 +90,15 @@ impl Salvage {
             }
             sources.extend(OfflineStore::open_all(path)?.into_iter().map(Source::new));
         }
-        warnings.extend(membership::select(&mut sources)?);
+        let dropped = membership::select(&mut sources)?;
+        warnings.extend(dropped.warnings);
         let membership = Membership::new(&sources);
         let tallies = vec![Tally::default(); sources.len()];
         Ok(Self {
             sources,
             membership,
             warnings,
+            has_dropped_quarantined: dropped.has_quarantined,
             tallies,
             plans: Vec::new(),
             register_plans: Vec::new(),
@@ -217,6 +221,13 @@ impl Salvage {
         })
     }
 
+    /// Whether a quarantined engine was skipped, in some partitions or in all.
+    pub(crate) fn has_skipped_quarantined(&self) -> bool {
+        let mut tallies = self.sources.iter().zip(&self.tallies);
+        self.has_dropped_quarantined
+            || tallies.any(|(source, tally)| source.store.is_quarantined && tally.skipped > 0)
+    }
+
     /// The members that no directory stands for.
     pub(crate) fn absent_members(&self) -> Vec<String> {
         let Membership { cluster, standings, .. } = &self.membership;
@@ -260,11 +271,22 @@ impl Salvage {
         warnings
     }
 
+    /// Whether records of a quarantined engine are left out. The replicas may never have had them.
+    fn omits_quarantined(&self, parts: &[Part], uses: &[Use]) -> bool {
+        let is_omitted = |(part, usage): (&Part, &Use)| {
+            *usage == Use::Skipped
+                && part.records > 0
+                && self.sources[part.source].store.is_quarantined
+        };
+        self.has_dropped_quarantined || parts.iter().zip(uses).any(is_omitted)
+    }
+
     /// Also returns what it found in each source.
     fn survey_partition(&self, partition: Partition) -> (Plan, Vec<Tally>) {
         let mut tallies = vec![Tally::default(); self.sources.len()];
         let states: Vec<_> = self.sources.iter().map(|source| source.state(partition)).collect();
         let closed = states.iter().map(|state| state.rounds.closed).max().unwrap_or_default();
+        let replicas = self.membership.replicas(partition);
         let (mut parts, mut facts) = (Vec::new(), Vec::new());
         for (at, (source, state)) in self.sources.iter().zip(&states).enumerate() {
             let tally = &mut tallies[at];
@@ -287,7 +309,8 @@ impl Salvage {
                 parts.push(Part { source: at, stream: index, records, is_damaged });
                 facts.push(Facts {
                     member: member.filter(|_| is_replica && !state.is_rebuilding),
-                    has_records: records > 0 && stream.kind != Kind::Hints,
+                    has_records: records > 0 && stream.kind != Kind::Hints
+                        || is_replica && was_replica(source, &replicas),
                     lacks_records: state.lacks_records,
                     is_damaged,
                     missed_after: match stream.kind {
@@ -306,7 +329,10 @@ impl Salvage {
         let known =
             known.filter_map(|(source, it)| ghosts_known_after(source, it, partition, closed));
         let known_after = known.min().unwrap_or(closed);
-        let (coverage, uses) = judge(&facts, &self.membership.replicas(partition), known_after);
+        let (mut coverage, uses) = judge(&facts, &replicas, known_after);
+        if coverage == Coverage::Majority && self.omits_quarantined(&parts, &uses) {
+            coverage = Coverage::Minority;
+        }
         for (at, tally) in tallies.iter_mut().enumerate() {
             let has = |wanted: Use| {
                 let mut own = parts.iter().zip(&uses).filter(|(part, _)| part.source == at);
@@ -359,6 +385,13 @@ impl Tally {
         let found = findings.into_iter().filter(|(number, ..)| *number > 0);
         found.map(|(number, noun, finding)| format!("{} {finding}", count(number, noun)))
     }
+}
+
+/// Whether a source is the quarantined engine of one of a partition's replicas. It is then a copy of
+/// the partition, even if that is empty.
+fn was_replica(source: &Source, replicas: &[Vec<&NodeName>]) -> bool {
+    let former = source.store.former_node.as_ref();
+    former.is_some_and(|name| replicas.iter().any(|names| names.contains(&name)))
 }
 
 /// The round after which a source knows the ghosts of every round up to `closed`.

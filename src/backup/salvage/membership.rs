@@ -1,5 +1,6 @@
 //! Combines what the directories know of their cluster, and decides which of them count as replicas.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::bail;
@@ -20,51 +21,100 @@ pub(super) struct Membership {
     pub(super) standings: Vec<Result<NodeName, String>>,
 }
 
-/// Drops the sources that have nothing to add, and returns a warning for each.
+/// The sources that [`select`] has dropped.
+#[derive(Default)]
+pub(super) struct Dropped {
+    pub(super) warnings: Vec<String>,
+    /// One of them is a quarantined engine, which may hold data of any partition.
+    pub(super) has_quarantined: bool,
+}
+
+/// Keeps the sources of one cluster that have something to add.
 ///
 /// # Errors
 /// If the directories may belong to different clusters, or none is left.
-pub(super) fn select(sources: &mut Vec<Source>) -> anyhow::Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    let current_first = sources.iter().filter(|it| it.cluster.is_some());
-    let first = current_first.min_by_key(|source| source.store.is_quarantined);
-    let first = first.and_then(|it| Some((it.store.path.clone(), it.cluster.clone()?)));
+pub(super) fn select(sources: &mut Vec<Source>) -> anyhow::Result<Dropped> {
+    let mut dropped = Dropped::default();
+    let chosen = choose_cluster(sources);
     let clusters = sources.iter().filter_map(|source| source.cluster.as_ref());
     let known_ids: Vec<_> =
         clusters.flat_map(|it| it.ids.values().chain(&it.fenced)).copied().collect();
+    let mut foreign = Vec::new();
     for source in std::mem::take(sources) {
         let path = source.store.path.display();
+        let is_quarantined = source.store.is_quarantined;
         let is_known = source.store.node.as_ref().is_some_and(|(id, _)| known_ids.contains(id));
-        match (&source.cluster, &first) {
-            (Some(own), Some((other, cluster))) if own.fingerprint != cluster.fingerprint => {
-                if !source.store.is_quarantined {
+        match (&source.cluster, &chosen) {
+            (Some(own), Some(chosen)) if own.fingerprint != chosen.cluster.fingerprint => {
+                if is_quarantined {
+                    foreign.push(path.to_string());
+                } else if chosen.is_quarantined {
+                    dropped.warnings.push(format!(
+                        "{path}: its current engine is empty and belongs to another cluster, so \
+                         the quarantined data is salvaged instead"
+                    ));
+                } else {
                     bail!(
                         "{} and {path} belong to different clusters ({} and {}): salvage each \
                          cluster separately",
-                        other.display(),
-                        describe(cluster),
+                        chosen.path.display(),
+                        describe(&chosen.cluster),
                         describe(own),
                     );
                 }
-                warnings.push(format!("{path} was skipped: it belongs to another cluster"));
             }
             (None, _) if !source.has_data() => {
                 let problems = source.store.problems.iter().map(|it| format!("; {it}"));
                 let problems: String = problems.collect();
-                warnings.push(format!("{path} was skipped: it has no readable data{problems}"));
+                dropped
+                    .warnings
+                    .push(format!("{path} was skipped: it has no readable data{problems}"));
+                dropped.has_quarantined |= is_quarantined;
             }
-            (None, Some((other, _))) if !is_known && !source.store.is_quarantined => bail!(
+            (None, Some(chosen)) if !is_known && !is_quarantined => bail!(
                 "cannot tell whether {path} belongs to the same cluster as {}, because its \
                  metadata is damaged: salvage it separately",
-                other.display(),
+                chosen.path.display(),
             ),
             _ => sources.push(source),
         }
     }
-    if sources.is_empty() {
-        bail!("there is nothing to salvage: {}", warnings.join("; "));
+    if !foreign.is_empty() {
+        dropped.has_quarantined = true;
+        dropped.warnings.push(format!(
+            "quarantined engines of another cluster were skipped. They may hold the only copy of \
+             its data, so keep them, and save it with `coterie salvage {} --to DIR --accept-loss`",
+            foreign.join(" ")
+        ));
     }
-    Ok(warnings)
+    if sources.is_empty() {
+        bail!("there is nothing to salvage: {}", dropped.warnings.join("; "));
+    }
+    Ok(dropped)
+}
+
+/// The cluster to salvage, and a source that has it.
+struct Chosen {
+    cluster: StoredCluster,
+    path: PathBuf,
+    is_quarantined: bool,
+}
+
+/// That of the current engines, unless only quarantined ones have data. Earlier releases bootstrapped
+/// an empty cluster once every node had quarantined its engine.
+fn choose_cluster(sources: &[Source]) -> Option<Chosen> {
+    let is_emptied = !sources.iter().any(|it| !it.store.is_quarantined && it.has_data());
+    let rank = |source: &&Source| match source.store.is_quarantined {
+        true if is_emptied && source.has_data() => 0,
+        false => 1,
+        true => 2,
+    };
+    let source = sources.iter().filter(|it| it.cluster.is_some()).min_by_key(rank)?;
+    Some(Chosen {
+        cluster: source.cluster.clone()?,
+        path: source.store.path.clone(),
+        is_quarantined: source.store.is_quarantined,
+    })
 }
 
 impl Membership {

@@ -27,3 +27,4 @@ mod source;
 mod tests;
 
 pub(crate) use self::job::{DirectoryReport, Salvage};
+pub(crate) use self::source::belongs_to;

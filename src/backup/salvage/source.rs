@@ -99,7 +99,11 @@ impl Source {
     }
 
     pub(super) fn has_data(&self) -> bool {
-        self.streams.len() > 1 || self.store.scan(Space::Records, b"").next().is_some()
+        // A mere read of a register stores a promise.
+        let is_promise =
+            |stored: &Bytes| stored.get(2..) == Some(&RegisterKey::promise().bytes()[..]);
+        self.streams.len() > 1
+            || self.store.scan(Space::Records, b"").any(|(stored, _)| !is_promise(&stored))
     }
 
     /// A number of partitions that puts the records where they are stored.
@@ -205,7 +209,8 @@ impl Iterator for Records<'_> {
     }
 }
 
-fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
+/// Whether a ring with this many `partitions` stores the key in `partition`.
+pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
     if partition.holds_registers() {
         RegisterKey::belongs_to(key, partition, partitions)
     } else {
