@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::availability::Counts;
 use super::builds::{Build, ClusterLevel};
 use super::commits::Commits;
+use super::headline::headline;
 use super::refusals::Refusal;
 use super::security::{Note, SecurityWarning};
 use super::under_way::UnderWay;
@@ -206,10 +207,6 @@ impl Health {
             counts.map(|(under_replicated, unavailable)| Counts { under_replicated, unavailable });
         headline(&self.summary, counts)
     }
-}
-
-fn headline(summary: &str, counts: Option<Counts>) -> String {
-    counts.map_or_else(|| summary.to_owned(), |counts| counts.headline(summary))
 }
 
 impl From<node_health::Grade> for Grade {

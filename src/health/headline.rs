@@ -6,6 +6,18 @@
 use super::availability::Counts;
 use crate::text::{count, grouped};
 
+/// How the summary starts if the node has lost its cluster's membership, and so cannot count partitions.
+pub(super) const NO_CLUSTER: &str = "DEGRADED: UNAVAILABLE; ";
+
+/// The first line for a summary, with the counts of partitions if they are known.
+pub(super) fn headline(summary: &str, counts: Option<Counts>) -> String {
+    match (counts, summary.strip_prefix(NO_CLUSTER)) {
+        (Some(counts), _) => counts.headline(summary),
+        (None, Some(cause)) => format!("UNAVAILABLE: {cause}"),
+        (None, None) => summary.to_owned(),
+    }
+}
+
 impl Counts {
     /// The first line for a cluster with this summary.
     pub(crate) fn headline(self, summary: &str) -> String {

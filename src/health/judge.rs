@@ -2,6 +2,7 @@
 
 use super::availability::{Availability, Counts};
 use super::causes::Causes;
+use super::headline::NO_CLUSTER;
 use super::replicas::{Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
@@ -49,6 +50,10 @@ pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHe
             summary(&view, availability, &nodes, change.as_ref(), counts),
             tolerance(&view, availability),
         ),
+        None if causes.is_replacement(asked) && asked.cluster_id.is_empty() => {
+            let summary = format!("{NO_CLUSTER}a node is {}", asked.not_ready_because);
+            ((summary, false), (format!("No: {} serves no requests.", asked.name), false))
+        }
         None if causes.is_replacement(asked) => {
             let unknown = format!("Unknown: {} is not a member yet; ask another node.", asked.name);
             let summary = format!("DEGRADED: a node is {}", asked.not_ready_because);

@@ -63,8 +63,12 @@ pub use self::interface::{
 pub(crate) use self::log_usage::LogUsage;
 pub(crate) use self::not_ready::{Cause, NotReady};
 pub use self::persistence::META_PREFIX;
-pub(crate) use self::recovery::consent::Consent;
+pub(crate) use self::recovery::consent::{Consent, expired_consent};
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};
+pub(crate) use self::recovery::past::{
+    Recovered, knows_cluster, may_recover, needs_recovery, recovered_entries,
+    shows_unexpired_consent,
+};
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};
 pub(crate) use self::stored::StoredCluster;

@@ -110,7 +110,10 @@ pub struct Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// The cluster has not been founded as far as this node knows.
-    #[error("the cluster has not bootstrapped yet: this node is waiting for the initial members")]
+    #[error(
+        "the cluster has not bootstrapped yet, or has not admitted this node: `coterie status` \
+         says what it is waiting for"
+    )]
     NotFounded,
     /// Too few nodes took part in time.
     #[error("too few replicas responded in time")]

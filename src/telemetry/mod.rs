@@ -21,6 +21,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider,
 };
+use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -149,6 +150,18 @@ fn start(
 pub fn apart<T>(log: &Log, work: impl FnOnce() -> T) -> T {
     let _flush = FlushOnDrop;
     let subscriber = tracing_subscriber::registry().with(lines(log.format));
+    tracing::subscriber::with_default(subscriber, work)
+}
+
+/// Like [`apart`], but only at the configured level, and only if no other subscriber is in place.
+pub(crate) fn before_start<T>(log: &Log, work: impl FnOnce() -> T) -> T {
+    let is_unset = tracing::dispatcher::get_default(tracing::Dispatch::is::<NoSubscriber>);
+    // An invalid level is reported when the log starts.
+    let Some(filter) = EnvFilter::try_new(&log.level).ok().filter(|_| is_unset) else {
+        return work();
+    };
+    let _flush = FlushOnDrop;
+    let subscriber = tracing_subscriber::registry().with(lines(log.format).with_filter(filter));
     tracing::subscriber::with_default(subscriber, work)
 }
 

@@ -21,6 +21,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::worker::{Worker, WorkerOptions};
+use crate::store::DataFolder;
 use crate::types::{Boot, Mono, NodeId, Now, Stamp, Wall};
 use crate::{api, http, redis};
 
@@ -90,6 +91,9 @@ pub(crate) fn control(
         control.use_detected_zones();
     }
     control.configure_recovery(settings.recovery.clone());
+    if DataFolder::has_past(&settings.node.data) {
+        control.note_past();
+    }
     // A volume snapshot keeps inode numbers, so the path and the listener count as well.
     let path = settings.node.data.canonicalize()?;
     let inode = std::fs::metadata(&path)?.ino();

@@ -1,8 +1,10 @@
 //! Starts a node, connects its parts and stops it.
 
 pub(super) mod cores;
+mod directory;
 pub(super) mod ending;
 pub(super) mod ports;
+mod recovery;
 pub(super) mod run;
 pub(super) mod shutdown_delay;
 pub(super) mod start;

@@ -78,7 +78,7 @@ pub(crate) fn run_node<W: HostedWorker, K: ControlCore + Reports>(
     if is_asked {
         return Ok(());
     }
-    let prepared = Prepared::from_config(settings)?;
+    let prepared = telemetry::before_start(&settings.log, || Prepared::from_config(settings))?;
     // Health must answer even if the data path does not.
     let admin = Builder::new_multi_thread()
         .worker_threads(Threads::ADMIN)

@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::directory::Directory;
 use super::ending::Ending;
 use super::wires::{Completions, News, Switchboard, tell_news};
 use crate::config::budget::Budget;
@@ -25,9 +26,9 @@ use crate::node::requests::orders::Orders;
 use crate::node::requests::window::Window;
 use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
-use crate::protocol::control::{self, ControlInput, Identity};
+use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
-use crate::store::{self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, StoreOptions};
+use crate::store::{self, Committer, DataFolder, FjallStore, Opened};
 use crate::telemetry::Traces;
 use crate::types::{Boot, NodeId, Now, Stamp};
 
@@ -57,10 +58,7 @@ pub(crate) struct Startup {
 
 /// What was opened before anything runs: may take a while, and blocks.
 pub struct Prepared {
-    opened: Opened,
-    meta: Vec<(bytes::Bytes, bytes::Bytes)>,
-    /// Acknowledged writes that the disk has lost.
-    loss: Option<Loss>,
+    directory: Directory,
     security: Option<Security>,
 }
 
@@ -72,6 +70,7 @@ pub struct Node<W, K> {
     gossip: Gossip,
     tasks: CancellationToken,
     directory: DirectoryWatch,
+    store: Arc<FjallStore>,
     /// Holds the folder's lock until everything else is gone.
     _folder: DataFolder,
 }
@@ -84,88 +83,20 @@ impl Prepared {
     pub(crate) fn from_config(settings: &Config) -> anyhow::Result<Self> {
         let security = Security::load(&settings.security, &settings.node.name)
             .context("cannot use the security files")?;
-        let budget = Budget::of(settings);
-        let options = StoreOptions {
-            cache_bytes: budget.memory.block_cache,
-            min_free: settings.storage.min_free,
-        };
-        let resources = store::Resources {
-            memtable_bytes: budget.memory.memtables,
-            open_files: budget.files.tables,
-        };
-        let since = SystemClock::start().now().wall;
-        let partitions = settings.control().partitions;
-        let begin = |durable: &[(bytes::Bytes, bytes::Bytes)], has_past, before| {
-            let id = NodeId(rand::random());
-            (id, control::forget(durable, has_past, before, id, partitions, since))
-        };
-        let (node, name) = (&settings.node, &settings.node.name);
         if security.is_some() {
-            DataFolder::create_private(&node.data)?;
+            DataFolder::create_private(&settings.node.data)?;
         }
-        let (mut opened, loss) =
-            store::open_anew_with(&node.data, name, &options, resources, &begin)?;
-        if let Err(error) = opened.folder.note_security(security.is_some()) {
+        let directory = Directory::open(settings)?;
+        if let Err(error) = directory.opened.folder.note_security(security.is_some()) {
             tracing::warn!(target: LOG_TARGET, %error, "failed to record the security mode in the data directory");
         }
-        let meta = control_meta(&opened)?;
-        if control::was_removed(&meta, opened.folder.id()) {
-            return Self::begin_empty(settings, opened, &options, resources, &begin, security);
-        }
-        // A disk that has forgotten something says so before it is known under another id.
-        if let Some(id) = control::goes_on_as(&meta).filter(|id| *id != opened.folder.id()) {
-            opened.folder.become_disk(id)?;
-        }
-        Ok(Self { opened, meta, loss, security })
-    }
-
-    /// The disk was removed from its cluster: what it holds counts no more, and is set aside.
-    fn begin_empty(
-        settings: &Config,
-        opened: Opened,
-        options: &StoreOptions,
-        resources: store::Resources,
-        begin: Begin<'_>,
-        security: Option<Security>,
-    ) -> anyhow::Result<Self> {
-        let before = opened.folder.id();
-        let aside = store::set_aside(opened)?;
-        let (node, name) = (&settings.node, &settings.node.name);
-        // That nothing is there is no loss: it was meant.
-        let (mut opened, _) = store::open_anew_with(&node.data, name, options, resources, begin)?;
-        if opened.folder.id() == before {
-            opened.folder.become_disk(NodeId(rand::random()))?;
-        }
-        let meta = control_meta(&opened)?;
-        tracing::warn!(
-            target: LOG_TARGET,
-            "node ID {before} was removed from the cluster; its data is quarantined in {} and no \
-             longer used; this node starts empty with the new ID {}",
-            aside.display(),
-            opened.folder.id()
-        );
-        Ok(Self { opened, meta, loss: None, security })
+        Ok(Self { directory, security })
     }
 
     /// The id of the data folder's disk.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
-        self.opened.folder.id()
-    }
-}
-
-fn control_meta(opened: &Opened) -> anyhow::Result<Vec<(bytes::Bytes, bytes::Bytes)>> {
-    store::scan_meta(&*opened.store, control::META_PREFIX).context("reading the data directory")
-}
-
-fn warn_of_loss(prepared: &Prepared) {
-    if let Some(loss) = &prepared.loss {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
-             node ID ({}) and is rebuilt from the other replicas",
-            prepared.opened.folder.id()
-        );
+        self.directory.opened.folder.id()
     }
 }
 
@@ -195,8 +126,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let runtime = tokio::runtime::Handle::current();
         let budget = Budget::of(settings);
         budget.log(settings);
-        warn_of_loss(&prepared);
-        let Prepared { opened, meta, security, .. } = prepared;
+        let Prepared { directory: Directory { opened, meta }, security } = prepared;
         let identity = identity(&opened);
         let Opened { folder, store, recovered, mark } = opened;
         if let Some(security) = &security {
@@ -216,7 +146,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
         let reports = completions.clone();
-        let guarded = Arc::new(store::FormatGuard::new(store, folder.path()));
+        let guarded = Arc::new(store::FormatGuard::new(store.clone(), folder.path()));
         let committer = Committer::start(guarded, durability, mark, recovered, move |batch| {
             reports.push(batch);
         });
@@ -273,7 +203,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
             watched,
             Window::new(budget.memory.write_window()),
         );
-        Ok(Self { handle, switchboard, gossip, tasks, directory, _folder: folder })
+        Ok(Self { handle, switchboard, gossip, tasks, directory, store, _folder: folder })
     }
 
     /// Waits briefly until a member of a cluster can serve quorum requests.
@@ -314,6 +244,9 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
     pub fn stop(mut self) {
         self.switchboard.host.give_up();
         self.switchboard.committer.stop();
+        if !self.switchboard.ending.has_failed() {
+            self.store.note_flushes();
+        }
         self.switchboard.peers.stop();
         self.gossip.stop();
         self.tasks.cancel();
@@ -373,8 +306,8 @@ async fn keep_beat(clock: SystemClock, beat: Arc<AtomicU64>) {
     }
 }
 
-/// Once the cluster is founded, leaves its name beside the data, for `serve --check`. Nothing
-/// depends on it but what an operator is told.
+/// Once the node is in a cluster, leaves its name beside the data, for `serve --check`. The file also
+/// shows that the directory has a past if its engine is lost.
 async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
     while host.view().is_none() {
         tokio::time::sleep(BEAT_EVERY).await;

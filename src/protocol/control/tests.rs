@@ -2,6 +2,7 @@
 
 mod builds;
 mod crowd;
+mod damage;
 mod disks;
 pub(super) mod fixtures;
 mod identity;

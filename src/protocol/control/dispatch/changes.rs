@@ -43,8 +43,8 @@ impl Control {
     }
 
     pub(super) fn advance_bootstrap(&mut self) {
-        let Self { env, peers, bootstrap, .. } = self;
-        if env.cluster_id.is_some() {
+        let Self { env, peers, bootstrap, recovery, .. } = self;
+        if env.cluster_id.is_some() || !recovery.past.allows_bootstrap(env, &recovery.consent) {
             return;
         }
         let must_wait =

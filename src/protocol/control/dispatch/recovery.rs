@@ -10,6 +10,7 @@ use crate::protocol::control::recovery::consent::Consent;
 use crate::protocol::control::recovery::fencing::Origin;
 use crate::protocol::control::recovery::last_copy::needs_reports;
 use crate::protocol::control::recovery::lost_majority::LostMajority;
+use crate::protocol::control::recovery::past::{HOW_TO_RECOVER, Past};
 use crate::types::NodeId;
 
 impl Control {
@@ -18,6 +19,12 @@ impl Control {
     pub(crate) fn configure_recovery(&mut self, consent: Consent) {
         self.recovery.consent = consent;
         self.recovery.last_copy.on_reports(BTreeSet::new());
+    }
+
+    /// Says that the data directory has belonged to a cluster, or has lost writes. Call it before
+    /// the first step.
+    pub(crate) fn note_past(&mut self) {
+        self.recovery.past = Past::found_at(self.env.now.mono);
     }
 
     /// Whether the driver should keep calling [`Self::on_rebuild_reports`].
@@ -31,11 +38,21 @@ impl Control {
     }
 
     pub(super) fn on_propose_timer(&mut self) {
+        let awaits_recovery = self.awaits_recovery();
         let Self { env, peers, topology, .. } = self;
-        let origin = self.recovery.fencing.origin(topology);
+        let origin = self.recovery.origin(topology);
         let is_held =
             self.recovery.last_copy.must_wait(env, peers, topology, origin, &self.recovery.consent);
-        self.admissions.on_timer(env, peers, topology, is_held);
+        self.admissions.on_timer(env, peers, topology, is_held || awaits_recovery);
+    }
+
+    /// Whether others are resuming while this node's engine is still quarantined. It may have the
+    /// only copy of a write that they have lost, so the node must not be rebuilt without it.
+    fn awaits_recovery(&self) -> bool {
+        let Some(Standing::Claimant(old)) = self.topology.standing() else { return false };
+        self.recovery.origin(&self.topology) == Origin::Damaged
+            && self.admissions.has_heard_stand_in()
+            && !self.recovery.consent.lost.contains(&old)
     }
 
     pub(super) fn expire_consent(&mut self) {
@@ -54,7 +71,7 @@ impl Control {
             return;
         }
         let Some(lost) = self.lost_majority() else { return };
-        let is_rolled_back = self.recovery.fencing.origin(&self.topology) == Origin::RolledBack;
+        let is_rolled_back = self.recovery.origin(&self.topology) == Origin::RolledBack;
         if lost.needs_stand_in && !is_rolled_back && !self.admissions.has_heard_stand_in() {
             return;
         }
@@ -68,7 +85,7 @@ impl Control {
     /// What this node's admission is waiting for.
     pub(super) fn why_not_admitted(&self) -> Option<NotReady> {
         let Self { env, peers, topology, .. } = self;
-        let origin = self.recovery.fencing.origin(topology);
+        let origin = self.recovery.origin(topology);
         let mut why = self
             .why_recovery_waits()
             .or_else(|| self.admissions.not_ready(env, peers, topology, origin))?;
@@ -82,12 +99,22 @@ impl Control {
 
     /// Why this node cannot replace its predecessor without an operator.
     fn why_recovery_waits(&self) -> Option<NotReady> {
-        let Standing::Claimant(old) = self.topology.standing()? else { return None };
-        let can_resume = !self.recovery.consent.rollback
-            && self.recovery.fencing.origin(&self.topology) != Origin::Empty;
-        let lost = can_resume.then(|| self.lost_majority()).flatten().map(|it| it.explain());
-        let reason = lost.as_ref().or(self.recovery.last_copy.reason())?;
-        Some(reason.while_replacing(&self.env.identity.name, old))
+        let Self { env, topology, recovery, .. } = self;
+        let Some(Standing::Claimant(old)) = topology.standing() else {
+            let old = recovery.fencing.replaces().map_or(env.identity.id, |(_, old)| old);
+            return recovery.past.explain(env, &recovery.consent, old);
+        };
+        let origin = recovery.origin(topology);
+        let can_resume = !recovery.consent.rollback && origin != Origin::Empty;
+        let lost = self.lost_majority().filter(|_| can_resume).map(|it| it.explain(origin));
+        let awaited = self.awaits_recovery().then(|| {
+            Cause::NeedsRollbackConsent.with(format!(
+                "its data directory is damaged or incomplete, and other members are being \
+                 recovered: {HOW_TO_RECOVER}"
+            ))
+        });
+        let reason = lost.as_ref().or(awaited.as_ref()).or(recovery.last_copy.reason())?;
+        Some(reason.while_replacing(&env.identity.name, old))
     }
 
     fn lost_majority(&self) -> Option<LostMajority> {

@@ -54,10 +54,15 @@ impl Expiry {
         self.in_majority_since = is_in_majority.then_some(since);
         if is_in_majority && !env.is_within(since, EXPIRES_AFTER_MICROS) {
             (self.has_expired, consent.rollback) = (true, false);
-            env.persist(vec![put(EXPIRED_KEY, |out| out.push(1))], Pending::Nothing);
+            env.persist(vec![expired_consent()], Pending::Nothing);
             let line = "this node is part of a majority, so recovery.accept_rollback has expired: \
                         remove it from the configuration";
             env.log(Level::Info, line.to_owned());
         }
     }
+}
+
+/// Stores that `recovery.accept_rollback` has expired.
+pub(crate) fn expired_consent() -> Change {
+    put(EXPIRED_KEY, |out| out.push(1))
 }

@@ -34,7 +34,7 @@ use crate::types::{Mono, NodeId, Partition, Wall};
 /// Where a [`Replacement`] is stored.
 pub(crate) const ANEW_KEY: &[u8] = b"control/anew";
 /// Where a removed node stores its ID, for its next start.
-const REMOVED_KEY: &[u8] = b"control/removed";
+pub(super) const REMOVED_KEY: &[u8] = b"control/removed";
 /// Peers repeat a rejection about once a second. Old ones expire, because addresses are reused.
 const REJECTION_MICROS: u64 = 5_000_000;
 
@@ -43,6 +43,8 @@ const REJECTION_MICROS: u64 = 5_000_000;
 pub(crate) enum Origin {
     /// It has none of that disk's data.
     Empty,
+    /// It has lost or quarantined its engine, which may have had that disk's data.
+    Damaged,
     /// It is that disk or a copy, without the newest writes. A newer copy may exist even if the disk
     /// found the loss by itself: a copy of live files can look like a truncated journal.
     RolledBack,
@@ -55,7 +57,7 @@ pub(crate) struct Replacement {
     before: NodeId,
     since: Wall,
     /// The disk may still hold data from its previous ID.
-    has_past: bool,
+    pub(super) has_past: bool,
 }
 
 impl Replacement {
@@ -103,7 +105,7 @@ pub fn goes_on_as(durable: &[(Bytes, Bytes)]) -> Option<NodeId> {
     stored_replacement(durable).map(|replacement| replacement.id)
 }
 
-fn stored_replacement(durable: &[(Bytes, Bytes)]) -> Option<Replacement> {
+pub(super) fn stored_replacement(durable: &[(Bytes, Bytes)]) -> Option<Replacement> {
     let (_, value) = durable.iter().find(|(key, _)| key == ANEW_KEY)?;
     whole(value, Replacement::decode)
 }
@@ -164,16 +166,8 @@ impl Fencing {
         self.replacement = (replacement.id == env.identity.id).then_some(replacement);
     }
 
-    /// [`Origin::Empty`] unless this node waits to replace a disk whose data it holds.
-    pub(crate) fn origin(&self, topology: &Topology) -> Origin {
-        match self.copied_member(topology) {
-            None => Origin::Empty,
-            Some(_) => Origin::RolledBack,
-        }
-    }
-
     /// The node ID that this node waits to replace, if this disk once had it.
-    fn copied_member(&self, topology: &Topology) -> Option<NodeId> {
+    pub(super) fn copied_member(&self, topology: &Topology) -> Option<NodeId> {
         let before = self.replacement.as_ref().filter(|it| it.has_past)?.before;
         (topology.standing() == Some(Standing::Claimant(before))).then_some(before)
     }

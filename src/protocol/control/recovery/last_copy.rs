@@ -100,7 +100,8 @@ impl LastCopy {
         let mut exposures = topology.live().iter().map(|it| Exposure::of(it, me, has_copy));
         let exposure = exposures.find(|it| it.partitions > 0)?;
         let state = match origin {
-            Origin::Empty => "is empty or its engine was quarantined",
+            Origin::Empty => "is empty",
+            Origin::Damaged => "is damaged or incomplete",
             Origin::RolledBack => "was rolled back or has lost writes",
         };
         let NotReady { cause, text: advice } = way_out(me, old, origin, peers, topology)?;
@@ -134,15 +135,18 @@ fn way_out(
              save the remaining data with `coterie salvage`"
         )));
     }
-    if origin != Origin::Empty {
+    let kept = match origin {
+        Origin::RolledBack => Some("keep this directory's data and lose the later writes"),
+        Origin::Damaged => Some("recover what is still readable in this directory"),
+        Origin::Empty => None,
+    };
+    if let Some(kept) = kept {
         return Some(Cause::NeedsRollbackConsent.with(format!(
-            "If there is none, restart {me} with `--set recovery.accept_rollback=true` to keep \
-             this directory's data and lose the later writes"
+            "If there is none, restart {me} with `--set recovery.accept_rollback=true` to {kept}"
         )));
     }
     let accept = format!(
-        "If the engine was quarantined, first save its data with `coterie salvage`. If the disk \
-         is permanently lost, restart {me} with `--set recovery.accept_loss={old}`"
+        "If the disk is permanently lost, restart {me} with `--set recovery.accept_loss={old}`"
     );
     // A removal must leave a member for each replica.
     if newest.members.len() <= usize::from(newest.replicas) {

@@ -19,6 +19,7 @@
 
 use super::fencing::Origin;
 use super::marks::Marks;
+use super::past::HOW_TO_RECOVER;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -31,6 +32,10 @@ use crate::types::{NodeId, NodeName};
 /// What a rolled-back node advises while it reaches too few members to tell whether a majority is lost.
 const IF_A_DISK_IS_LOST: &str = "If a member's disk is lost, start that member with an \
     empty data directory, and then restart every node with `--set recovery.accept_rollback=true`. ";
+
+/// How to resume from rolled-back disks, as the end of a sentence.
+const HOW_TO_RESUME: &str = "restart every node with `--set recovery.accept_rollback=true`: the \
+    cluster resumes from the merged data of all disks, and writes that none of them holds are lost";
 
 /// The members that run with another node ID than the membership log gives them, when the rest are
 /// too few to admit them.
@@ -67,14 +72,18 @@ impl LostMajority {
         is_lost.then_some(Self { names, needs_stand_in })
     }
 
-    /// What a rolled-back node tells an operator who has not accepted the rollback.
-    pub(crate) fn explain(&self) -> NotReady {
+    /// What a rolled-back or damaged node tells an operator who has not accepted the loss.
+    pub(crate) fn explain(&self, origin: Origin) -> NotReady {
+        let (state, advice) = match origin {
+            Origin::Damaged => ("is damaged or incomplete", HOW_TO_RECOVER),
+            Origin::RolledBack | Origin::Empty => {
+                ("was rolled back or has lost writes", HOW_TO_RESUME)
+            }
+        };
         Cause::NeedsRollbackConsent.with(format!(
-            "its data directory was rolled back or has lost writes, and too few members \
-             have a current one to admit it (rolled back or empty: {}). If the current volumes \
-             exist, start the nodes on them. Otherwise restart every node with `--set \
-             recovery.accept_rollback=true`: the cluster resumes from the merged data of all disks, \
-             and writes that none of them holds are lost",
+            "its data directory {state}, and too few members have a current one to admit it \
+             (rolled back or empty: {}). If the current volumes exist, start the nodes on them. \
+             Otherwise {advice}",
             self.names()
         ))
     }
@@ -97,6 +106,6 @@ impl LostMajority {
 pub(crate) fn advice_without_majority(origin: Origin) -> (Cause, &'static str) {
     match origin {
         Origin::Empty => (Cause::Replacing, ""),
-        Origin::RolledBack => (Cause::NeedsRollbackConsent, IF_A_DISK_IS_LOST),
+        Origin::RolledBack | Origin::Damaged => (Cause::NeedsRollbackConsent, IF_A_DISK_IS_LOST),
     }
 }

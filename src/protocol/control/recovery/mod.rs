@@ -5,15 +5,18 @@ pub(super) mod fencing;
 pub(super) mod last_copy;
 pub(super) mod lost_majority;
 pub(super) mod marks;
+pub(super) mod past;
 pub(super) mod rollback;
 pub(super) mod starts;
 
 use self::consent::{Consent, Expiry};
-use self::fencing::Fencing;
+use self::fencing::{Fencing, Origin};
 use self::last_copy::LastCopy;
 use self::marks::Marks;
+use self::past::Past;
 use self::rollback::RollbackDetector;
 use self::starts::Starts;
+use super::topology::state::Topology;
 use crate::types::NodeId;
 
 /// The parts that decide whether a disk keeps its node ID, and whether it may take another's place.
@@ -23,6 +26,7 @@ pub(crate) struct Recovery {
     pub(crate) last_copy: LastCopy,
     pub(crate) consent: Consent,
     pub(crate) expiry: Expiry,
+    pub(crate) past: Past,
 }
 
 impl Recovery {
@@ -33,6 +37,18 @@ impl Recovery {
             last_copy: LastCopy::default(),
             consent: Consent::default(),
             expiry: Expiry::default(),
+            past: Past::default(),
+        }
+    }
+
+    /// What this directory has to do with the disk that it waits to replace.
+    pub(crate) fn origin(&self, topology: &Topology) -> Origin {
+        if self.fencing.copied_member(topology).is_some() {
+            Origin::RolledBack
+        } else if self.past.exists() && !self.fencing.has_old_data() {
+            Origin::Damaged
+        } else {
+            Origin::Empty
         }
     }
 }

@@ -34,6 +34,8 @@ pub struct Node {
     /// What its next process runs.
     pub build: Build,
     pub consent: Consent,
+    /// Its directory has traces of a cluster besides `disk`.
+    pub has_past: bool,
     pub id: NodeId,
     pub generation: u64,
     pub boot: Boot,
@@ -189,6 +191,7 @@ impl World {
             config,
             build: Build::Current,
             consent: Consent::default(),
+            has_past: false,
             id: NodeId(self.rng.random()),
             generation: 0,
             boot: Boot(0),
@@ -295,6 +298,9 @@ impl World {
                 // Without workers, nothing is rebuilt and nobody reports.
                 if node.consent != Consent::default() {
                     control.configure_recovery(node.consent.clone());
+                }
+                if node.has_past {
+                    control.note_past();
                 }
                 node.control = Some(control);
             }

@@ -10,9 +10,9 @@ use crate::protocol::control::{Consent, ControlInput, Order, forget};
 use crate::types::{NodeId, Partition, Wall};
 
 /// Long enough for several admissions.
-const ADMITTED_MS: u64 = 40_000;
+pub(super) const ADMITTED_MS: u64 = 40_000;
 
-fn cluster(seed: u64, nodes: usize, replicas: u8) -> World {
+pub(super) fn cluster(seed: u64, nodes: usize, replicas: u8) -> World {
     let mut world = World::cluster(seed, nodes);
     world.nodes.iter_mut().for_each(|node| node.config.replicas = replicas);
     world.start_all();
@@ -26,19 +26,19 @@ fn replicas(world: &World) -> Vec<Index> {
     world.view(0).newest().homes(Partition(0)).iter().map(|it| usize::from(*it)).collect()
 }
 
-fn is_admitted(world: &World, index: Index) -> bool {
+pub(super) fn is_admitted(world: &World, index: Index) -> bool {
     let node = &world.nodes[index];
     node.view.as_ref().is_some_and(|view| view.ids.get(&node.name) == Some(&node.id))
 }
 
-fn all_serve(world: &World) -> bool {
+pub(super) fn all_serve(world: &World) -> bool {
     let mut running = (0..world.nodes.len()).filter(|it| world.nodes[*it].control.is_some());
     world.nodes.iter().all(|node| node.stopped.is_none())
         && running.all(|it| is_admitted(world, it) && world.nodes[it].conditions.confirmed)
 }
 
 #[track_caller]
-fn assert_waits(world: &World, index: Index, parts: &[&str]) {
+pub(super) fn assert_waits(world: &World, index: Index, parts: &[&str]) {
     assert!(!is_admitted(world, index));
     let NotReady { cause, text: why } = world.control(index).why_not_ready().unwrap();
     assert_eq!(Cause::parse("", &why), cause, "older builds see only the text: {why}");
@@ -56,13 +56,13 @@ fn mount(world: &mut World, index: Index, (id, snapshot): (NodeId, Snapshot)) {
     world.start(index);
 }
 
-fn restart_with(world: &mut World, index: Index, consent: Consent) {
+pub(super) fn restart_with(world: &mut World, index: Index, consent: Consent) {
     world.kill(index);
     world.nodes[index].consent = consent;
     world.start(index);
 }
 
-fn accept_rollback() -> Consent {
+pub(super) fn accept_rollback() -> Consent {
     Consent { rollback: true, ..Consent::default() }
 }
 

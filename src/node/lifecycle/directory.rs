@@ -1,0 +1,142 @@
+//! Opens a node's data directory, and deals with one that is damaged or was removed from its cluster.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+
+use super::recovery;
+use crate::config::Config;
+use crate::config::budget::Budget;
+use crate::gossip::SystemClock;
+use crate::protocol::control::{self, META_PREFIX};
+use crate::store::offline::OfflineStore;
+use crate::store::{self, DataFolder, Opened, Resources, StoreOptions};
+use crate::types::NodeId;
+
+const LOG_TARGET: &str = "coterie::node::start";
+
+/// An open data directory.
+pub(super) struct Directory {
+    pub opened: Opened,
+    /// The control core's durable state, sorted by key.
+    pub meta: Vec<(Bytes, Bytes)>,
+}
+
+/// What every opening of one start has in common.
+struct Opener<'a> {
+    settings: &'a Config,
+    options: StoreOptions,
+    resources: Resources,
+    /// `recovery.accept_rollback` is set, but may have been left on after an earlier recovery.
+    is_consent_stale: bool,
+}
+
+impl Directory {
+    /// Opens the directory of the node. This may take long.
+    pub(super) fn open(settings: &Config) -> anyhow::Result<Self> {
+        let opener = Opener::new(settings);
+        let path = &settings.node.data;
+        let mut directory = opener.open()?;
+        let id = directory.opened.folder.id();
+        if control::was_removed(&directory.meta, id) {
+            let quarantined = store::set_aside(directory.opened)?;
+            tracing::warn!(
+                target: LOG_TARGET,
+                "node ID {id} was removed from the cluster; its data is quarantined in {} and no \
+                 longer used; this node starts empty with a new ID",
+                quarantined.display(),
+            );
+            return opener.open_quietly().map(|(directory, _)| directory);
+        }
+        if settings.recovery.rollback
+            && !opener.is_consent_stale
+            && DataFolder::has_past(path)
+            && control::needs_recovery(&directory.meta, &settings.node.name, id)
+        {
+            let Self { opened, meta } = directory;
+            recovery::recover(settings, opened, &meta, &opener.options, opener.resources)?;
+            directory = opener.open()?;
+            recovery::check_partitions(settings, &directory.opened, &directory.meta)?;
+        }
+        warn_of_quarantined_engines(path);
+        Ok(directory)
+    }
+}
+
+impl<'a> Opener<'a> {
+    fn new(settings: &'a Config) -> Self {
+        let budget = Budget::of(settings);
+        let options = StoreOptions {
+            cache_bytes: budget.memory.block_cache,
+            min_free: settings.storage.min_free,
+        };
+        let resources =
+            Resources { memtable_bytes: budget.memory.memtables, open_files: budget.files.tables };
+        // Read before the engine may be quarantined.
+        let entries = || OfflineStore::read_meta(&settings.node.data, META_PREFIX);
+        let is_consent_stale =
+            settings.recovery.rollback && !control::shows_unexpired_consent(&entries());
+        Self { settings, options, resources, is_consent_stale }
+    }
+
+    /// Opens the directory, and logs a loss.
+    fn open(&self) -> anyhow::Result<Directory> {
+        let (directory, loss) = self.open_quietly()?;
+        if let Some(loss) = loss {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
+                 node ID ({}) and is rebuilt from the other replicas",
+                directory.opened.folder.id()
+            );
+        }
+        Ok(directory)
+    }
+
+    fn open_quietly(&self) -> anyhow::Result<(Directory, Option<store::Loss>)> {
+        let Config { node, cluster, recovery, .. } = self.settings;
+        let since = SystemClock::start().now().wall;
+        let partitions = self.settings.control().partitions;
+        let begin = |durable: &[(Bytes, Bytes)], has_past, before| {
+            let id = NodeId(rand::random());
+            let mut changes = control::forget(durable, has_past, before, id, partitions, since);
+            changes.extend(self.is_consent_stale.then(control::expired_consent));
+            (id, changes)
+        };
+        let open = if recovery.rollback { store::open_for_recovery } else { store::open_anew_with };
+        let (mut opened, loss) =
+            open(&node.data, &node.name, &self.options, self.resources, &begin)?;
+        let meta = store::scan_meta(&*opened.store, META_PREFIX).with_context(|| {
+            format!(
+                "cannot read the data directory {}. {}",
+                node.data.display(),
+                store::IF_NOT_RESTORED
+            )
+        })?;
+        // A disk that has forgotten something says so before it is known under another id.
+        if let Some(id) = control::goes_on_as(&meta) {
+            if id != opened.folder.id() {
+                opened.folder.become_disk(id)?;
+            }
+            // If it has forgotten its cluster too, a trace must keep it from bootstrapping.
+            if !control::knows_cluster(&meta) && !DataFolder::has_past(&node.data) {
+                DataFolder::note_cluster(&node.data, &cluster.name)
+                    .context("recording the cluster's name in the data directory")?;
+            }
+        }
+        Ok((Directory { opened, meta }, loss))
+    }
+}
+
+fn warn_of_quarantined_engines(directory: &Path) {
+    for engine in store::quarantined_engines(directory).unwrap_or_default() {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "{0} is a quarantined engine, which may hold the last copy of some data. Keep it until \
+             you have checked the cluster's data, or move it to another volume to free space. \
+             `coterie salvage {0}` reads it",
+            engine.display(),
+        );
+    }
+}

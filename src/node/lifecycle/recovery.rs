@@ -1,0 +1,202 @@
+//! Recovers a quarantined engine at startup, once the operator has accepted the loss, and reports
+//! what is missing.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+
+use crate::backup::ranges;
+use crate::backup::salvage::belongs_to;
+use crate::config::Config;
+use crate::gossip::SystemClock;
+use crate::protocol::control::{
+    self, Control, ControlError, Identity, META_PREFIX, Recovered, StoredCluster,
+};
+use crate::protocol::meta::partition_key;
+use crate::store::offline::OfflineStore;
+use crate::store::{self, Opened, Recovery, Resources, Space, Store as _, StoreOptions};
+use crate::text::count;
+use crate::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
+
+const LOG_TARGET: &str = "coterie::node::start";
+/// How much of the records is checked against the configured number of partitions.
+const SAMPLE_BYTES: usize = 16 << 20;
+
+type Entries = Vec<(Bytes, Bytes)>;
+
+/// A quarantined engine that may be recovered.
+struct Source {
+    store: OfflineStore,
+    control: Entries,
+}
+
+/// What can be read of a source's records.
+#[derive(Default)]
+struct Survey {
+    records: u64,
+    has_unreadable_blocks: bool,
+}
+
+/// Makes a waiting directory a rolled-back copy of its former disk, with everything that is readable.
+/// `current` are its control entries. It must be opened again afterwards.
+pub(super) fn recover(
+    settings: &Config,
+    opened: Opened,
+    current: &[(Bytes, Bytes)],
+    options: &StoreOptions,
+    resources: Resources,
+) -> anyhow::Result<()> {
+    // Its data has survived the loss of the membership, or has been recovered before.
+    for space in [Space::Records, Space::Hints] {
+        if !opened.store.scan(space, b"", b"", 1)?.entries.is_empty() {
+            return Ok(());
+        }
+    }
+    let source = choose_source(settings, current)?;
+    let survey = source.as_ref().map(|source| Survey::of(&source.store)).unwrap_or_default();
+    let node = Recovered {
+        name: &settings.node.name,
+        waiting: opened.folder.id(),
+        id: NodeId(rand::random()),
+        partitions: settings.control().partitions,
+        now: SystemClock::start().now().wall,
+    };
+    let mut old = source.as_ref().map_or(&[][..], |source| &source.control);
+    if !is_usable(settings, old, node.id)? {
+        old = &[];
+    }
+    let recovery = Recovery {
+        source: source.as_ref().map(|source| &source.store),
+        has_intact_blocks: !survey.has_unreadable_blocks,
+        control: control::recovered_entries(old, current, &node),
+    };
+    recovery.run(opened, options, resources).context("cannot recover the quarantined engine")?;
+    match &source {
+        Some(Source { store, .. }) => report(store, &survey, old, node.partitions),
+        None => tracing::warn!(
+            target: LOG_TARGET,
+            "recovered nothing, because the data directory has no readable engine. All of this \
+             node's data is missing, unless other replicas have it"
+        ),
+    }
+    Ok(())
+}
+
+/// Fails if a directory that has forgotten its cluster has records of a ring with another number of
+/// partitions. A cluster that it bootstraps would not find them.
+pub(super) fn check_partitions(
+    settings: &Config,
+    opened: &Opened,
+    control: &[(Bytes, Bytes)],
+) -> anyhow::Result<()> {
+    if control::knows_cluster(control) {
+        return Ok(());
+    }
+    let partitions = settings.control().partitions;
+    for (stored, _) in opened.store.scan(Space::Records, b"", b"", SAMPLE_BYTES)?.entries {
+        let Some((partition, key)) = stored.split_first_chunk() else { continue };
+        let partition = Partition(u16::from_be_bytes(*partition));
+        let Ok(key) = Key::new(stored.slice_ref(key)) else { continue };
+        ensure!(
+            belongs_to(&key, partition, partitions),
+            "the recovered records are not from a cluster with {partitions} partitions: set \
+             replication.partitions to the value that the cluster was bootstrapped with"
+        );
+    }
+    Ok(())
+}
+
+/// The newest quarantined engine that has data, or else the newest that knows the cluster.
+fn choose_source(settings: &Config, current: &[(Bytes, Bytes)]) -> anyhow::Result<Option<Source>> {
+    let mut without_data = None;
+    let engines = store::quarantined_engines(&settings.node.data);
+    for engine in engines.context("listing the data directory")? {
+        tracing::info!(target: LOG_TARGET, "reading {} to recover it", engine.display());
+        let store = OfflineStore::open_quarantined(&engine)?;
+        let control: Entries = store.scan(Space::Meta, META_PREFIX).collect();
+        if !control::may_recover(&control, current) {
+            continue;
+        }
+        let has_data =
+            [Space::Records, Space::Hints].iter().any(|it| store.scan(*it, b"").next().is_some());
+        if has_data {
+            return Ok(Some(Source { store, control }));
+        }
+        if without_data.is_none() && control::knows_cluster(&control) {
+            without_data = Some(Source { store, control });
+        }
+    }
+    Ok(without_data)
+}
+
+/// Whether the control core can start from these entries. Damage may have taken some that it needs.
+fn is_usable(settings: &Config, entries: &[(Bytes, Bytes)], id: NodeId) -> anyhow::Result<bool> {
+    let identity = Identity {
+        id,
+        name: settings.node.name.clone(),
+        generation: Generation(1),
+        boot: Boot(0),
+        recovered: CommitNumber(0),
+    };
+    let now = SystemClock::start().now();
+    match Control::new(settings.control(), identity, entries.to_vec(), 0, now) {
+        Ok(_) => Ok(true),
+        Err(ControlError::Damaged(_)) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Survey {
+    fn of(store: &OfflineStore) -> Self {
+        let mut entries = store.scan(Space::Records, b"");
+        let records = entries.by_ref().count() as u64;
+        Self { records, has_unreadable_blocks: entries.has_skipped_blocks() }
+    }
+}
+
+/// Logs the result. `control` are the usable control entries of `store`.
+fn report(store: &OfflineStore, survey: &Survey, control: &[(Bytes, Bytes)], configured: u16) {
+    let cluster = StoredCluster::read(control, None);
+    let mut problems = store.problems.clone();
+    if survey.has_unreadable_blocks {
+        let partitions =
+            unreadable_partitions(store, cluster.as_ref().map_or(configured, |it| it.partitions));
+        problems
+            .push(format!("these partitions have corrupt blocks: {}", ranges(&partitions, None)));
+    }
+    for (space, name) in [(Space::Hints, "hints"), (Space::Meta, "metadata")] {
+        let mut entries = store.scan(space, b"");
+        entries.by_ref().for_each(drop);
+        if entries.has_skipped_blocks() {
+            problems.push(format!("a table of its {name} has corrupt blocks"));
+        }
+    }
+    if cluster.is_none() {
+        problems.push("the cluster's membership is unreadable".to_owned());
+    }
+    let missing = if problems.is_empty() {
+        "Nothing is missing from it".to_owned()
+    } else {
+        format!(
+            "Missing: {}. Unless other replicas have the missing writes, their keys are absent or \
+             have older values, and deleted keys may be back",
+            problems.join("; ")
+        )
+    };
+    let records = count(survey.records, "record");
+    tracing::warn!(target: LOG_TARGET, "recovered {records} from {}. {missing}", store.path.display());
+}
+
+/// The partitions whose keys or registers are in a corrupt block.
+fn unreadable_partitions(store: &OfflineStore, partitions: u16) -> Vec<u16> {
+    let is_unreadable = |partition: Partition| {
+        let mut entries = store.scan(Space::Records, &partition_key(b"", partition));
+        entries.by_ref().for_each(drop);
+        entries.has_skipped_blocks()
+    };
+    let all = (0..partitions).map(Partition).flat_map(|it| [it, it.registers()]);
+    let unreadable: BTreeSet<u16> =
+        all.filter(|it| is_unreadable(*it)).map(|it| it.ordinary().0).collect();
+    unreadable.into_iter().collect()
+}

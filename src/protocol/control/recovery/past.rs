@@ -1,0 +1,143 @@
+//! Keeps a damaged data directory from passing for a new one.
+//!
+//! A node that has quarantined its engine knows no cluster, like a node on its first start. If all
+//! initial members were in that state, they would bootstrap an empty cluster, and report every key
+//! as missing. So a directory with any trace of a past joins only a cluster that a peer knows.
+//!
+//! If too few intact members are left for that, `recovery.accept_rollback` ends the wait:
+//!
+//! 1. At startup, the driver asks [`needs_recovery`], and recovers what is readable.
+//! 2. [`recovered_entries`] make the directory a rolled-back copy of its former disk.
+//! 3. The cluster resumes as it does from snapshots: see [`super::lost_majority`].
+//! 4. If no directory remembers the membership, the initial members bootstrap with their data.
+
+use bytes::Bytes;
+
+use super::consent::{Consent, EXPIRED_KEY};
+use super::fencing::{ANEW_KEY, REMOVED_KEY, forget, stored_replacement};
+use crate::protocol::control::cluster::FOUNDED_KEY;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::not_ready::{Cause, NotReady};
+use crate::protocol::control::stored::StoredCluster;
+use crate::protocol::step::{Change, Space};
+use crate::types::{Mono, NodeId, NodeName, Wall};
+
+/// How long a recovered node looks for a member that knows the cluster before it may bootstrap.
+const SEARCH_MICROS: u64 = 5_000_000;
+
+/// How to end the wait of a damaged node, as the end of a sentence.
+pub(crate) const HOW_TO_RECOVER: &str = "keep the data directories as they are, and restart every \
+    node with `--set recovery.accept_rollback=true`, which recovers what is still readable and \
+    logs what is missing";
+
+/// The control entries of a disk, sorted by key.
+type Entries = [(Bytes, Bytes)];
+
+/// What a data directory shows of its past, apart from its control entries.
+#[derive(Default)]
+pub(crate) struct Past {
+    /// When the node started, if its directory has belonged to a cluster or has lost writes.
+    started: Option<Mono>,
+}
+
+impl Past {
+    pub(crate) fn found_at(now: Mono) -> Self {
+        Self { started: Some(now) }
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.started.is_some()
+    }
+
+    /// Whether this node may take part in a bootstrap.
+    pub(crate) fn allows_bootstrap(&self, env: &Env, consent: &Consent) -> bool {
+        self.started.is_none_or(|started| {
+            consent.rollback
+                && all_replicate_everything(env)
+                && !env.is_within(started, SEARCH_MICROS)
+        })
+    }
+
+    /// Why a node that knows no cluster waits. `old` is the node ID that it has had.
+    pub(crate) fn explain(&self, env: &Env, consent: &Consent, old: NodeId) -> Option<NotReady> {
+        if env.cluster_id.is_some() || self.allows_bootstrap(env, consent) {
+            return None;
+        }
+        let state = "its data directory is damaged or incomplete, and no reachable node knows its \
+                     cluster. It does not start an empty one";
+        let why = if consent.rollback {
+            Cause::Replacing.with(format!(
+                "{state}. Start the other members. If no directory remembers the cluster, stop the \
+                 nodes and save their data with `coterie salvage`"
+            ))
+        } else {
+            Cause::NeedsRollbackConsent.with(format!(
+                "{state}. Start the other members, or mount the original volume. Otherwise \
+                 {HOW_TO_RECOVER}"
+            ))
+        };
+        Some(why.while_replacing(&env.identity.name, old))
+    }
+}
+
+/// Otherwise the first placement could assign a partition to nodes that do not have its data.
+fn all_replicate_everything(env: &Env) -> bool {
+    env.config.founders.len() <= usize::from(env.config.replicas)
+}
+
+/// Whether a directory with a past waits for a cluster or for its admission, without the data that
+/// it had.
+pub(crate) fn needs_recovery(entries: &Entries, name: &NodeName, id: NodeId) -> bool {
+    let Some(cluster) = StoredCluster::read(entries, None) else { return true };
+    let is_waiting = cluster.ids.get(name).is_some_and(|member| *member != id);
+    is_waiting && stored_replacement(entries).is_some_and(|it| !it.has_past)
+}
+
+/// Whether a quarantined engine with the control entries `old` may be recovered into a directory
+/// that has `current`. That of a removed node or of another cluster may not.
+pub(crate) fn may_recover(old: &Entries, current: &Entries) -> bool {
+    let fingerprint = |entries| StoredCluster::read(entries, None).map(|it| it.fingerprint);
+    let is_foreign = fingerprint(old).zip(fingerprint(current)).is_some_and(|(a, b)| a != b);
+    !is_foreign && !has(old, REMOVED_KEY)
+}
+
+/// The node that a recovered directory becomes.
+pub(crate) struct Recovered<'a> {
+    pub name: &'a NodeName,
+    /// The node ID that it has waited under.
+    pub waiting: NodeId,
+    pub id: NodeId,
+    /// Applies if it knows no cluster.
+    pub partitions: u16,
+    pub now: Wall,
+}
+
+/// The control entries and lost-partition markers of a recovered directory. `old` are the entries of
+/// the quarantined engine, if they are usable, and `current` those that the node has stored since.
+pub(crate) fn recovered_entries(old: &Entries, current: &Entries, node: &Recovered) -> Vec<Change> {
+    // The old entries also have the node's vote, and what it remembers of its peers' commits.
+    let source = if knows_cluster(old) { old } else { current };
+    let mut kept = source.to_vec();
+    kept.retain(|(key, _)| key != ANEW_KEY && key != EXPIRED_KEY);
+    let member = |entries| StoredCluster::read(entries, None)?.ids.get(node.name).copied();
+    let before = member(current).or_else(|| member(old)).unwrap_or(node.waiting);
+    let replacement = forget(&kept, true, before, node.id, node.partitions, node.now);
+    let kept = kept.into_iter();
+    let kept = kept.map(|(key, value)| Change { space: Space::Meta, key, value: Some(value) });
+    kept.chain(replacement).collect()
+}
+
+/// Whether the readable control entries of an engine prove that `recovery.accept_rollback` has not
+/// expired there. A setting that was left on must not accept a later loss.
+pub(crate) fn shows_unexpired_consent(entries: &Entries) -> bool {
+    (knows_cluster(entries) || has(entries, ANEW_KEY)) && !has(entries, EXPIRED_KEY)
+}
+
+/// Whether control entries include a bootstrap record.
+pub(crate) fn knows_cluster(entries: &Entries) -> bool {
+    has(entries, FOUNDED_KEY)
+}
+
+fn has(entries: &Entries, key: &[u8]) -> bool {
+    entries.iter().any(|(stored, _)| stored == key)
+}
