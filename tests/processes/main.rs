@@ -25,6 +25,7 @@ mod cluster;
 mod cluster_view;
 #[path = "../common/mod.rs"]
 mod common;
+mod damage;
 mod disks;
 mod explain;
 mod exports;
