@@ -223,6 +223,18 @@ impl Nodes {
         (&self.all[index].clients().load, &self.all[index].address)
     }
 
+    /// A new client of all members, with the default timeouts and retries. It does not look for other
+    /// addresses, because those of pods are unreachable from here.
+    ///
+    /// # Errors
+    /// If the credentials are unusable.
+    pub fn retrying_client(&self) -> anyhow::Result<Client> {
+        let addresses = self.members().into_iter().map(|at| self.all[at].address.clone());
+        let builder =
+            self.credentials().map_or_else(Client::builder, Credentials::with_certificate);
+        Ok(builder.options(Options { pinned: true, ..Options::default() }).connect(addresses)?)
+    }
+
     /// Like [`Nodes::client`], with a short timeout and a connection that carries no load.
     pub fn probe(&self, index: usize) -> (&Client, &str) {
         (&self.all[index].clients().probe, &self.all[index].address)

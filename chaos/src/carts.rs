@@ -47,6 +47,7 @@ pub struct Shop {
 }
 
 /// The running clients.
+#[derive(Default)]
 pub struct Load {
     stop: Arc<AtomicBool>,
     clients: JoinSet<()>,
@@ -71,18 +72,20 @@ struct Seen {
 impl Shop {
     /// `None` if the run has no cart clients.
     pub fn of(header: &Header, nodes: &Arc<Nodes>, recorder: &Arc<Recorder>) -> Option<Self> {
-        let (nodes, recorder, run) = (nodes.clone(), recorder.clone(), header.run.clone());
-        (header.carts != Carts::Off).then_some(Self { nodes, recorder, run })
+        (header.carts != Carts::Off).then(|| Self::new(header, nodes, recorder))
+    }
+
+    pub fn new(header: &Header, nodes: &Arc<Nodes>, recorder: &Arc<Recorder>) -> Self {
+        Self { nodes: nodes.clone(), recorder: recorder.clone(), run: header.run.clone() }
     }
 
     /// Starts the clients beside a load of `rate` operations a second.
     pub fn start(&self, rate: u32, seed: u64) -> Load {
-        let pace = Duration::from_secs(CLIENTS.into()) / (rate / RATE_DIVISOR).max(RATE_MIN);
-        let mut load = Load { stop: Arc::default(), clients: JoinSet::new() };
+        let mut load = Load::default();
         for number in 0..CLIENTS {
             let random = ChaCha8Rng::seed_from_u64(!seed ^ (u64::from(number) << 32));
             let client = Client { shop: self.clone(), number, random, added: 0, to_remove: vec![] };
-            load.clients.spawn(client.run(pace, load.stop.clone()));
+            load.spawn(|stop| client.run(pace(rate, CLIENTS), stop));
         }
         load
     }
@@ -92,21 +95,26 @@ impl Shop {
         let mut listings = JoinSet::new();
         for cart in 0..CARTS {
             for reverse in [false, true] {
-                listings.spawn(self.clone().list_finally(cart, reverse));
+                listings.spawn(self.clone().list_finally(self.cart(cart), cart, reverse));
             }
         }
-        listings.join_all().await;
+        for listing in listings.join_all().await {
+            self.recorder.record(&CartEvent::CartListing(listing));
+        }
     }
 
-    async fn list_finally(self, cart: u32, reverse: bool) {
-        for attempt in 1..=FINAL_ATTEMPTS {
-            let (group, call) = self.begin(self.cart(cart), cart + attempt);
+    /// Lists a cart to its end. The attempts go through the members that follow `member`.
+    pub async fn list_finally(self, cart: String, member: u32, reverse: bool) -> Listing {
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+            let (group, call) = self.begin(cart.clone(), member + attempt);
             let (kind, limit) = (ListingKind::Final, FINAL_LIMIT);
             let mut listing = Listing { call, kind, reverse, limit, ..Listing::default() };
             self.list(&group, &mut listing, usize::MAX).await;
             let is_over = matches!(listing.call.outcome, Outcome::Ok | Outcome::Unsupported);
             if is_over || attempt == FINAL_ATTEMPTS {
-                return self.recorder.record(&CartEvent::CartListing(listing));
+                return listing;
             }
             sleep(FINAL_PAUSE * 2_u32.pow(attempt - 1)).await;
         }
@@ -150,7 +158,17 @@ impl Shop {
         (group, Call { cart, node, began_us, ..Call::default() })
     }
 
-    fn end(&self, call: &mut Call, error: Option<&Error>) {
+    /// Adds a line in one attempt, through the member with this number. Nothing is recorded.
+    pub async fn add(&self, cart: String, line: &str, member: u32) -> (Edit, Option<WriteReply>) {
+        let (group, call) = self.begin(cart, member);
+        let options = WriteOptions { timeout: Some(CALL_WITHIN), ..WriteOptions::default() };
+        let result = group.set_with(line.to_owned(), value_of(line), &options).await;
+        let edit = Edit { call, line: line.to_owned(), ..Edit::default() };
+        (self.end_edit(edit, &result), result.ok())
+    }
+
+    /// Notes when and how a call ended.
+    pub fn end(&self, call: &mut Call, error: Option<&Error>) {
         call.ended_us = self.recorder.now_us();
         call.error = error.map(Error::to_string).unwrap_or_default();
         call.outcome = match error {
@@ -161,14 +179,22 @@ impl Shop {
         };
     }
 
-    fn record_edit(&self, mut edit: Edit, result: &Result<WriteReply, Error>) {
+    fn end_edit(&self, mut edit: Edit, result: &Result<WriteReply, Error>) -> Edit {
         self.end(&mut edit.call, result.as_ref().err());
         edit.stored = result.as_ref().map_or(0, |reply| reply.written.receipt.homes.len());
-        self.recorder.record(&CartEvent::CartEdit(edit));
+        edit
     }
 }
 
 impl Load {
+    /// Starts a client, which must end once its flag is set.
+    pub fn spawn<F>(&mut self, client: impl FnOnce(Arc<AtomicBool>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.clients.spawn(client(self.stop.clone()));
+    }
+
     /// Lets every client finish its operation.
     ///
     /// # Errors
@@ -209,11 +235,9 @@ impl Client {
     async fn add(&mut self, cart: String) {
         self.added += 1;
         let line = format!("{}-{}-{}", self.position(), self.number, self.added);
-        let (group, call) = self.shop.begin(cart.clone(), self.number);
-        let options = WriteOptions { timeout: Some(CALL_WITHIN), ..WriteOptions::default() };
-        let result = group.set_with(line.clone(), value_of(&line), &options).await;
-        self.shop.record_edit(Edit { call, line: line.clone(), ..Edit::default() }, &result);
-        if let (true, Ok(WriteReply { written, .. })) = (self.random.random_ratio(1, 3), result) {
+        let (edit, reply) = self.shop.add(cart.clone(), &line, self.number).await;
+        self.shop.recorder.record(&CartEvent::CartEdit(edit));
+        if let (true, Some(WriteReply { written, .. })) = (self.random.random_ratio(1, 3), reply) {
             let versions = vec![written_ms(&written.receipt.dot)];
             self.to_remove.push(Seen { cart, line, versions, context: written.context });
         }
@@ -224,7 +248,8 @@ impl Client {
         let timeout = Some(CALL_WITHIN);
         let options = WriteOptions { context, timeout, ..WriteOptions::default() };
         let result = group.delete_with(line.clone(), &options).await;
-        self.shop.record_edit(Edit { call, line, removes: Some(versions), stored: 0 }, &result);
+        let edit = Edit { call, line, removes: Some(versions), stored: 0 };
+        self.shop.recorder.record(&CartEvent::CartEdit(self.shop.end_edit(edit, &result)));
     }
 
     async fn list(&mut self, cart: String) {
@@ -243,6 +268,11 @@ impl Client {
             self.to_remove.push(seen.swap_remove(self.random.random_range(0..seen.len())));
         }
     }
+}
+
+/// The time between two operations of each of `clients`, beside a load of `rate` operations a second.
+pub fn pace(rate: u32, clients: u32) -> Duration {
+    Duration::from_secs(clients.into()) / (rate / RATE_DIVISOR).max(RATE_MIN)
 }
 
 /// The query for the first page.

@@ -13,7 +13,7 @@ use crate::fault::Fault;
 use crate::history::{History, faults};
 use crate::report;
 use crate::run::{self, Job};
-use crate::scenario::{Scenario, TargetKind};
+use crate::scenario::{Durability, Scenario, TargetKind};
 use crate::sick_node::{self, Way};
 use crate::spelling::parse_span;
 use crate::verdict::{Judged, Verdict};
@@ -101,6 +101,9 @@ struct RunArgs {
     /// Override the number of zones that a write must reach
     #[arg(long)]
     min_zones: Option<usize>,
+    /// Override when a replica acknowledges a write (local and netns targets)
+    #[arg(long, value_enum, ignore_case = true)]
+    durability: Option<Durability>,
     /// Override the duration of the load
     #[arg(long)]
     seconds: Option<u32>,
@@ -116,6 +119,9 @@ struct RunArgs {
     /// Add the default register workloads, if the scenario has none
     #[arg(long)]
     registers: bool,
+    /// Add clients that delete ranges of sorted groups
+    #[arg(long)]
+    range_deletes: bool,
     /// The `coterie` binary to test [default: the one next to this program]
     #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]
     program: Option<PathBuf>,
@@ -230,10 +236,12 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
     scenario.target = args.target.unwrap_or(scenario.target);
     scenario.nodes = args.nodes.unwrap_or(scenario.nodes);
     scenario.min_zones = args.min_zones.or(scenario.min_zones);
+    scenario.durability = args.durability.or(scenario.durability);
     scenario.seconds = args.seconds.unwrap_or(scenario.seconds);
     scenario.clients = args.clients.unwrap_or(scenario.clients);
     scenario.rate = args.rate.unwrap_or(scenario.rate);
     scenario.secure |= args.secure;
+    scenario.range_deletes |= args.range_deletes;
     if args.registers {
         scenario.registers.get_or_insert_default();
     }
@@ -290,6 +298,9 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     if args.registers {
         command.push_str(" --registers");
     }
+    if args.range_deletes {
+        command.push_str(" --range-deletes");
+    }
     let mut say = |flag: &str, value: Option<String>| {
         if let Some(value) = value {
             for word in [" --", flag, " ", &value] {
@@ -300,6 +311,7 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     say("target", args.target.map(|_| scenario.target.to_string()));
     say("nodes", args.nodes.map(|nodes| nodes.to_string()));
     say("min-zones", args.min_zones.map(|zones| zones.to_string()));
+    say("durability", args.durability.map(|durability| durability.to_string()));
     say("seconds", args.seconds.map(|seconds| seconds.to_string()));
     say("clients", args.clients.map(|clients| clients.to_string()));
     say("rate", args.rate.map(|rate| rate.to_string()));

@@ -10,6 +10,8 @@ use serde::Deserialize;
 pub enum Fault {
     /// SIGKILL, and a new start on the same data. Outside k3d, pods can only be stopped gracefully.
     Kill,
+    /// All nodes die at once, and their disk loses what was not synced.
+    PowerCut,
     /// The process stands still; its connections stand.
     Pause,
     /// Packets between some nodes are dropped.
@@ -51,6 +53,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Kill => "kill",
+            Self::PowerCut => "power-cut",
             Self::Pause => "pause",
             Self::Partition => "partition",
             Self::Network => "network",

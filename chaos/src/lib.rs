@@ -6,6 +6,7 @@
 //!                      ├─▶ workload    clients, by way of the store's own API
 //!                      ├─▶ registers   clients of the `Registers` service, or of the Redis port
 //!                      ├─▶ carts       clients of sorted groups
+//!                      ├─▶ ranges      clients that delete ranges of sorted groups
 //!                      ├─▶ compare     the same register clients and faults, on Valkey
 //!                      ├─▶ settle      heal, wait, read every key back and look at every copy
 //!                      ├─▶ restore     after a backup: destroy the cluster, restore, read again
@@ -39,6 +40,7 @@ mod history;
 mod linearizability;
 mod nemesis;
 mod partition;
+mod ranges;
 mod registers;
 mod report;
 mod restore;

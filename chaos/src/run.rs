@@ -19,9 +19,10 @@ use crate::history::comparison::{ValkeyRun, ValkeySettings};
 use crate::history::registers::Protocol;
 use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
+use crate::ranges::RangeClients;
 use crate::registers;
 use crate::restore;
-use crate::scenario::{Scenario, TargetKind};
+use crate::scenario::{Network, Scenario, TargetKind};
 use crate::settle::Settle;
 use crate::target::{Docker, Kubernetes, Local, Plan, Target, Valkey};
 use crate::workload::{Load, Mix};
@@ -79,6 +80,8 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         background_seconds: scenario.background_seconds,
         own_disks: scenario.has(Fault::FullDisk) || scenario.has(Fault::SlowDisk),
         volume_mib: scenario.volume_mib(),
+        power_cuts: scenario.has(Fault::PowerCut),
+        durability: scenario.durability,
         own_network: scenario.has(Fault::Network) || scenario.network.is_some(),
         own_clocks: scenario.has(Fault::ClockJump),
         sick_node: None,
@@ -218,6 +221,8 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let registers: Vec<_> = groups.into_iter().map(|(_, caller)| caller).collect();
     let shop = Shop::of(&header, &nodes, &recorder);
     let cart_load = shop.as_ref().map(|shop| shop.start(scenario.rate, job.seed));
+    let ranges = RangeClients::of(&header, &nodes, &recorder);
+    let range_load = ranges.as_ref().map(|it| it.start(scenario.rate, job.seed)).transpose()?;
     let mix = Mix {
         run: header.run,
         clients: scenario.clients,
@@ -231,6 +236,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let replicas = scenario.replicas();
     let mut director = Director::new(target, &nodes, &watch, &recorder, (replicas, job.seed));
     director.redis = registers.first().and_then(|main| main.redis.clone());
+    director.idle_switches = register_loads.iter().map(registers::Load::idle_switch).collect();
     director.run(scenario, until - CALM).await;
     let crashes = std::mem::take(&mut director.crashes);
     tokio::time::sleep_until(
@@ -238,7 +244,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     )
     .await;
     load.stop().await?;
-    if let Some(load) = cart_load {
+    for load in cart_load.into_iter().chain(range_load) {
         load.stop().await?;
     }
     for load in register_loads {
@@ -249,15 +255,22 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     );
     say(recorder.now_us(), &ended);
     if let Some(network) = scenario.network {
-        let seen = target
-            .shaped(network)
-            .await
-            .context("the scenario's network conditions had no confirmed effect")?;
-        say(recorder.now_us(), &seen);
-        target.shape(None).await?;
+        restore_network(target, network, &recorder).await?;
     }
     let settle = Settle { nodes, watch, recorder, registers, replicas, compares_every };
-    verify(job, target, &settle, shop, crashes).await
+    verify(job, target, &settle, shop, ranges, crashes).await
+}
+
+/// Confirms that the scenario's network conditions had an effect, and ends them.
+async fn restore_network(
+    target: &mut impl Target,
+    network: Network,
+    recorder: &Recorder,
+) -> anyhow::Result<()> {
+    let seen = target.shaped(network).await;
+    let seen = seen.context("the scenario's network conditions had no confirmed effect")?;
+    say(recorder.now_us(), &seen);
+    target.shape(None).await
 }
 
 /// Clients must keep writing to a zone that is cut off, so they then know only their own zone.
@@ -274,6 +287,7 @@ async fn verify(
     target: &mut impl Target,
     settle: &Settle,
     shop: Option<Shop>,
+    ranges: Option<RangeClients>,
     crashes: Vec<String>,
 ) -> anyhow::Result<()> {
     let recorder = &settle.recorder;
@@ -282,6 +296,9 @@ async fn verify(
     let mut settled = settle.run(&history).await;
     if let Some(shop) = shop {
         shop.read_back().await;
+    }
+    if let Some(ranges) = ranges {
+        ranges.read_back(&history.ranges).await;
     }
     if let Err(error) = target.look_for_ends().await {
         settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
@@ -356,6 +373,7 @@ fn header(
         lacks_redis_port: scenario.registers.as_ref().is_some_and(|it| it.redis_keys)
             && target.redis_addresses().is_empty(),
         carts: scenario.carts(),
+        range_deletes: scenario.range_deletes,
     }
 }
 

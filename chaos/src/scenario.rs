@@ -53,6 +53,9 @@ pub struct Scenario {
     pub zones: Option<usize>,
     /// `replication.min_zones`.
     pub min_zones: Option<usize>,
+    /// `storage.durability`.
+    #[serde(default, deserialize_with = "some_keyword")]
+    pub durability: Option<Durability>,
     /// Whether the harness sets up the cluster with TLS and authentication.
     #[serde(default)]
     pub secure: bool,
@@ -77,6 +80,9 @@ pub struct Scenario {
     /// default if the workloads are the default ones.
     #[serde(default, deserialize_with = "some_keyword")]
     carts: Option<Carts>,
+    /// Whether clients that delete ranges of sorted groups run beside the others.
+    #[serde(default)]
+    pub range_deletes: bool,
     /// Clients of registers, which run beside the others.
     #[serde(default)]
     pub registers: Option<registers::Settings>,
@@ -122,6 +128,10 @@ pub struct Nemesis {
     /// For `clock-jump`: how far ahead or back, which chance decides.
     #[serde(default = "default_jump", deserialize_with = "span")]
     pub jump: Duration,
+    /// For `power-cut`: how long the register clients are idle before it. Their syncs would also save
+    /// ordinary writes that a node acknowledged too early.
+    #[serde(default, deserialize_with = "span")]
+    pub idle_registers: Duration,
     /// For `fill-volumes`: the size of each node's volume.
     #[serde(default = "default_volume_mib")]
     pub volume_mib: u32,
@@ -169,6 +179,16 @@ pub enum TargetKind {
     Docker,
     /// Pods of an existing Kubernetes cluster, controlled with kubectl
     Kubernetes,
+}
+
+/// When a replica acknowledges a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Durability {
+    /// After syncing it to disk
+    Fsync,
+    /// Before syncing it, so a power cut loses writes
+    Buffered,
 }
 
 /// What clients do.
@@ -264,10 +284,22 @@ impl Scenario {
         if self.carts() == Carts::Split && !self.has(Fault::Partition) {
             bail!("carts = \"split\" requires a partition fault");
         }
+        self.check_storage()?;
         self.check_security()?;
         self.check_redis()?;
         self.check_zones()?;
         self.check_ring()
+    }
+
+    fn check_storage(&self) -> anyhow::Result<()> {
+        if self.has(Fault::PowerCut) && (self.has(Fault::FullDisk) || self.has(Fault::SlowDisk)) {
+            bail!("power-cut puts all nodes on one disk, so it excludes full-disk and slow-disk");
+        }
+        let is_local = matches!(self.target, TargetKind::Local | TargetKind::Netns);
+        if self.durability.is_some() && !is_local {
+            bail!("`durability` requires the local or netns target");
+        }
+        Ok(())
     }
 
     fn check_zones(&self) -> anyhow::Result<()> {
@@ -386,8 +418,14 @@ impl Nemesis {
         if *struck == 0 || *struck > all {
             bail!("{fault}: nodes = {struck}, but must be from 1 to {all}");
         }
+        if *struck > 1 && *fault == Fault::PowerCut {
+            bail!("{fault} always affects all nodes; remove `nodes`");
+        }
         if *struck > 1 && !matches!(fault, Fault::Kill | Fault::Pause) {
             bail!("{fault} affects one node at a time; only kill and pause accept several");
+        }
+        if !self.idle_registers.is_zero() && *fault != Fault::PowerCut {
+            bail!("{fault}: `idle_registers` applies only to a power cut");
         }
         if shape.is_some() && *fault != Fault::Partition {
             bail!("{fault}: `shape` applies only to a partition");
@@ -448,6 +486,15 @@ impl fmt::Display for TargetKind {
             Self::Netns => "netns",
             Self::Docker => "docker",
             Self::Kubernetes => "kubernetes",
+        })
+    }
+}
+
+impl fmt::Display for Durability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Fsync => "fsync",
+            Self::Buffered => "buffered",
         })
     }
 }
@@ -578,6 +625,10 @@ mod tests {
             ("network = { delay = '1ms', jitter = '2ms' }", "jitter"),
             ("[[nemesis]]\nfault = 'fill-volumes'\nvolume_mib = 100", "volume_mib"),
             ("[[nemesis]]\nfault = 'fill-volumes'\n[[nemesis]]\nfault = 'wipe'", "only fault"),
+            ("[[nemesis]]\nfault = 'power-cut'\nnodes = 2", "all nodes"),
+            ("[[nemesis]]\nfault = 'power-cut'\n[[nemesis]]\nfault = 'slow-disk'", "one disk"),
+            ("[[nemesis]]\nfault = 'kill'\nidle_registers = '1s'", "only to a power cut"),
+            ("durability = 'none'", "buffered"),
             ("[[nemesis]]\nfault = 'join'", "spares"),
             ("[[nemesis]]\nfault = 'rotate-secrets'", "secure = true"),
             ("secure = true\n[[nemesis]]\nfault = 'enable-security'", "plaintext"),

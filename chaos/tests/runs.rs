@@ -1,10 +1,18 @@
 //! Real runs of the harness against real processes.
 
+#[path = "../src/target/loop_devices.rs"]
+mod loop_devices;
 #[path = "../src/target/ports.rs"]
 mod ports;
 
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use loop_devices::can_test_power_cuts;
+
+const POWER_CUT: &str = include_str!("../scenarios/power-cut.toml");
 
 /// A kubectl for a cluster with one pod, which is a process here. The first forward of a run starts it, on the
 /// data that it has; it outlives the forwards, and ends after a minute. Once it was deleted it has another uid, and runs on.
@@ -81,6 +89,15 @@ impl Run {
         command
     }
 
+    /// Whether a loop device holds a file of this run.
+    fn has_loop_device(&self) -> bool {
+        let folder = self.folder.path().canonicalize().unwrap();
+        std::fs::read_dir("/sys/block").unwrap().any(|device| {
+            let backing = std::fs::read_to_string(device.unwrap().path().join("loop/backing_file"));
+            backing.is_ok_and(|file| Path::new(&file).starts_with(&folder))
+        })
+    }
+
     fn check(&self) -> Output {
         let mut command = Command::new(HARNESS);
         command.arg("check").arg(self.path("history.ndjson"));
@@ -148,7 +165,7 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 7\nclients = 20\nrate = 300\n\
                  [[nemesis]]\nfault = 'pause'\nfor = '1700ms'\npause = '100ms'\n\
                  [[nemesis]]\nfault = 'kill'\nfor = '500ms'\npause = '100ms'\n";
-    let output = run.scenario(short, &coterie(), &[]);
+    let output = run.scenario(short, &coterie(), &["--range-deletes"]);
     let text = said(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
     for seen in [
@@ -158,6 +175,8 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
         "G1  held",
         "G2  held",
         "G3  held",
+        "G5  held",
+        "G6  held",
         "VERDICT: PASS",
         "lost          0 keys",
     ] {
@@ -322,6 +341,71 @@ fn a_cluster_whose_volumes_fill_up_restarts_and_recovers_by_itself() {
     for seen in ["after a start without a free byte", "writing resumed", "C9  held", "F1  held"] {
         assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
     }
+}
+
+#[test]
+#[ignore = "soak: needs root and loop devices"]
+fn a_power_cut_of_all_nodes_loses_writes_only_with_buffered_durability() {
+    if !can_test_power_cuts() {
+        return;
+    }
+    let _alone = alone();
+    // Each of the three cuts happens once, however slow the machine is.
+    let scenario = format!("order = 'once'\n{POWER_CUT}");
+    for (durability, code, expected) in [
+        ("fsync", 0, &["C1  held", "R1  held", "R2  held", "lost          0 keys"][..]),
+        ("buffered", 1, &["C1  VIOLATED", "R1  held", "R2  held", "acknowledged writes were lost"]),
+    ] {
+        let flags = ["--durability", durability, "--seconds", "5"];
+        let output = Run::new().scenario(&scenario, &coterie(), &flags);
+        let text = said(&output);
+        assert_eq!(output.status.code(), Some(code), "{text}");
+        assert_eq!(text.matches("3 nodes lost power").count(), 3, "{text}");
+        for seen in expected {
+            assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "soak: needs root and loop devices"]
+fn an_interrupted_or_killed_harness_releases_its_loop_device() {
+    if !can_test_power_cuts() {
+        return;
+    }
+    let _alone = alone();
+    for signal in ["INT", "KILL"] {
+        let run = Run::new();
+        let mut command = run.command(POWER_CUT);
+        command.arg("--program").arg(coterie()).arg("--keep").arg(run.path("kept"));
+        let mut harness = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut lines = BufReader::new(harness.stdout.take().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains("3 nodes,")), "the cluster did not start");
+        let was_attached = run.has_loop_device();
+        let kill = format!("kill -{signal} {}", harness.id());
+        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+        harness.wait().unwrap();
+        assert!(was_attached);
+        // The kernel detaches the device only after its last mount is gone.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while run.has_loop_device() {
+            assert!(Instant::now() < deadline, "a loop device is left after SIG{signal}");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
+#[test]
+fn a_machine_that_cannot_cut_the_power_says_what_it_lacks() {
+    let run = Run::new();
+    let mut command = run.command(POWER_CUT);
+    // Even root then lacks the tools.
+    command.env("PATH", run.path("empty")).arg("--program").arg(coterie());
+    let output = command.output().unwrap();
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(2), "{text}");
+    let reasons = ["requires Linux", "requires root", "loop devices are not available"];
+    assert!(reasons.iter().any(|reason| text.contains(reason)), "{text}");
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod dots;
 mod full;
 mod guarantee;
 mod judgement;
+mod ranges;
 mod register;
 mod registers;
 mod sequence;
@@ -56,6 +57,7 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         judgements.push(full::judge(history));
     }
     judgements.extend(carts::judge(history));
+    judgements.extend(ranges::judge(history));
     judgements.extend(registers::judge(history));
     judgements
 }

@@ -96,6 +96,9 @@ pub struct Header {
     /// Whether cart clients ran.
     #[serde(default)]
     pub carts: Carts,
+    /// Whether clients deleted ranges.
+    #[serde(default)]
+    pub range_deletes: bool,
 }
 
 /// What an operation does.

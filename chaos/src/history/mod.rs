@@ -9,6 +9,7 @@
 //!   invoke ─▶ ok | fail | unknown     of one operation, joined by `op`; one without an end is unknown
 //!   register_call ─▶ register_reply   one attempt at a register, joined by `op`
 //!   cart_edit · cart_listing          one operation on a sorted group, once it has ended
+//!   range_add · range_delete · range_listing   the same, for the clients that delete ranges
 //!   fault                     began, held, ended: with what was seen of its effect
 //!   stage                     while volumes are filled: what the cluster must do from now on
 //!   final · copies · node     after all faults: what each key reads as, what each disk holds
@@ -20,6 +21,7 @@ pub mod carts;
 pub mod comparison;
 mod event;
 mod faults;
+pub mod ranges;
 mod recorder;
 pub mod registers;
 
@@ -76,6 +78,8 @@ pub struct History {
     pub edits: Vec<carts::Edit>,
     /// The listings of carts, in the order of their ends.
     pub listings: Vec<carts::Listing>,
+    /// The calls of the clients that delete ranges.
+    pub ranges: ranges::Ranges,
     /// In order of time.
     pub faults: Vec<FaultEvent>,
     /// In order of time.
@@ -161,21 +165,25 @@ impl History {
         let bytes = std::fs::read(path);
         let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
         let (mut events, mut edits, mut listings) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ranges = ranges::Ranges::default();
         for (number, line) in (1..).zip(bytes.split_inclusive(|byte| *byte == b'\n')) {
             match serde_json::from_slice(line) {
                 Ok(event) => events.push(event),
                 Err(error) => match serde_json::from_slice(line) {
                     Ok(CartEvent::CartEdit(edit)) => edits.push(edit),
                     Ok(CartEvent::CartListing(listing)) => listings.push(listing),
-                    Err(_) if !line.ends_with(b"\n") => {}
-                    Err(_) => {
-                        return Err(error)
-                            .with_context(|| format!("{}, line {number}", path.display()));
-                    }
+                    Err(_) => match serde_json::from_slice(line) {
+                        Ok(event) => ranges.push(event),
+                        Err(_) if !line.ends_with(b"\n") => {}
+                        Err(_) => {
+                            return Err(error)
+                                .with_context(|| format!("{}, line {number}", path.display()));
+                        }
+                    },
                 },
             }
         }
-        Ok(Self { edits, listings, ..Self::from_events(events) })
+        Ok(Self { edits, listings, ranges, ..Self::from_events(events) })
     }
 
     /// Puts the parts of operations together.

@@ -1,5 +1,6 @@
 //! How each fault is brought about and held, and what must be seen of it.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -10,6 +11,7 @@ use super::clock::{Probes, reported_skew};
 use super::{Director, Health, Strike};
 use crate::fault::Fault;
 use crate::partition::Wire;
+use crate::scenario::Nemesis;
 use crate::target::Target;
 
 /// The cluster refuses to remove a node until it has declared it down.
@@ -33,6 +35,7 @@ impl<T: Target> Director<'_, T> {
                 sleep_until(until).await;
                 Ok(seen)
             }
+            Fault::PowerCut => self.hold_power_cut(nemesis).await,
             Fault::Wipe => {
                 let seen = self.target.wipe(nodes[0]).await?;
                 sleep_until(until).await;
@@ -68,6 +71,18 @@ impl<T: Target> Director<'_, T> {
             Fault::Leave => self.hold_leave(nodes[0], until).await,
             Fault::Remove => self.hold_remove(nodes[0], until).await,
         }
+    }
+
+    async fn hold_power_cut(&mut self, nemesis: &Nemesis) -> anyhow::Result<String> {
+        if !nemesis.idle_registers.is_zero() {
+            self.idle_switches.iter().for_each(|switch| switch.store(true, Relaxed));
+            tokio::time::sleep(nemesis.idle_registers).await;
+        }
+        let until = Instant::now() + nemesis.lasts;
+        let seen = self.target.cut_power().await;
+        self.idle_switches.iter().for_each(|switch| switch.store(false, Relaxed));
+        sleep_until(until).await;
+        seen
     }
 
     async fn hold_partition(&mut self, wires: &[Wire], until: Instant) -> anyhow::Result<String> {

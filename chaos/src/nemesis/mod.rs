@@ -14,6 +14,7 @@ mod volumes;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -43,6 +44,7 @@ impl Fault {
         matches!(
             self,
             Self::Kill
+                | Self::PowerCut
                 | Self::Wipe
                 | Self::ZoneLoss
                 | Self::RollingRestart
@@ -58,6 +60,7 @@ impl Fault {
         match self {
             Self::Wipe | Self::ZoneLoss | Self::Join | Self::Leave | Self::Remove => Health::Whole,
             Self::Kill
+            | Self::PowerCut
             | Self::Pause
             | Self::Partition
             | Self::Network
@@ -97,6 +100,8 @@ pub struct Director<'a, T> {
     has_registers: bool,
     /// The Redis clients, if there are any. Faults aim at their master.
     pub redis: Option<Arc<Redis>>,
+    /// Each makes one group of register clients idle.
+    pub idle_switches: Vec<Arc<AtomicBool>>,
     /// When the nodes of the current kill, pause or partition were seen to be down or cut off.
     down_since_us: Option<u64>,
     /// The network that the nodes have when nothing is wrong with it.
@@ -158,6 +163,7 @@ impl<'a, T: Target> Director<'a, T> {
             has_enabled_security: false,
             has_registers: false,
             redis: None,
+            idle_switches: Vec::new(),
             down_since_us: None,
             network,
             crashes,
@@ -212,6 +218,7 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::RotateSecrets => self.nodes.credentials().is_some(),
             Fault::Leave | Fault::Remove => members > self.replicas,
             Fault::Kill
+            | Fault::PowerCut
             | Fault::Pause
             | Fault::Partition
             | Fault::Network
@@ -307,7 +314,7 @@ impl<'a, T: Target> Director<'a, T> {
                 nodes = members;
                 Vec::new()
             }
-            Fault::FillVolumes => {
+            Fault::PowerCut | Fault::FillVolumes => {
                 nodes.clone_from(&members);
                 members
             }
@@ -369,6 +376,7 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::FullDisk => self.target.unfill(nodes[0]).await,
             Fault::ClockJump => self.target.set_clock(nodes[0], 0).await,
             Fault::Kill
+            | Fault::PowerCut
             | Fault::Wipe
             | Fault::FillVolumes
             | Fault::SlowDisk

@@ -54,6 +54,7 @@ struct Shared {
     /// The run's ID, which is part of every key.
     run: String,
     stop: AtomicBool,
+    is_idle: Arc<AtomicBool>,
     counter_ops: AtomicU64,
     mixed_ops: AtomicU64,
 }
@@ -74,6 +75,7 @@ impl Load {
             settings: settings.clone(),
             run: run.to_owned(),
             stop: AtomicBool::new(false),
+            is_idle: Arc::default(),
             counter_ops: AtomicU64::new(0),
             mixed_ops: AtomicU64::new(0),
         });
@@ -93,6 +95,11 @@ impl Load {
             clients.spawn(client.run());
         }
         Self { shared, clients }
+    }
+
+    /// The clients begin no operation while this is set.
+    pub fn idle_switch(&self) -> Arc<AtomicBool> {
+        self.shared.is_idle.clone()
     }
 
     /// Waits until every call has ended.
@@ -179,6 +186,9 @@ impl Client {
             sleep_until(next).await;
             // The rate is a ceiling, so a client that is late does not catch up.
             next = (next + pace).max(Instant::now());
+            if self.shared.is_idle.load(Relaxed) {
+                continue;
+            }
             let chosen = weights.choose_weighted(&mut self.random, |it| u64::from(it.1));
             match chosen.expect("some weight is above 0").0 {
                 Workload::Counter => self.count().await,

@@ -92,6 +92,8 @@ fn plan(job: &Job, number: usize, way: Way) -> Plan {
         background_seconds: None,
         own_disks: way == Way::FullDisk,
         volume_mib: None,
+        power_cuts: false,
+        durability: None,
         own_clocks: matches!(way, Way::ClockAhead | Way::ClockBehind),
         own_network: false,
         sick_node: Some(SICK),

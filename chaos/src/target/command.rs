@@ -15,10 +15,15 @@ const COMMAND_WITHIN: Duration = Duration::from_secs(60);
 /// # Errors
 /// If it cannot be run, takes too long or fails: with the whole command and what it said.
 pub async fn run<S: AsRef<OsStr>>(words: &[S]) -> anyhow::Result<String> {
+    run_with_input(words, Stdio::null()).await
+}
+
+/// Like [`run`], with this standard input.
+pub async fn run_with_input<S: AsRef<OsStr>>(words: &[S], input: Stdio) -> anyhow::Result<String> {
     let shown: Vec<_> = words.iter().map(|word| word.as_ref().to_string_lossy()).collect();
     let shown = shown.join(" ");
     let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(&words[1..]).stdin(input).kill_on_drop(true);
     // A second Ctrl-C at the terminal must not reach the commands that clean up after the first.
     command.process_group(0);
     let ended = tokio::time::timeout(COMMAND_WITHIN, command.output()).await;

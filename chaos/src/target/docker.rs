@@ -184,7 +184,11 @@ impl Target for Docker {
             Fault::Partition if is_root() => Ok(()),
             Fault::Network if is_root() => self.worse.clone(),
             Fault::Partition | Fault::Network => Err("nsenter requires root".to_owned()),
-            Fault::FullDisk | Fault::FillVolumes | Fault::SlowDisk | Fault::ClockJump => {
+            Fault::PowerCut
+            | Fault::FullDisk
+            | Fault::FillVolumes
+            | Fault::SlowDisk
+            | Fault::ClockJump => {
                 Err("containers share the host's disk and clock; use the local or netns target"
                     .to_owned())
             }

@@ -8,7 +8,7 @@ use super::security_tool::SecurityTool;
 use super::volume::Volume;
 use crate::fault::Fault;
 use crate::partition::Wire;
-use crate::scenario::Network;
+use crate::scenario::{Durability, Network};
 use crate::spelling::parse_span;
 
 /// How often homes compare what they hold: often, so that a run need not wait for it.
@@ -51,6 +51,10 @@ pub struct Plan {
     pub own_disks: bool,
     /// The size of each node's volume, if clients are to fill it.
     pub volume_mib: Option<u32>,
+    /// Whether all nodes must share a disk that can lose power.
+    pub power_cuts: bool,
+    /// `storage.durability` for processes.
+    pub durability: Option<Durability>,
     /// Whether clocks must be able to jump.
     pub own_clocks: bool,
     /// Whether the network must be able to become worse.
@@ -133,6 +137,11 @@ pub trait Target {
 
     /// Ends nodes at once, all at the same time. Answers with what was seen of their ends.
     async fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<String>;
+
+    /// Discards what no node has synced, and kills all nodes. Answers with what was seen of that.
+    async fn cut_power(&mut self) -> anyhow::Result<String> {
+        not_here("power cut")
+    }
 
     /// Asks a node to end, and waits for that. Answers with what was seen of its end.
     async fn stop(&mut self, node: usize) -> anyhow::Result<String>;

@@ -315,6 +315,7 @@ impl Target for Kubernetes {
             | Fault::Partition
             | Fault::ZoneLoss
             | Fault::Network
+            | Fault::PowerCut
             | Fault::FullDisk
             | Fault::FillVolumes
             | Fault::SlowDisk

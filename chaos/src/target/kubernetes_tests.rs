@@ -54,6 +54,8 @@ fn plan() -> Plan {
         background_seconds: None,
         own_disks: false,
         volume_mib: None,
+        power_cuts: false,
+        durability: None,
         own_clocks: false,
         own_network: false,
         sick_node: None,

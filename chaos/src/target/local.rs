@@ -95,7 +95,7 @@ impl Target for Local {
                     Err("all nodes share the loopback interface; use the netns target".to_owned())
                 }
             },
-            Fault::FullDisk | Fault::SlowDisk => disks_can_be_made(),
+            Fault::FullDisk | Fault::SlowDisk | Fault::PowerCut => disks_can_be_made(),
             Fault::FillVolumes => linux_only("a private mount namespace"),
             Fault::ClockJump => clocks_can_jump(),
         }
@@ -119,6 +119,10 @@ impl Target for Local {
 
     async fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<String> {
         self.processes.kill(nodes).await
+    }
+
+    async fn cut_power(&mut self) -> anyhow::Result<String> {
+        self.processes.cut_power().await
     }
 
     async fn stop(&mut self, node: usize) -> anyhow::Result<String> {

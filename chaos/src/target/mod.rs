@@ -12,8 +12,12 @@ mod forward;
 mod interface;
 mod kubernetes;
 mod local;
+#[cfg(test)]
+mod loop_devices;
+mod namespace;
 mod netns;
 mod ports;
+mod power;
 mod processes;
 mod security_tool;
 mod slow_io;

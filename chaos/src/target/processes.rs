@@ -19,6 +19,7 @@ use super::disk::OwnDisk;
 use super::interface::{
     ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, MEMORY_BUDGET, Plan, SETTLE, linux_only,
 };
+use super::power::PowerDisk;
 use super::security_tool::SecurityTool;
 use super::volume::Volume;
 
@@ -45,6 +46,8 @@ const LIBFAKETIME: &[&str] = &[
 pub struct Processes {
     plan: Plan,
     nodes: Vec<Node>,
+    /// Holds all data directories, if the scenario cuts the power.
+    power: Option<PowerDisk>,
     faketime: Option<&'static str>,
     /// `security.mode`, unless security is off.
     security_mode: Option<&'static str>,
@@ -131,7 +134,14 @@ impl Processes {
         };
         let faketime = if plan.own_clocks { libfaketime() } else { None };
         let nodes = places.into_iter().enumerate().map(node).collect();
-        Self { plan: plan.clone(), nodes, faketime, security_mode: None, crashes: Vec::new() }
+        Self {
+            plan: plan.clone(),
+            nodes,
+            power: None,
+            faketime,
+            security_mode: None,
+            crashes: Vec::new(),
+        }
     }
 
     /// Each node's name and where clients reach it.
@@ -151,8 +161,15 @@ impl Processes {
 
     /// Makes all disks and configurations, and starts the founders.
     pub async fn start_all(&mut self) -> anyhow::Result<()> {
+        if self.plan.power_cuts {
+            let disk = PowerDisk::create(&self.plan.dir, self.nodes.len()).await?;
+            for node in &mut self.nodes {
+                node.place.prefix.extend_from_slice(disk.namespace().enter());
+            }
+            self.power = Some(disk);
+        }
         for number in 0..self.nodes.len() {
-            let data = self.data(number);
+            let data = self.data_outside(number);
             std::fs::create_dir_all(&data)
                 .with_context(|| format!("cannot create the directory {}", data.display()))?;
             if self.plan.own_disks && self.plan.may_be_sick(number) {
@@ -175,7 +192,16 @@ impl Processes {
     }
 
     fn data(&self, number: usize) -> PathBuf {
-        self.plan.dir.join(&self.nodes[number].name)
+        let parent = self.power.as_ref().map_or(self.plan.dir.as_path(), PowerDisk::directory);
+        parent.join(&self.nodes[number].name)
+    }
+
+    /// The path at which the harness reaches a node's data directory.
+    fn data_outside(&self, number: usize) -> PathBuf {
+        match &self.power {
+            Some(disk) => disk.namespace().outside(&self.data(number)),
+            None => self.data(number),
+        }
     }
 
     fn write_config(&self, number: usize) -> anyhow::Result<()> {
@@ -231,8 +257,12 @@ impl Processes {
                 self.plan.threads_of(number),
             );
         }
+        text.push_str("[storage]\n");
         if self.plan.own_disks && !self.plan.default_settings {
-            let _ = write!(text, "[storage]\nmin_free = \"{}MiB\"\n", OwnDisk::MIN_FREE_MIB);
+            let _ = writeln!(text, "min_free = \"{}MiB\"", OwnDisk::MIN_FREE_MIB);
+        }
+        if let Some(durability) = self.plan.durability {
+            let _ = writeln!(text, "durability = \"{durability}\"");
         }
         if let Some(mode) = self.security_mode {
             let tool = self.security_tool();
@@ -380,6 +410,23 @@ impl Processes {
         Ok(seen.join(", "))
     }
 
+    /// Shuts the shared disk down, kills all nodes, and mounts the disk again.
+    pub async fn cut_power(&mut self) -> anyhow::Result<String> {
+        self.notice_ends();
+        let disk = self.power.as_ref().context("the nodes have no disk that can lose power")?;
+        disk.cut().await?;
+        let mut children: Vec<_> = self.nodes.iter_mut().filter_map(|it| it.child.take()).collect();
+        for child in &mut children {
+            child.start_kill().context("cannot send SIGKILL")?;
+        }
+        // A node may already have exited because its disk failed, which is no crash.
+        for child in &mut children {
+            child.wait().await.context("cannot wait for a child process")?;
+        }
+        disk.restore().await?;
+        Ok(format!("{} nodes lost power, and an unsynced probe write was lost", children.len()))
+    }
+
     /// Asks a node to end, and waits for that. One that ends otherwise than by doing so has crashed.
     pub async fn stop(&mut self, number: usize) -> anyhow::Result<String> {
         let mut child = self.take(number)?;
@@ -458,7 +505,7 @@ impl Processes {
     /// Empties the disk of a node that does not run. Answers with how many entries it had.
     fn empty(&self, number: usize) -> anyhow::Result<usize> {
         let mut removed = 0;
-        let entries = std::fs::read_dir(self.data(number));
+        let entries = std::fs::read_dir(self.data_outside(number));
         for entry in entries.context("cannot read the data directory")? {
             let path = entry.context("cannot read the data directory")?.path();
             let gone = if path.is_dir() {
@@ -514,6 +561,11 @@ impl Processes {
             {
                 troubles.push(format!("{error:#}"));
             }
+        }
+        if let Some(disk) = self.power.take()
+            && let Err(error) = disk.unmount().await
+        {
+            troubles.push(format!("{error:#}"));
         }
         troubles
     }

@@ -1,35 +1,25 @@
 //! A small volume for one node: a tmpfs in a private mount namespace.
-//!
-//! A helper process keeps the namespace alive while the node is down. The node enters it with
-//! `nsenter`, and the harness reaches its files through `/proc/PID/root`. The helper exits when its
-//! standard input closes, so no mount outlives the harness.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
-use anyhow::{Context as _, bail};
-use tokio::io::AsyncReadExt as _;
-use tokio::process::{Child, Command};
+use anyhow::Context as _;
 
-use super::command::{run, words};
+use super::namespace::MountNamespace;
 
-/// Mounts `$1` MiB at `$2`, reports success with one byte, and waits.
-const HELPER: &str = r#"mount -t tmpfs -o "size=$1m" none "$2" && echo && exec cat"#;
 /// Stands for the data of another program on the same volume.
 const FOREIGN_FILE: &str = "another-program";
 
 /// A mounted volume. It disappears once this is dropped and its node has exited.
 #[derive(Debug)]
 pub struct Volume {
-    _helper: Child,
+    namespace: MountNamespace,
     /// The mount point, inside the namespace.
     directory: PathBuf,
     /// The same directory, for processes outside the namespace.
     outside: PathBuf,
     size_mib: u32,
-    enter: Vec<String>,
 }
 
 impl Volume {
@@ -49,33 +39,17 @@ impl Volume {
     }
 
     async fn mount_in(directory: &Path, size_mib: u32, as_user: bool) -> anyhow::Result<Self> {
-        let (create, join): (&[&str], &[&str]) = if as_user {
-            (&["--user", "--map-root-user"], &["--user", "--preserve-credentials"])
-        } else {
-            (&[], &[])
-        };
-        let mut command = Command::new("unshare");
-        command.args(create).args(["--mount", "sh", "-c", HELPER, "sh", &size_mib.to_string()]);
-        command.arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let helper = command.kill_on_drop(true).process_group(0).spawn();
-        let mut helper = helper.context("cannot run `unshare`")?;
-        let id = helper.id().context("`unshare` has no process ID")?.to_string();
-        if helper.stdout.as_mut().context("`unshare` has no output")?.read_u8().await.is_err() {
-            bail!("{}", String::from_utf8_lossy(&helper.wait_with_output().await?.stderr).trim());
-        }
-        let enter = [&["nsenter", "--target", &id, "--mount"], join].concat();
-        Ok(Self {
-            _helper: helper,
-            directory: directory.to_owned(),
-            outside: Path::new("/proc").join(&id).join("root").join(directory.strip_prefix("/")?),
-            size_mib,
-            enter: enter.into_iter().map(str::to_owned).collect(),
-        })
+        let namespace = MountNamespace::create(as_user).await?;
+        let size = format!("size={size_mib}m");
+        let mount = ["mount", "-t", "tmpfs", "-o", &size, "none", &directory.to_string_lossy()];
+        namespace.run(&mount).await?;
+        let outside = namespace.outside(directory);
+        Ok(Self { namespace, directory: directory.to_owned(), outside, size_mib })
     }
 
     /// The words that run the command after them inside the namespace.
     pub fn enter(&self) -> &[String] {
-        &self.enter
+        self.namespace.enter()
     }
 
     /// Writes a file until no byte is free. Returns its size.
@@ -97,7 +71,7 @@ impl Volume {
         let directory = self.directory.to_string_lossy();
         // Otherwise `mount` repeats the old options, whose user ID is invalid in a user namespace.
         let mount = ["mount", "--options-mode=ignore", "-o", &options, &directory];
-        run(&words(&self.enter, &mount)).await.map(drop)
+        self.namespace.run(&mount).await
     }
 }
 

@@ -211,8 +211,8 @@ fn writes(history: &History, judgements: &[Judgement]) -> Writes {
         writes.unknown += usize::from(op.is_unknown());
         writes.failed += usize::from(op.answer().is_none() && !op.is_unknown());
     }
-    for edit in &history.edits {
-        match edit.call.outcome {
+    for call in history.edits.iter().map(|edit| &edit.call).chain(history.ranges.writes()) {
+        match call.outcome {
             Outcome::Ok => writes.acknowledged += 1,
             Outcome::Unknown => writes.unknown += 1,
             Outcome::Failed | Outcome::Unsupported => writes.failed += 1,

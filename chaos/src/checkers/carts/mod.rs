@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::judgement::Judgement;
 use crate::history::carts::{Call, Carts, Edit, Line, Listing, ListingKind, Outcome, value_of};
-use crate::history::{Fault, History, faults};
+use crate::history::{Fault, Header, History, faults};
 
 /// The edits of one line that may have had an effect.
 struct Life<'a> {
@@ -74,13 +74,17 @@ pub fn lacks_groups(history: &History) -> bool {
     calls.clone().any(|call| call.outcome == Outcome::Unsupported) && !calls.any(Call::is_ok)
 }
 
+/// Whether a node may have forwarded this add, and retried it.
+pub fn may_have_run_twice(header: &Header, faults: &[Fault], add: &Edit) -> bool {
+    let overlaps = |fault: &Fault| fault.overlaps(add.call.began_us, add.call.ended_us);
+    header.nodes.len() > header.replicas && faults.iter().any(overlaps)
+}
+
 fn carts(history: &History) -> BTreeMap<&str, Cart<'_>> {
-    let forwards = history.header.nodes.len() > history.header.replicas;
     let (faults, mut carts) = (faults(history), BTreeMap::<&str, Cart>::new());
     let edits = || history.edits.iter().filter(|edit| edit.call.may_have_effect());
     for add in edits().filter(|edit| edit.removes.is_none()) {
-        let overlaps = |fault: &Fault| fault.overlaps(add.call.began_us, add.call.ended_us);
-        let may_have_run_twice = forwards && faults.iter().any(overlaps);
+        let may_have_run_twice = may_have_run_twice(&history.header, &faults, add);
         let life = Life { add, removes: Vec::new(), may_have_run_twice };
         carts.entry(&add.call.cart).or_default().insert(&add.line, life);
     }
