@@ -92,7 +92,13 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
             target: LOG_TARGET,
             %partition,
             "this replica missed tombstone GC rounds that no other replica remembers; its \
-             copy of the partition is quarantined"
+             records that a newer replica lacks are quarantined"
+        ),
+        WorkerEvent::QuarantineChecked { freed, kept } => tracing::info!(
+            target: LOG_TARGET,
+            freed_bytes = freed,
+            kept_bytes = kept,
+            "checked the quarantined records; those that may be a last copy are kept"
         ),
     }
 }

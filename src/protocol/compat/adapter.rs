@@ -153,7 +153,10 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
             out.push(Effect::Event(Event::ScanIncomplete(ticket)));
             Effect::ScanReply(ticket, Ok(page))
         }
-        WorkerEffect::Event(event) => Effect::Event(released_event(event)),
+        WorkerEffect::Event(event) => {
+            let Some(event) = released_event(event) else { return };
+            Effect::Event(event)
+        }
         // A released driver has no registers, queries or allowances, and does not look for slow nodes.
         WorkerEffect::RegisterReply(..)
         | WorkerEffect::Run(..)
@@ -182,8 +185,8 @@ fn worker_effect(effect: Effect) -> Option<WorkerEffect> {
     ))
 }
 
-fn released_event(event: WorkerEvent) -> Event {
-    convert!(event, WorkerEvent => Event,
+fn released_event(event: WorkerEvent) -> Option<Event> {
+    Some(convert!(event, WorkerEvent => Event,
         [
             TenureEnded(a, b), PassedAgain(a), ReplayStarted(a), ReplayDone(a, b),
             HintUnknown { from, name, target }, HintsFull {}, Mended(a, b), RecordRefused(a, b),
@@ -193,7 +196,8 @@ fn released_event(event: WorkerEvent) -> Event {
         ],
         WorkerEvent::OfferRetried(request) => Event::PassedAgain(request),
         WorkerEvent::GcWaits(members) => Event::RoundWaits(Partition(0), members),
-    )
+        WorkerEvent::QuarantineChecked { .. } => return None,
+    ))
 }
 
 fn worker_event(event: Event) -> Option<WorkerEvent> {

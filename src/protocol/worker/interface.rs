@@ -246,4 +246,6 @@ pub enum WorkerEvent {
     SetAside(Partition),
     /// Such a replica is kept, because it may be the last. Deleted values may reappear.
     KeptAll(Partition),
+    /// A pass over the quarantined data has deleted and kept this many bytes.
+    QuarantineChecked { freed: u64, kept: u64 },
 }

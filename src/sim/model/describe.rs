@@ -346,5 +346,8 @@ pub(crate) fn event(event: &WorkerEvent, nodes: &[SimNode]) -> String {
             format!("keeps its whole copy of {partition} after missing a GC round")
         }
         WorkerEvent::SetAside(partition) => format!("quarantines its copy of {partition}"),
+        WorkerEvent::QuarantineChecked { freed, kept } => {
+            format!("has deleted {freed} quarantined bytes, and keeps {kept}")
+        }
     }
 }

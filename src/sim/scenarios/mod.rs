@@ -22,6 +22,8 @@ mod losses;
 #[cfg(test)]
 mod offers;
 #[cfg(test)]
+mod quarantine;
+#[cfg(test)]
 mod rebuilds;
 #[cfg(test)]
 mod recovery;

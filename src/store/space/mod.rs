@@ -25,6 +25,7 @@ use super::engine::{Change, Space, StoreError};
 use crate::protocol::meta::DUE_PREFIX;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::register::{Purpose, is_register};
+use crate::protocol::worker::QUARANTINE_PREFIX;
 use crate::sync::lock;
 
 /// How often a full disk is logged again.
@@ -43,7 +44,7 @@ pub(super) enum Demand {
     Nothing,
     /// Tombstones, small records with a freed value, and entries of the due index.
     Reserve,
-    /// Values.
+    /// Values, including quarantined ones.
     Growth,
 }
 
@@ -55,6 +56,7 @@ impl Demand {
                 Self::of_record(&record.unwrap_or_default())
             }
             Some(_) if change.key.starts_with(DUE_PREFIX) => Self::Reserve,
+            Some(_) if change.key.starts_with(QUARANTINE_PREFIX) => Self::Growth,
             _ => Self::Nothing,
         };
         changes.iter().map(of_one).max().unwrap_or(Self::Nothing)
@@ -364,6 +366,9 @@ mod tests {
         }
         let both = [stores(Space::Records, &[tombstone]), stores(Space::Records, &[value])];
         assert!(admit(&both).is_err());
+        let quarantined = |value| Change { space: Space::Meta, key: "aside/k".into(), value };
+        assert!(admit(&[quarantined(Some("v".into()))]).is_err());
+        assert!(admit(&[quarantined(None)]).is_ok());
     }
 
     #[test]

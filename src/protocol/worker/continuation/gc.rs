@@ -20,6 +20,15 @@ pub enum Outbox {
     Relayed,
 }
 
+/// Work on quarantined data. Each job has one page in progress at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuarantineJob {
+    /// Removing the possible ghosts from a late partition.
+    Sift(Partition),
+    /// Deleting what has been quarantined.
+    Release,
+}
+
 /// What a GC commit writes.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "the waiter boxes it")]
@@ -30,8 +39,6 @@ pub enum Durable {
     Cut,
     /// The removal of ghosts from one record or hint of a late replica.
     Buried,
-    /// The quarantine marker, or a page of quarantined data.
-    Quarantine,
     /// The state with which a late replica ends its catch-up.
     CaughtUp,
 }

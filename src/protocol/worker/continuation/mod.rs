@@ -70,6 +70,7 @@ pub enum Timer {
     GcStateQuery,
     GcBatch(Outbox),
     GcSharedCommit,
+    Quarantine(QuarantineJob),
     /// List the targets of the stored hints, for the drains that have started.
     GcHintTargets,
     /// The sweep for expired values continues.
@@ -94,6 +95,7 @@ pub enum Purpose {
     ReadRepair { key: Key },
     Replay { delivery: DeliveryId },
     Sync { session: SessionId },
+    Quarantine(QuarantineJob),
 }
 
 /// Who waits for a read or a scan of the store.
@@ -133,7 +135,7 @@ pub enum Reading {
     Sweep(SweepRead),
     GcHintTargets,
     GcDrain(Partition),
-    Quarantine(Partition),
+    Quarantine(QuarantineJob),
     PastCut(PastRead),
     Cleanup(Partition),
 }
@@ -215,6 +217,7 @@ pub enum Waiter {
     Gc(Partition, Box<Durable>),
     /// The steps of several GC rounds.
     GcShared(Vec<(Partition, Durable)>),
+    Quarantine(QuarantineJob),
     /// The sweep for expired values.
     Freed,
     /// The same sweep, about the due index.

@@ -11,6 +11,7 @@ use crate::protocol::worker::anti_entropy::Request;
 use crate::protocol::worker::continuation::{Purpose, Sender};
 use crate::protocol::worker::replica;
 use crate::protocol::worker::replica::Replica;
+use crate::protocol::worker::tombstone_gc::QuarantineOutcome;
 use crate::protocol::zones::MinZones;
 use crate::types::{NodeId, Partition};
 
@@ -158,6 +159,9 @@ impl Worker {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
                 } else if let Some(Purpose::TimeCheck { op }) = purpose {
                     coordinator.on_time_checked(op, cx);
+                } else if let Some(Purpose::Quarantine(job)) = purpose {
+                    let outcome = QuarantineOutcome::Probed(sender, round, answer);
+                    self.gc.resume_quarantine(job, outcome, cx);
                 }
             }
             PeerMessage::WriteReply(call, answer) => {
@@ -231,6 +235,9 @@ impl Worker {
             }
             Purpose::RecordLossNotice(partition) => {
                 rebuild.records.on_notice_ended(partition, Some(from), cx);
+            }
+            Purpose::Quarantine(job) => {
+                self.gc.resume_quarantine(job, QuarantineOutcome::Compared(answer), cx);
             }
             Purpose::DiskProbe { op } => coordinator.on_disk_probe_reply(op, &answer, cx),
             _ => {}
@@ -371,6 +378,9 @@ impl Worker {
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
             Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),
             Purpose::Sync { session } => self.anti_entropy.on_call_failed(session, cx),
+            Purpose::Quarantine(job) => {
+                self.gc.resume_quarantine(job, QuarantineOutcome::CallFailed, cx);
+            }
         }
     }
 }

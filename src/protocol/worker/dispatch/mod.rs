@@ -24,7 +24,7 @@ use super::registers::Registers;
 use super::replica::{self, Replica};
 use super::services::{Context, WorkerOptions};
 use super::slow_nodes::SlowNodes;
-use super::tombstone_gc::{self, TombstoneGc};
+use super::tombstone_gc::{self, QuarantineOutcome, TombstoneGc};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::View;
 use crate::protocol::register::Interpreter;
@@ -288,7 +288,9 @@ impl Worker {
             Reading::GcDrain(partition) => {
                 self.with_gc(|gc, data, cx| gc.on_drain_page(partition, result, data, cx));
             }
-            Reading::Quarantine(partition) => self.gc.on_quarantine_page(partition, result, cx),
+            Reading::Quarantine(job) => {
+                self.gc.resume_quarantine(job, QuarantineOutcome::Read(result), cx)
+            }
             Reading::Cleanup(partition) => {
                 self.rebalance.cleanup.on_page(partition, result, trees, cx);
             }
@@ -344,6 +346,7 @@ impl Worker {
             Timer::GcSweep => self.gc.on_sweep_timer(cx),
             Timer::GcStateQuery => self.gc.on_query_timer(cx),
             Timer::GcSharedCommit => self.gc.on_shared_commit_timer(cx),
+            Timer::Quarantine(job) => self.gc.resume_quarantine(job, QuarantineOutcome::Timer, cx),
             Timer::GcHintTargets => self.gc.on_hint_target_timer(cx),
             Timer::GcBatch(it) => self.with_gc(|gc, data, cx| gc.on_batch_timer(it, data, cx)),
             Timer::GcRound(partition) => {

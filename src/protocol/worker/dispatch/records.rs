@@ -18,7 +18,7 @@ use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::replica::merge::{self, Staged};
 use crate::protocol::worker::replica::{offer, reply};
 use crate::protocol::worker::services::{Commit, Opened, due_index, mark_record_lost};
-use crate::protocol::worker::tombstone_gc;
+use crate::protocol::worker::tombstone_gc::{self, QuarantineOutcome};
 
 impl Worker {
     pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {
@@ -293,6 +293,10 @@ impl Worker {
             (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
             (Waiter::GcShared(steps), _) => {
                 steps.into_iter().for_each(|(it, step)| self.gc.on_commit(it, step, durable, cx));
+            }
+            (Waiter::Quarantine(job), _) => {
+                let outcome = QuarantineOutcome::Committed { is_durable: durable };
+                self.gc.resume_quarantine(job, outcome, cx);
             }
             (Waiter::Freed, Some(id)) => {
                 let range = (id.partition, id.hint_for.clone());

@@ -19,6 +19,7 @@ struct Lone {
     worker: Worker,
     disk: Disk,
     sent: Vec<RoundMessage>,
+    now: Now,
 }
 
 fn name(node: u128) -> NodeName {
@@ -65,7 +66,7 @@ impl Lone {
             seed: 1,
             defect: None,
         });
-        let mut lone = Self { worker, disk, sent: vec![] };
+        let mut lone = Self { worker, disk, sent: vec![], now: NOW };
         lone.input(WorkerInput::View(Arc::new(view)));
         assert!(lone.worker.serves());
         lone
@@ -87,7 +88,7 @@ impl Lone {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             let mut out = vec![];
-            self.worker.handle(NOW, input, &mut out);
+            self.worker.handle(self.now, input, &mut out);
             inputs.extend(out.into_iter().filter_map(|it| self.carry_out(it)));
         }
     }
@@ -117,6 +118,14 @@ impl Lone {
     fn learns_nothing(&mut self) {
         let after = self.state().closed;
         self.hears_from_both(&RoundMessage::WasCut(after, Missed::Unknown));
+    }
+
+    /// Lets a quarantine give up waiting for a replica to compare with.
+    fn waits_for_replicas(&mut self) {
+        for _ in 0..40 {
+            self.now.mono = self.now.mono.after_millis(1_000);
+            self.input(WorkerInput::Tick);
+        }
     }
 
     /// It drives a round over nothing, and the other homes have no objection.
@@ -209,6 +218,7 @@ fn a_copy_that_missed_what_nobody_knows_any_more_is_moved_and_marked_and_not_del
     let mut lone = Lone::start(disk);
     lone.hears(1, RoundMessage::Close(RoundNumber(7), cut(1).id()));
     lone.learns_nothing();
+    lone.waits_for_replicas();
     let left = lone.disk.keys().filter(|place| place.0 != Space::Meta);
     assert_eq!(left.collect::<Vec<_>>(), [&elsewhere]);
     let moved = lone.disk.keys().filter(|place| place.1.starts_with(b"aside/")).count();
@@ -231,6 +241,7 @@ fn a_copy_that_was_half_moved_is_moved_on_after_a_restart() {
         ((Space::Meta, lost_marker(Partition(1))), mark),
     ]));
     lone.learns_nothing();
+    lone.waits_for_replicas();
     assert!(!lone.disk.contains_key(&place));
     assert_eq!(lone.state().closed, number);
 }

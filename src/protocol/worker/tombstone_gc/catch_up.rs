@@ -30,12 +30,11 @@ use std::sync::Arc;
 
 use super::local_data::LocalData;
 use super::members::other_members;
-use super::quarantine::{Progress, Quarantine};
+use super::quarantine::{Quarantine, Sift};
 use super::stored::{commit, state_changes};
 use crate::protocol::lost::Mark;
 use crate::protocol::message::RoundMessage;
 use crate::protocol::rounds::{Missed, PastCut, Rounds};
-use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{Durable, RecordId, Signal, Task, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, RETRY_MS, Route};
@@ -74,7 +73,7 @@ enum Stage {
         left: usize,
         failed: bool,
     },
-    Quarantining(Quarantine),
+    Quarantining,
     /// No ghost is left, and the final state has yet to be committed.
     Ending,
     Committing,
@@ -84,6 +83,7 @@ impl CatchUp {
     pub fn start(
         partition: Partition,
         closed: RoundNumber,
+        quarantine: &mut Quarantine,
         data: &impl LocalData,
         cx: &mut Context,
     ) -> Self {
@@ -108,25 +108,29 @@ impl CatchUp {
             attempts: 0,
             due,
         };
-        catch_up.on_timer(data, cx);
+        catch_up.on_timer(quarantine, data, cx);
         catch_up
     }
 
     /// Takes the next step, once none of the partition's records or hints is in use.
-    pub fn on_timer(&mut self, data: &impl LocalData, cx: &mut Context) {
+    pub fn on_timer(
+        &mut self,
+        quarantine: &mut Quarantine,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
         if cx.env.now.mono < self.due {
             return;
         }
         let in_use = cx.store.in_use().any(|id| id.partition == self.partition)
             || data.is_replaying(self.partition);
         match self.stage {
-            Stage::Burying { .. } | Stage::Committing => {}
+            Stage::Burying { .. } | Stage::Quarantining | Stage::Committing => {}
             _ if in_use => self.retry_later(cx),
             Stage::Asking => {
-                self.ask(data, cx);
+                self.ask(quarantine, data, cx);
                 self.retry_later(cx);
             }
-            Stage::Quarantining(_) => self.step_quarantine(Quarantine::advance, cx),
             Stage::Ending => self.commit_end(cx),
         }
     }
@@ -199,12 +203,11 @@ impl CatchUp {
         self.schedule(cx.env.now.mono, cx);
     }
 
-    pub fn on_quarantine_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
-        self.step_quarantine(|quarantine, cx| quarantine.on_page(result, cx), cx);
-    }
-
-    pub fn on_quarantine_commit(&mut self, durable: bool, cx: &mut Context) {
-        self.step_quarantine(|quarantine, cx| quarantine.on_commit(durable, cx), cx);
+    /// The quarantine has left no ghost. The timer waits for hints that were read for replay before
+    /// they were removed. They must go out under their old round number.
+    pub fn on_quarantined(&mut self, cx: &mut Context) {
+        self.stage = Stage::Ending;
+        self.schedule(cx.env.now.mono, cx);
     }
 
     pub fn on_end_refused(&mut self, cx: &mut Context) {
@@ -231,7 +234,7 @@ impl CatchUp {
         members.filter(|id| !id.is_some_and(|id| self.unaware.contains(&id))).collect()
     }
 
-    fn ask(&mut self, data: &impl LocalData, cx: &mut Context) {
+    fn ask(&mut self, quarantine: &mut Quarantine, data: &impl LocalData, cx: &mut Context) {
         let Some(route) = cx.env.route(self.partition) else { return };
         if route.others().next().is_none() {
             return self.keep_all(cx);
@@ -252,11 +255,12 @@ impl CatchUp {
                 cx.send_gc(member, self.partition, request.clone());
             }
         } else if !has_learned && !self.may_be_newest(&route) {
-            self.stage =
-                Stage::Quarantining(Quarantine::new(self.partition, self.closed, data, cx));
+            self.stage = Stage::Quarantining;
             cx.env.event(WorkerEvent::SetAside(self.partition));
             cx.env.signal(Signal::Quarantined(self.partition));
-            self.step_quarantine(Quarantine::advance, cx);
+            let is_newer = |id: &NodeId| self.age_of(*id).flatten() > Some(self.after);
+            let newer = route.others().flatten().filter(is_newer).collect();
+            quarantine.add(Sift::new(self.partition, self.closed, newer, data, cx), cx);
         } else if cx.env.conditions.confirmed && (has_learned || self.have_all_reported(&route)) {
             // An unconfirmed node may be an old snapshot of a replica that had learned its state.
             self.keep_all(cx);
@@ -265,10 +269,14 @@ impl CatchUp {
 
     /// Whether other replicas have reported their state, and none has a newer copy than this one.
     fn may_be_newest(&self, route: &Route) -> bool {
-        let age =
-            |id| self.rebuilding.get(&id).copied().map(Some).or(self.reported.get(&id).copied());
-        let newest = route.others().flatten().filter_map(age).max();
+        let newest = route.others().flatten().filter_map(|id| self.age_of(id)).max();
         route.own_target.is_some() && newest.is_some_and(|it| it <= Some(self.after))
+    }
+
+    /// What a replica has reported about the round that its data dates from, if anything.
+    #[expect(clippy::option_option, reason = "a report may say that the round is unknown")]
+    fn age_of(&self, id: NodeId) -> Option<Option<RoundNumber>> {
+        self.rebuilding.get(&id).copied().map(Some).or(self.reported.get(&id).copied())
     }
 
     fn have_all_reported(&self, route: &Route) -> bool {
@@ -296,24 +304,6 @@ impl CatchUp {
             }
         }
         self.on_buried(true, cx);
-    }
-
-    fn step_quarantine(
-        &mut self,
-        step: impl FnOnce(&mut Quarantine, &mut Context) -> Progress,
-        cx: &mut Context,
-    ) {
-        let Stage::Quarantining(quarantine) = &mut self.stage else { return };
-        match step(quarantine, cx) {
-            Progress::Running => {}
-            Progress::Failed => self.retry_later(cx),
-            // The timer waits for hints that were read for replay before they were moved. They must
-            // go out under their old round number.
-            Progress::Done => {
-                self.stage = Stage::Ending;
-                self.schedule(cx.env.now.mono, cx);
-            }
-        }
     }
 
     /// Restarts the replica at the closed round, and marks it for a rebuild.

@@ -39,7 +39,8 @@ pub use self::local_data::LocalData;
 pub use self::look::inspect;
 use self::newcomer::StateQueries;
 use self::participant::{MissedRound, Participant, Proposal, Request};
-pub use self::quarantine::QUARANTINE_PREFIX;
+use self::quarantine::Quarantine;
+pub use self::quarantine::{Outcome as QuarantineOutcome, QUARANTINE_PREFIX};
 use self::relay::Relay;
 use self::round::{Ack, Stage};
 pub use self::source::indexed_times;
@@ -47,7 +48,8 @@ pub use self::source::indexed_times;
 pub use self::stored::past_change;
 pub use self::stored::{CUTS_PREFIX, load, on_past_cut_read};
 use super::continuation::{
-    AfterCommit, Durable, Incoming, LookId, Outbox, RecordId, Sender, SweepRead, Sweeper, Waiter,
+    AfterCommit, Durable, Incoming, LookId, Outbox, QuarantineJob, RecordId, Sender, SweepRead,
+    Sweeper, Waiter,
 };
 use super::services::{Context, Env};
 use crate::protocol::feature::Capability;
@@ -67,6 +69,7 @@ pub struct TombstoneGc {
     driver: Driver,
     participant: Participant,
     catch_ups: BTreeMap<Partition, CatchUp>,
+    quarantine: Quarantine,
     queries: StateQueries,
 }
 
@@ -77,6 +80,7 @@ impl TombstoneGc {
         for (partition, closed) in cx.gc.take_marked_late() {
             self.catch_up(partition, closed, data, cx);
         }
+        self.quarantine.start(cx);
         self.driver.start(cx);
         self.expired.start(&mut cx.env);
     }
@@ -100,6 +104,7 @@ impl TombstoneGc {
     pub fn on_members_changed(&mut self, view: &View, cx: &mut Context) {
         stored::mark_joined(view, cx);
         self.queries.ask(None, cx);
+        self.quarantine.on_peers_changed(&mut cx.env);
         self.driver.on_members_changed(view, cx);
     }
 
@@ -109,6 +114,7 @@ impl TombstoneGc {
 
     pub fn on_peer_reachable(&mut self, node: NodeId, cx: &mut Context) {
         self.queries.ask(Some(node), cx);
+        self.quarantine.on_peers_changed(&mut cx.env);
     }
 
     /// A record of the local replica has changed.
@@ -193,7 +199,7 @@ impl TombstoneGc {
         cx: &mut Context,
     ) {
         match self.catch_ups.get_mut(&partition) {
-            Some(catch_up) => catch_up.on_timer(data, cx),
+            Some(catch_up) => catch_up.on_timer(&mut self.quarantine, data, cx),
             None => self.driver.on_round_timer(partition, cx),
         }
     }
@@ -241,14 +247,16 @@ impl TombstoneGc {
         self.participant.on_drain_page(partition, result, data, cx);
     }
 
-    pub fn on_quarantine_page(
+    pub fn resume_quarantine(
         &mut self,
-        partition: Partition,
-        result: Result<Page, ReadFailed>,
+        job: QuarantineJob,
+        outcome: QuarantineOutcome,
         cx: &mut Context,
     ) {
-        if let Some(catch_up) = self.catch_ups.get_mut(&partition) {
-            catch_up.on_quarantine_page(result, cx);
+        if let Some(partition) = self.quarantine.resume(job, outcome, cx)
+            && let Some(catch_up) = self.catch_ups.get_mut(&partition)
+        {
+            catch_up.on_quarantined(cx);
         }
     }
 
@@ -288,7 +296,6 @@ impl TombstoneGc {
             }
             (Durable::Cut, _) => self.participant.on_entry_applied(partition, durable, cx),
             (Durable::Buried, Some(catch_up)) => catch_up.on_buried(durable, cx),
-            (Durable::Quarantine, Some(catch_up)) => catch_up.on_quarantine_commit(durable, cx),
             (Durable::CaughtUp, Some(catch_up)) if !durable => catch_up.on_end_refused(cx),
             (Durable::CaughtUp, _) => {
                 if let Some(catch_up) = self.catch_ups.remove(&partition) {
@@ -297,7 +304,7 @@ impl TombstoneGc {
                     catch_up.finish(cx);
                 }
             }
-            (Durable::Buried | Durable::Quarantine, None) => {}
+            (Durable::Buried, None) => {}
         }
     }
 
@@ -526,7 +533,8 @@ impl TombstoneGc {
             self.participant.commit(partition, state, AfterCommit::Nothing, cx);
         } else {
             self.driver.cancel(partition);
-            self.catch_ups.insert(partition, CatchUp::start(partition, closed, data, cx));
+            let catch_up = CatchUp::start(partition, closed, &mut self.quarantine, data, cx);
+            self.catch_ups.insert(partition, catch_up);
         }
     }
 }

@@ -1,0 +1,94 @@
+//! Decides whether a late replica's record may be deleted although no successor of it is known.
+//!
+//! Such a record is a ghost or a last copy, and looks the same either way. It is a ghost if the other
+//! replicas hold every write that was acknowledged with it:
+//!
+//! - Every one of them answers, is confirmed, has reached the missed round and is not being rebuilt.
+//! - One of them is a *witness*: it has kept its disk since the quarantine. If all were replaced,
+//!   they may have been rebuilt from this replica, after the record had left it.
+
+use std::collections::BTreeSet;
+
+use super::Outcome;
+use crate::protocol::message::{PeerMessage, ReadAnswer, ReadRequest};
+use crate::protocol::worker::continuation::{Purpose, QuarantineJob};
+use crate::protocol::worker::services::{Context, RecordId};
+use crate::types::{NodeId, Partition, RoundNumber};
+
+/// The replicas that had a newer copy when this process quarantined a partition. After a restart,
+/// only those that were admitted before this node's ID are known to be witnesses.
+#[derive(Debug, Default)]
+pub struct Witnesses(BTreeSet<(Partition, RoundNumber, NodeId)>);
+
+/// A read from all other replicas. Only one that is complete answers a read.
+#[derive(Debug)]
+pub struct Probe {
+    missed: RoundNumber,
+    view_epoch: u64,
+    unanswered: usize,
+    has_failed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    Pending,
+    Found,
+    Lacking,
+}
+
+impl Witnesses {
+    pub fn add(&mut self, partition: Partition, missed: RoundNumber, replicas: &[NodeId]) {
+        self.0.extend(replicas.iter().map(|&replica| (partition, missed, replica)));
+    }
+}
+
+impl Probe {
+    /// Asks about the partition of `id`. Returns `None` if there cannot be evidence now.
+    pub fn start(
+        job: QuarantineJob,
+        id: &RecordId,
+        missed: RoundNumber,
+        witnesses: &Witnesses,
+        cx: &mut Context,
+    ) -> Option<Self> {
+        let partition = id.partition;
+        let route = cx.env.route(partition)?;
+        let is_witness = |node| {
+            !route.view.was_admitted_later(node) || witnesses.0.contains(&(partition, missed, node))
+        };
+        // During a ring change, a replica that is still being filled answers reads.
+        let may_find = route.view.is_member()
+            && !route.view.is_changing()
+            && cx.env.conditions.confirmed
+            && cx.rpc.peers.should_ask_all(route.others())
+            && route.others().flatten().any(is_witness);
+        if !may_find {
+            return None;
+        }
+        for node in route.others().flatten() {
+            let key = id.key.clone();
+            let read =
+                |call| PeerMessage::Read(ReadRequest { call, key, hint_for: None, known: None });
+            cx.rpc.call(node, Purpose::Quarantine(job), partition, None, read, &mut cx.env);
+        }
+        let unanswered = route.others().count();
+        Some(Self { missed, view_epoch: cx.env.view_epoch(), unanswered, has_failed: false })
+    }
+
+    /// One of the calls has ended.
+    pub fn on_call_ended(&mut self, outcome: &Outcome, cx: &Context) -> Evidence {
+        self.unanswered -= 1;
+        self.has_failed |= !matches!(
+            outcome,
+            Outcome::Probed(sender, round, ReadAnswer::Absent | ReadAnswer::Record(_))
+                if sender.confirmed && *round >= self.missed
+        );
+        if self.unanswered > 0 {
+            Evidence::Pending
+        } else if self.has_failed || self.view_epoch != cx.env.view_epoch() {
+            Evidence::Lacking
+        } else {
+            Evidence::Found
+        }
+    }
+}

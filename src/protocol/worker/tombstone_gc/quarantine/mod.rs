@@ -1,0 +1,134 @@
+//! Quarantine of a late replica when no member knows what the missed rounds removed.
+//!
+//! The replica may hold ghosts, which would resurrect deleted data. It may also hold the last copy of
+//! a record, and its disk may have no room for two copies of the partition.
+//!
+//! ```text
+//!   sift:     a newer replica has the same record ──▶ it stays in place
+//!             a newer replica has a successor ──────▶ it is deleted
+//!             otherwise ──▶ evidence? ── yes ───────▶ it is deleted
+//!                              └──────── no ────────▶ it moves to a key that nothing serves
+//!   release:  deletes those keys once there is evidence, or the local replica has a successor
+//! ```
+
+mod evidence;
+mod keys;
+mod release;
+mod sift;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use self::evidence::Witnesses;
+pub use self::keys::QUARANTINE_PREFIX;
+use self::release::Release;
+use self::sift::Progress;
+pub use self::sift::Sift;
+use crate::protocol::message::{ReadAnswer, SyncAnswer};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::worker::continuation::{QuarantineJob, Sender, Timer};
+use crate::protocol::worker::services::{Context, Env};
+use crate::types::{Mono, Partition, RoundNumber};
+
+/// Pages that are sifted at a time. A peer serves 32, and must have room for rebuilds too.
+const PAGES_MAX: usize = 16;
+
+/// The partitions that are being quarantined, and the release of quarantined data.
+#[derive(Debug, Default)]
+pub struct Quarantine {
+    sifts: BTreeMap<Partition, Sift>,
+    /// The sifts that wait for their turn. A turn lasts one page, so a stalled sift blocks no other.
+    waiting: VecDeque<Partition>,
+    pages_in_flight: usize,
+    /// Until when the rate limit pays for past pages.
+    paid_at: Mono,
+    release: Release,
+    witnesses: Witnesses,
+}
+
+/// What resumes a job.
+#[derive(Debug)]
+pub enum Outcome {
+    Timer,
+    Read(Result<Page, ReadFailed>),
+    /// A peer has answered the request to compare a page.
+    Compared(SyncAnswer),
+    /// A peer has answered a read, from a copy of this round.
+    Probed(Sender, RoundNumber, ReadAnswer),
+    CallFailed,
+    Committed {
+        is_durable: bool,
+    },
+}
+
+impl Quarantine {
+    /// Looks for data that an earlier process has quarantined.
+    pub fn start(&mut self, cx: &mut Context) {
+        self.release.start_pass(cx);
+    }
+
+    pub fn add(&mut self, sift: Sift, cx: &mut Context) {
+        let partition = sift.partition();
+        self.witnesses.add(partition, sift.missed(), sift.newer_replicas());
+        self.sifts.insert(partition, sift);
+        self.waiting.push_back(partition);
+        self.start_pages(cx);
+    }
+
+    /// A member has returned or was replaced, so there may be evidence now.
+    pub fn on_peers_changed(&mut self, env: &mut Env) {
+        self.release.hurry(env);
+    }
+
+    /// Returns the partition whose quarantine is complete, if any.
+    pub fn resume(
+        &mut self,
+        job: QuarantineJob,
+        outcome: Outcome,
+        cx: &mut Context,
+    ) -> Option<Partition> {
+        let QuarantineJob::Sift(partition) = job else {
+            self.release.resume(outcome, &self.witnesses, cx);
+            return None;
+        };
+        if matches!(outcome, Outcome::Timer) {
+            self.waiting.push_back(partition);
+        } else {
+            let progress = self.sifts.get_mut(&partition)?.resume(outcome, &self.witnesses, cx);
+            self.end_turn(partition, progress, &mut cx.env);
+        }
+        self.start_pages(cx);
+        (!self.sifts.contains_key(&partition)).then_some(partition)
+    }
+
+    fn end_turn(&mut self, partition: Partition, progress: Progress, env: &mut Env) {
+        let timer = Timer::Quarantine(QuarantineJob::Sift(partition));
+        match progress {
+            Progress::Running => return,
+            Progress::Failed => env.retry(timer),
+            Progress::Paused { bytes, has_moved } => {
+                self.paid_at = env.now.mono.max(self.paid_at).after_micros(pause(bytes, env));
+                env.arm(self.paid_at, timer);
+                if has_moved {
+                    self.release.on_quarantined(env);
+                }
+            }
+            Progress::Done => drop(self.sifts.remove(&partition)),
+        }
+        self.pages_in_flight -= 1;
+    }
+
+    fn start_pages(&mut self, cx: &mut Context) {
+        while self.pages_in_flight < PAGES_MAX
+            && let Some(partition) = self.waiting.pop_front()
+            && let Some(sift) = self.sifts.get_mut(&partition)
+        {
+            self.pages_in_flight += 1;
+            sift.start_turn(cx);
+        }
+    }
+}
+
+/// How long some bytes take at the rebuild rate, in microseconds.
+fn pause(bytes: usize, env: &Env) -> u64 {
+    (bytes as u64).saturating_mul(1_000_000) / env.config.tuning.rebuild_bytes_per_second.max(1)
+}
