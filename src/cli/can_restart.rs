@@ -18,7 +18,7 @@ use crate::term::{self, Output};
 The command queries every member. The answer is yes if, without this node, every other live node
 still reaches a majority of in-sync replicas for every partition. A replica counts only if its node
 responds, is ready, has a working disk with free space, is not slow, is not rebuilding it, has no
-pending hints, has caught up on its registers, and has the same placement version as the others.
+pending hints, has caught up on missed writes, and has the same placement version as the others.
 During a ring change the answer is no, unless a member is unreachable and holds the change up. Then
 the rule applies to the old and the new replicas. With --zone, most members must also remain.
 

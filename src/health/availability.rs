@@ -21,7 +21,7 @@ use rustc_hash::FxHashMap;
 use serde::Serialize;
 
 use super::causes::Causes;
-use super::lag::Lag;
+use super::lag::{KeySpace, Lag};
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
 use super::vitals::Vitals;
 use crate::proto::{ClusterView, RingResponse};
@@ -229,15 +229,24 @@ impl Availability {
 
     /// How many partitions have registers that are not known to be on all replicas.
     pub(crate) fn lagging_partitions(&self) -> u32 {
-        narrow(self.lag.partitions())
+        narrow(self.lag.partitions(KeySpace::Registers))
     }
 
-    /// The warning for a member that has missed register writes.
+    /// What the replicas still have to compare, as the rest of a sentence about them.
+    pub(super) fn comparison(&self) -> Option<&'static str> {
+        if self.lag.partitions(KeySpace::Ordinary) > 0 {
+            Some("are comparing their data, because one may have missed writes")
+        } else {
+            (self.lagging_partitions() > 0).then_some("are comparing their registers")
+        }
+    }
+
+    /// The warning for a member that has missed writes.
     pub(super) fn missed_writes(&self, name: &str) -> Option<String> {
         self.lag.warning(self.position(name)?)
     }
 
-    /// Whether a restart of `stopped` must wait for the registers of the node `at`.
+    /// Whether a restart of `stopped` must wait for a comparison of the node `at`.
     pub(super) fn is_behind(&self, at: usize, stopped: &[usize]) -> bool {
         self.quorums(Standard::InSync, stopped).any(|it| it.is_behind(at))
     }
@@ -403,7 +412,7 @@ impl Quorums<'_> {
         counts && !self.stopped.contains(&to) && self.node(from).reaches[to]
     }
 
-    /// Lagging registers matter only if a stopped node holds one of the copies.
+    /// Lag matters only if a stopped node holds one of the copies.
     fn is_behind(self, at: usize) -> bool {
         let Availability { lag, nodes, versions, .. } = self.cluster;
         let mut replicas = versions.iter().flat_map(|it| it.replicas(self.partition));

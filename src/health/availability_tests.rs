@@ -72,10 +72,24 @@ impl Cluster {
     }
 
     fn lag(mut self, node: usize, peer: usize, missed: &[u16], unverified: &[u16]) -> Self {
-        let lag = PeerLag { missed: missed.to_vec(), unverified: unverified.to_vec() };
+        let lag = PeerLag {
+            missed: missed.to_vec(),
+            unverified: unverified.to_vec(),
+            ..PeerLag::default()
+        };
         let vitals = self.vitals.entry(NAMES[node].to_owned()).or_default();
-        vitals.register_lag.insert(NAMES[peer].to_owned(), lag);
+        vitals.replica_lag.insert(NAMES[peer].to_owned(), lag);
         self
+    }
+
+    /// The same about ordinary keys.
+    fn key_lag(self, node: usize, peer: usize, missed: &[u16], unverified: &[u16]) -> Self {
+        let mut this = self.lag(node, peer, missed, unverified);
+        let lags = &mut this.vitals.get_mut(NAMES[node]).unwrap().replica_lag;
+        let lag = lags.get_mut(NAMES[peer]).unwrap();
+        lag.missed_keys = missed.len();
+        lag.unverified_keys = unverified.len();
+        this
     }
 
     fn finds_slow(mut self, node: usize, slow: usize) -> Self {
@@ -385,6 +399,20 @@ fn a_replica_that_may_lack_register_writes_is_not_in_sync() {
     let unverified = Cluster::new().lag(B, A, &[], &[0]);
     assert_eq!((unverified.counts(), unverified.spared()), ((1, 0), "abd".into()));
     assert_eq!(unverified.health().summary, "DEGRADED: replicas are comparing their registers");
+}
+
+#[test]
+fn a_replica_that_may_lack_a_write_without_a_hint_is_not_in_sync() {
+    let missed = Cluster::new().key_lag(B, A, &[0], &[]);
+    let warning = "has missed writes in 1 partition, for which no hints were kept";
+    assert_eq!((missed.counts(), missed.spared()), ((1, 0), "ad".into()));
+    assert_eq!(missed.health().members[0].troubles, [warning]);
+    assert_eq!(missed.restart("b").not_counted["a"], warning);
+    assert_eq!(missed.availability().lagging_partitions(), 0, "it counts only registers");
+    // Either may have the only copy of a write.
+    let unverified = Cluster::new().key_lag(B, A, &[], &[0]);
+    assert_eq!((unverified.counts(), unverified.spared()), ((1, 0), "d".into()));
+    assert!(unverified.health().summary.starts_with("DEGRADED: replicas are comparing their data"));
 }
 
 #[test]

@@ -243,13 +243,11 @@ fn summary(
             format!("CHANGING: {all}, and hints from the ring change are being delivered")
         }
         (None, None) if has_hints => "DEGRADED: hints are pending".to_owned(),
-        (None, None) if counts.under_replicated > 0 && availability.lagging_partitions() > 0 => {
-            let word = if expects_hints(view, false) { "CHANGING" } else { "DEGRADED" };
-            format!("{word}: replicas are comparing their registers")
-        }
-        (None, None) if counts.under_replicated > 0 => {
-            "DEGRADED: some replicas are not in sync".to_owned()
-        }
+        (None, None) if counts.under_replicated > 0 => match availability.comparison() {
+            Some(what) if expects_hints(view, false) => format!("CHANGING: replicas {what}"),
+            Some(what) => format!("DEGRADED: replicas {what}"),
+            None => "DEGRADED: some replicas are not in sync".to_owned(),
+        },
         (None, None) => return (format!("OK: {all}"), true),
     };
     (summary, false)

@@ -1,13 +1,25 @@
-//! Which replicas may lack register writes, according to what each node says about its peers.
+//! Which replicas may lack writes that have no hint, according to what each node says about its peers.
 
 use std::collections::BTreeSet;
 
 use super::replicas::{Node, Serves};
 use crate::text::count;
 
-/// The register partitions that are not known to be in sync. Nodes are indexes into the members.
+/// The partitions that are not known to be in sync. Nodes are indexes into the members.
 #[derive(Debug, Default)]
 pub(super) struct Lag {
+    registers: SpaceLag,
+    ordinary: SpaceLag,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KeySpace {
+    Registers,
+    Ordinary,
+}
+
+#[derive(Debug, Default)]
+struct SpaceLag {
     /// A node, and a partition in which it has missed a write.
     missed: BTreeSet<(usize, usize)>,
     /// A node, a partition, and a peer that may have more of it. Each pair is here in both orders.
@@ -18,33 +30,37 @@ impl Lag {
     pub(super) fn new(nodes: &[Node]) -> Self {
         let mut this = Self::default();
         for (at, node) in nodes.iter().enumerate() {
-            for (peer, lag) in &node.register_lag {
-                for &partition in lag.missed.iter().chain(&lag.unverified) {
-                    let partition = usize::from(partition);
-                    this.unverified.extend([(at, partition, *peer), (*peer, partition, at)]);
-                }
-                if is_sound(node) {
-                    this.missed.extend(lag.missed.iter().map(|&it| (*peer, usize::from(it))));
-                }
+            for (peer, lag) in &node.replica_lag {
+                let missed = split(&lag.missed, lag.missed_keys);
+                let unverified = split(&lag.unverified, lag.unverified_keys);
+                this.registers.add((at, node), *peer, missed.0, unverified.0);
+                this.ordinary.add((at, node), *peer, missed.1, unverified.1);
             }
         }
         this
     }
 
     /// How many partitions have replicas that still need to be compared.
-    pub(super) fn partitions(&self) -> usize {
-        self.unverified.iter().map(|(_, partition, _)| partition).collect::<BTreeSet<_>>().len()
+    pub(super) fn partitions(&self, space: KeySpace) -> usize {
+        let lag = match space {
+            KeySpace::Registers => &self.registers,
+            KeySpace::Ordinary => &self.ordinary,
+        };
+        lag.unverified.iter().map(|(_, partition, _)| partition).collect::<BTreeSet<_>>().len()
     }
 
     /// What is said about a node that has missed writes.
     pub(super) fn warning(&self, at: usize) -> Option<String> {
-        let missed = self.missed.range((at, 0)..(at + 1, 0)).count() as u64;
-        (missed > 0)
-            .then(|| format!("has missed register writes in {}", count(missed, "partition")))
+        let ordinary = self.ordinary.missed_partitions(at);
+        let ordinary = ordinary.map(|it| format!("writes in {it}, for which no hints were kept"));
+        let registers = self.registers.missed_partitions(at);
+        let registers = registers.map(|it| format!("register writes in {it}"));
+        let missed: Vec<String> = registers.into_iter().chain(ordinary).collect();
+        (!missed.is_empty()).then(|| format!("has missed {}", missed.join(", and ")))
     }
 
-    /// Whether a replica may be behind. It need not be compared with a `stopped` node, because any
-    /// majority that remains has every acknowledged write.
+    /// Whether a replica may be behind. Its registers need not be compared with a `stopped` node,
+    /// because any majority that remains has every acknowledged write. That is not so for ordinary keys.
     pub(super) fn is_behind(
         &self,
         nodes: &[Node],
@@ -52,17 +68,51 @@ impl Lag {
         partition: usize,
         stopped: &[usize],
     ) -> bool {
+        let can_compare = |peer: usize| is_sound(&nodes[peer]) && nodes[peer].reaches[at];
+        let has_registers = |peer| {
+            can_compare(peer)
+                && !stopped.contains(&peer)
+                && !nodes[peer].rebuilding.has_registers(partition)
+        };
+        // A comparison waits for the hints of either node.
+        let has_keys = |peer| {
+            can_compare(peer)
+                && nodes[peer].pending_hints == 0
+                && !nodes[peer].rebuilding.has_keys(partition)
+        };
+        self.registers.is_behind(at, partition, has_registers)
+            || self.ordinary.is_behind(at, partition, has_keys)
+    }
+}
+
+impl SpaceLag {
+    /// Adds what one node says about a peer.
+    fn add(&mut self, (at, node): (usize, &Node), peer: usize, missed: &[u16], unverified: &[u16]) {
+        for &partition in missed.iter().chain(unverified) {
+            let partition = usize::from(partition);
+            self.unverified.extend([(at, partition, peer), (peer, partition, at)]);
+        }
+        if is_sound(node) {
+            self.missed.extend(missed.iter().map(|&it| (peer, usize::from(it))));
+        }
+    }
+
+    fn missed_partitions(&self, at: usize) -> Option<String> {
+        let missed = self.missed.range((at, 0)..(at + 1, 0)).count() as u64;
+        (missed > 0).then(|| count(missed, "partition"))
+    }
+
+    /// Whether a node has missed a write, or has yet to be compared with a peer that `counts`.
+    fn is_behind(&self, at: usize, partition: usize, counts: impl Fn(usize) -> bool) -> bool {
         let has_missed = |node| self.missed.contains(&(node, partition));
         let mut peers = self.unverified.range((at, partition, 0)..(at, partition + 1, 0));
-        has_missed(at)
-            || peers.any(|&(_, _, peer)| {
-                !stopped.contains(&peer)
-                    && is_sound(&nodes[peer])
-                    && nodes[peer].reaches[at]
-                    && !nodes[peer].rebuilding.has_registers(partition)
-                    && !has_missed(peer)
-            })
+        has_missed(at) || peers.any(|&(_, _, peer)| counts(peer) && !has_missed(peer))
     }
+}
+
+/// The partitions of a list that are about registers, and those about ordinary keys.
+fn split(partitions: &[u16], keys: usize) -> (&[u16], &[u16]) {
+    partitions.split_at(partitions.len().saturating_sub(keys))
 }
 
 /// A comparison with any other node may never end, which must not count against its peers.

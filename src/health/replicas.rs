@@ -75,8 +75,8 @@ pub(super) struct Node {
     pub(super) is_dependable: bool,
     /// The hints that other nodes hold for it.
     pub(super) pending_hints: u64,
-    /// What it says about the registers of other nodes, each with its index.
-    pub(super) register_lag: Vec<(usize, PeerLag)>,
+    /// What it says about the replicas on other nodes, each with its index.
+    pub(super) replica_lag: Vec<(usize, PeerLag)>,
     /// The names of the nodes that find it slow. Empty if it does not count as slow.
     pub(super) slow_according_to: Vec<String>,
     pub(super) disk_fault: Option<DiskFault>,
@@ -282,7 +282,7 @@ impl Reports<'_> {
 
     fn add_report(&self, node: &mut Node, member: &NodeView, status: &StatusResponse) {
         let vitals = self.vitals_of(member);
-        node.register_lag = vitals.map(|it| self.register_lag(it)).unwrap_or_default();
+        node.replica_lag = vitals.map(|it| self.replica_lag(it)).unwrap_or_default();
         node.slow_according_to = self.slow_according_to(member);
         let state = vitals.and_then(|vitals| vitals.replica.as_ref());
         let has_refused = self.causes.of(status) == Some(Cause::DiskFull);
@@ -325,8 +325,8 @@ impl Reports<'_> {
         };
     }
 
-    fn register_lag(&self, vitals: &Vitals) -> Vec<(usize, PeerLag)> {
-        let lag = |at: usize| vitals.register_lag.get(&self.members[at]?.member().node_id);
+    fn replica_lag(&self, vitals: &Vitals) -> Vec<(usize, PeerLag)> {
+        let lag = |at: usize| vitals.replica_lag.get(&self.members[at]?.member().node_id);
         (0..self.members.len()).filter_map(|at| Some((at, lag(at)?.clone()))).collect()
     }
 

@@ -55,7 +55,8 @@ pub(crate) fn can_stop(
         let cut_off: Vec<&str> =
             remaining.filter(|other| !other.reaches[at]).map(|it| it.name.as_str()).collect();
         let is_cut_off = || format!("is not reachable from {}", cut_off.join(", "));
-        let is_comparing = || "is comparing its registers with other replicas".to_owned();
+        let is_comparing =
+            || "may have missed writes, and is being compared with other replicas".to_owned();
         let why = why_not_in_sync(&view, node)
             .or_else(|| (!cut_off.is_empty()).then(is_cut_off))
             .or_else(|| slow::warning(&node.slow_according_to))

@@ -9,7 +9,7 @@ use super::refusals::{self, Refusal};
 use crate::proto::ClusterView;
 use crate::protocol::control::NotReady;
 use crate::protocol::expiry::ClockFault;
-use crate::protocol::worker::RegisterLag;
+use crate::protocol::worker::ReplicaLag;
 
 /// One node's counters since it started, and its recent membership events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,8 +35,8 @@ pub struct Vitals {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) slow: Vec<String>,
     /// By the node ID of the peer.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) register_lag: BTreeMap<String, PeerLag>,
+    #[serde(rename = "register_lag", skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) replica_lag: BTreeMap<String, PeerLag>,
     /// Whether the events and the lists of partitions were left out.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_brief: bool,
@@ -74,14 +74,20 @@ pub struct Vitals {
 }
 
 impl Vitals {
-    pub(crate) fn add_register_lag(&mut self, lag: Vec<RegisterLag>) {
+    pub(crate) fn add_replica_lag(&mut self, mut lag: Vec<ReplicaLag>) {
+        lag.sort_by_key(|it| !it.partition.holds_registers());
         let mut peers: BTreeMap<_, PeerLag> = BTreeMap::new();
-        for RegisterLag { peer, partition, is_missed } in lag {
-            let PeerLag { missed, unverified } = peers.entry(peer).or_default();
-            let list = if is_missed { missed } else { unverified };
+        for ReplicaLag { peer, partition, is_missed } in lag {
+            let lag = peers.entry(peer).or_default();
+            let (list, keys) = if is_missed {
+                (&mut lag.missed, &mut lag.missed_keys)
+            } else {
+                (&mut lag.unverified, &mut lag.unverified_keys)
+            };
             list.push(partition.ordinary().0);
+            *keys += usize::from(!partition.holds_registers());
         }
-        self.register_lag.extend(peers.into_iter().map(|(id, lag)| (id.to_string(), lag)));
+        self.replica_lag.extend(peers.into_iter().map(|(id, lag)| (id.to_string(), lag)));
     }
 
     /// The part that is small enough for response metadata.
@@ -89,7 +95,7 @@ impl Vitals {
         let replica = self.replica.map(|it| ReplicaState { rebuilding: Vec::new(), ..it });
         Self {
             replica,
-            register_lag: BTreeMap::new(),
+            replica_lag: BTreeMap::new(),
             events: Vec::new(),
             refusals: Vec::new(),
             is_brief: true,
@@ -104,7 +110,8 @@ pub(crate) fn refusals_in(view: &ClusterView, vitals: &BTreeMap<String, Vitals>)
     refusals::merge(answered.flat_map(|it| it.refusals.iter().cloned()))
 }
 
-/// The partitions whose registers are not known to be in sync with one peer.
+/// The partitions that are not known to be in sync with one peer. Both key spaces share the lists, so
+/// that a build that knows only lagging registers still counts every such partition.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PeerLag {
@@ -112,6 +119,9 @@ pub(crate) struct PeerLag {
     pub(crate) missed: Vec<u16>,
     /// Either node may have missed one.
     pub(crate) unverified: Vec<u16>,
+    /// How many at the end of each list are about ordinary keys. The others are about registers.
+    pub(crate) missed_keys: usize,
+    pub(crate) unverified_keys: usize,
 }
 
 /// What an operator should know about a secured node's files.

@@ -114,7 +114,7 @@ impl State {
                 vitals: vitals
                     .remove(id)
                     .filter(|_| node.report.is_some() && !node.direct)
-                    .map(|it| Vitals { register_lag: BTreeMap::new(), ..it }),
+                    .map(|it| Vitals { replica_lag: BTreeMap::new(), ..it }),
                 sees: gossip::sights(&view, node, differences),
             }
         };

@@ -5,7 +5,7 @@ use crate::node::host::hosted::HostedWorker;
 use crate::protocol::compat::{Effect, Envelope, Input, step_released};
 use crate::protocol::message::Packet;
 use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::worker::{RegisterLag, RegisterStats, Worker, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{RegisterStats, ReplicaLag, Worker, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeName, Now, Partition};
 
 /// What the host needs of a worker.
@@ -44,7 +44,7 @@ pub trait DataCore: Send + 'static {
 
     /// Its register partitions that are not known to be in sync with a peer.
     #[doc(hidden)]
-    fn register_lag(&self) -> Vec<RegisterLag> {
+    fn replica_lag(&self) -> Vec<ReplicaLag> {
         Vec::new()
     }
 
@@ -89,8 +89,8 @@ impl DataCore for Worker {
         Worker::repair_report(self)
     }
 
-    fn register_lag(&self) -> Vec<RegisterLag> {
-        Worker::register_lag(self)
+    fn replica_lag(&self) -> Vec<ReplicaLag> {
+        Worker::replica_lag(self)
     }
 
     fn register_stats(&self) -> RegisterStats {
@@ -127,8 +127,8 @@ impl<C: DataCore> HostedWorker for C {
         DataCore::stats(self)
     }
 
-    fn register_lag(&self) -> Vec<RegisterLag> {
-        DataCore::register_lag(self)
+    fn replica_lag(&self) -> Vec<ReplicaLag> {
+        DataCore::replica_lag(self)
     }
 
     fn register_stats(&self) -> RegisterStats {

@@ -60,7 +60,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports>(
         sum.count += count;
         sum.bytes += bytes;
     }
-    vitals.add_register_lag(node.host.register_lag());
+    vitals.add_replica_lag(node.host.replica_lag());
     vitals
 }
 

@@ -1,7 +1,7 @@
 //! What the host needs of a worker.
 
 use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::worker::{RegisterLag, RegisterStats, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{RegisterStats, ReplicaLag, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeName, Now, Partition};
 
 /// A worker that the host can drive. Other crates cannot name this trait: `compat` implements it for
@@ -23,7 +23,7 @@ pub trait HostedWorker: Send + 'static {
     /// The round trip to the farthest reachable member, or zero if all are near.
     fn distance_micros(&self) -> u64;
 
-    fn register_lag(&self) -> Vec<RegisterLag>;
+    fn replica_lag(&self) -> Vec<ReplicaLag>;
 
     fn repair_report(&mut self) -> RepairReport;
 

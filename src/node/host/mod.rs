@@ -59,7 +59,7 @@ use crate::protocol::register::{
 };
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
-use crate::protocol::worker::{RegisterLag, RegisterStats, WorkerInput};
+use crate::protocol::worker::{RegisterStats, ReplicaLag, WorkerInput};
 use crate::redis;
 use crate::sync::lock;
 use crate::sync::pool::ThreadPool;
@@ -488,10 +488,10 @@ impl<C: HostedWorker> Host<C> {
         self.0.workers[0].state.lock().map_or(0, |state| state.core.distance_micros())
     }
 
-    /// [`HostedWorker::register_lag`] of every worker.
-    pub(super) fn register_lag(&self) -> Vec<RegisterLag> {
+    /// [`HostedWorker::replica_lag`] of every worker.
+    pub(super) fn replica_lag(&self) -> Vec<ReplicaLag> {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
-        states.flat_map(|state| state.core.register_lag()).collect()
+        states.flat_map(|state| state.core.replica_lag()).collect()
     }
 
     /// The cluster as it was last told.

@@ -39,7 +39,7 @@ mod slow_nodes;
 mod tests;
 mod tombstone_gc;
 
-pub(crate) use self::anti_entropy::{RegisterLag, TREE_PREFIX};
+pub(crate) use self::anti_entropy::{ReplicaLag, TREE_PREFIX};
 pub use self::dispatch::Worker;
 pub(crate) use self::interface::{JobId, Publication, WorkerEffect, WorkerEvent, WorkerInput};
 pub(crate) use self::registers::RegisterStats;

@@ -1,23 +1,48 @@
-//! What nodes report about lagging registers, and what their disks hold.
+//! What nodes report about lagging replicas, and what their disks hold.
 
+use crate::protocol::feature::Capability;
 use crate::protocol::register::{State, Status};
-use crate::protocol::worker::{RegisterLag, Worker};
+use crate::protocol::worker::{ReplicaLag, Worker};
+use crate::sim::model::history::End;
 use crate::sim::model::node::held_at;
 use crate::sim::model::place::Place;
 use crate::sim::world::state::World;
 
 impl World {
-    pub(crate) fn register_lag(&self, node: usize) -> Vec<RegisterLag> {
+    pub(crate) fn replica_lag(&self, node: usize) -> Vec<ReplicaLag> {
         let workers = self.nodes[node].process.iter().flat_map(|process| &process.workers);
-        workers.flat_map(Worker::register_lag).collect()
+        workers.flat_map(Worker::replica_lag).collect()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn register_lag(&self, node: usize) -> Vec<ReplicaLag> {
+        self.replica_lag(node).into_iter().filter(|lag| lag.partition.holds_registers()).collect()
     }
 
     /// Whether no member reports a ring change, a rebuild or any lag.
-    pub(crate) fn reports_registers_in_sync(&self) -> bool {
+    pub(crate) fn reports_in_sync(&self) -> bool {
         let mut members = (0..self.nodes.len()).filter(|&node| !self.observer.is_gone(node));
         self.is_ring_still()
             && self.partitions_lost() == 0
-            && members.all(|node| self.register_lag(node).is_empty())
+            && members.all(|node| self.replica_lag(node).is_empty())
+    }
+
+    /// Describes a replica that lacks an acknowledged write of an ordinary key, although no hint is left.
+    pub(crate) fn stale_key(&self) -> Option<String> {
+        let mut views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
+        if self.hints_left() > 0 || views.any(|it| !it.supports(Capability::ChangeLog)) {
+            return None;
+        }
+        self.history.ops.iter().find_map(|record| {
+            let Some(End::Written(receipt)) = &record.end else { return None };
+            let key = &record.op.key;
+            let (has, lacks): (Vec<_>, Vec<_>) =
+                self.copies(key).homes.into_iter().partition(|(_, held)| {
+                    self.observer.collected.known_everywhere(key, held).seen().covers(receipt.dot)
+                });
+            let (stale, _) = lacks.first().filter(|_| !has.is_empty())?;
+            Some(format!("{stale} lacks a write of {key:?}, but counts as in sync"))
+        })
     }
 
     /// Describes a replica that lacks an acknowledged write. States that GC may remove are left out.

@@ -164,8 +164,9 @@ impl Runner {
         let mut quiet_since = self.world.time;
         while self.world.time < limit && !self.exhausted {
             // Only a scrub finds damage.
-            let stale = self.world.stale_register().filter(|_| self.plan.victims.is_empty());
-            if !self.world.reports_registers_in_sync() {
+            let stale = self.world.stale_register().or_else(|| self.world.stale_key());
+            let stale = stale.filter(|_| self.plan.victims.is_empty());
+            if !self.world.reports_in_sync() {
                 quiet_since = self.world.time;
             } else if stale.is_none()
                 || self.world.time > quiet_since + self.world.paced(NOTICE_MAX)
@@ -174,7 +175,7 @@ impl Runner {
             }
             self.until(self.world.time + self.world.paced(SECOND / 4), |_| false);
         }
-        Err("registers are still reported as lagging after healing".to_owned())
+        Err("replicas are still reported as lagging after healing".to_owned())
     }
 
     /// Whether hints, rebuilds and ring changes end in time. The last delayed message arrives at `late`.

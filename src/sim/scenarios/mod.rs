@@ -20,6 +20,8 @@ mod hung_reads;
 #[cfg(test)]
 mod losses;
 #[cfg(test)]
+mod missed_writes;
+#[cfg(test)]
 mod offers;
 #[cfg(test)]
 mod quarantine;

@@ -9,6 +9,8 @@
 //! ready node. Every live node is asked for the verdict, with and without security. The faults may destroy more
 //! disks than the durability guarantee allows, so the other checkers do not run here.
 
+#[cfg(test)]
+mod claims;
 mod compare;
 mod probe;
 mod reports;
@@ -19,6 +21,8 @@ mod tests;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+#[cfg(test)]
+pub(super) use self::claims::{Claims, claims};
 use self::probe::{Failures, probe};
 use self::reports::{Access, Report, Reports};
 use super::report::totals::Totals;

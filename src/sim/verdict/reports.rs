@@ -80,7 +80,7 @@ impl Report {
         for (target, count, _) in process.workers.iter().flat_map(Worker::hint_usage) {
             vitals.hints.entry(target.to_string()).or_default().count += count;
         }
-        vitals.add_register_lag(world.register_lag(at));
+        vitals.add_replica_lag(world.replica_lag(at));
         Some(Self { node: at, status, vitals, placements: control.live_placements() })
     }
 
@@ -122,7 +122,7 @@ impl Reports {
         asked.flat_map(|asked| accesses.map(|access| told.collect(asked, access))).collect()
     }
 
-    fn collect(&self, asked: &Report, access: Access) -> Collected {
+    pub(super) fn collect(&self, asked: &Report, access: Access) -> Collected {
         let (mut view, mut vitals) = (ClusterView::pending(asked.status.clone()), BTreeMap::new());
         let newest = asked.placements.last();
         view.ring = newest.map(|it| admin::ring(asked.status.name.clone(), it));
@@ -148,7 +148,7 @@ impl Reports {
         let mut ready = self.0.iter().filter(|it| it.status.ready);
         let knows_ring =
             ready.all(|it| it.placements.iter().all(|it| asked.placements.contains(it)));
-        let lag = vitals.values().flat_map(|it| it.register_lag.values());
+        let lag = vitals.values().flat_map(|it| it.replica_lag.values());
         Collected {
             access,
             missed: lag.flat_map(|it| &it.missed).map(|&it| it.into()).collect(),

@@ -1,19 +1,23 @@
-//! Register catch-up. Registers have no hints, so a worker marks the partitions in which a peer's
-//! copy may differ from its own, and compares them as soon as the peer answers.
+//! Catch-up of writes that have no hint: those of registers, and those whose hint was refused or lost.
+//! A worker marks the partitions in which a peer's copy may differ from its own, and compares them as
+//! soon as the peer answers.
 //!
-//! Marks are not stored, and a proposer's marks end with its process. Therefore, whenever a replica
-//! starts, connects or becomes unreachable, all replicas of its partitions verify each other.
+//! Marks are not stored, and a coordinator can die between its reply and its hints. Therefore, whenever
+//! a replica starts, connects or becomes unreachable, all replicas of its partitions verify each other.
+//! Ordinary keys have hints too, so their verification waits for those, and ignores a mere silence.
 //!
 //! Invariant: a comparison clears only the marks that were last set before it began.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::referrals::Referrals;
 use super::schedule::Schedule;
 use super::trees::MerkleTrees;
 use crate::protocol::feature::Capability;
+use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Goal, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, NodeId, Partition};
+use crate::types::{Mono, NodeId, Partition, Stamp};
 
 /// The interval at which passes over the marked lanes start, in milliseconds.
 const PASS_EVERY_MS: u64 = 250;
@@ -24,21 +28,35 @@ const SESSIONS_DIVISOR: usize = 4;
 const SLOW_PAUSE_MS: u64 = 5_000;
 /// The longest pause between passes whose marks keep being renewed.
 const BACKOFF_MS_MAX: u64 = 16_000;
+/// A hint replay to this worker counts as running for this long after a hint has changed a record.
+const REPLAY_GAP_MS: u64 = 250;
 
-/// A register partition that is not known to be in sync with a peer.
+/// A partition of either key space that is not known to be in sync with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RegisterLag {
+pub struct ReplicaLag {
     pub(crate) peer: NodeId,
     pub(crate) partition: Partition,
-    /// Whether the peer has missed an Accept. Otherwise either copy may be behind, or neither.
+    /// Whether the peer has missed a write. Otherwise either copy may be behind, or neither.
     pub(crate) is_missed: bool,
 }
 
 /// Holds at most one mark for each partition and other replica.
 #[derive(Debug, Default)]
 pub struct CatchUp {
-    peers: BTreeMap<NodeId, Peer>,
+    pub referrals: Referrals,
+    /// Each key space has its own passes, so that a long repair of one does not delay the other.
+    peers: BTreeMap<(NodeId, KeySpace), Peer>,
     is_armed: bool,
+    /// Whether this process has lost a peer or a write.
+    has_had_fault: bool,
+    /// Until when hints count as arriving.
+    replay_ends: Mono,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum KeySpace {
+    Registers,
+    Ordinary,
 }
 
 #[derive(Debug, Default)]
@@ -63,66 +81,166 @@ struct Mark {
     is_claimed: bool,
 }
 
+/// What sets marks.
 impl CatchUp {
-    /// A replica, possibly this one, has not stored a state.
+    /// A replica, possibly this one, has not stored a write, and no hint waits for it.
     pub fn on_missed(&mut self, partition: Partition, node: NodeId, env: &mut Env) {
-        if env.view().is_some_and(|view| view.me == node) {
-            other_replicas(partition, env).for_each(|peer| self.mark(peer, partition, false));
-        } else {
+        let Some(view) = env.view() else { return };
+        if view.me == node {
+            self.has_had_fault = true;
+            self.mark_all(partition, env);
+        } else if partition.holds_registers() || view.reads().is_home(partition) {
             self.mark(node, partition, true);
+        } else {
+            self.referrals.add(partition, node, env);
         }
         self.arm(env);
     }
 
+    /// The store has refused a record. A coordinator of an older build would not report a lost hint.
+    pub fn on_refused(&mut self, partition: Partition, env: &mut Env) {
+        if !partition.holds_registers() && verifies_ordinary_keys(env) {
+            self.has_had_fault = true;
+            self.mark_all(partition, env);
+            self.arm(env);
+        }
+    }
+
+    /// A hint has changed a local record. The hints of that write for other replicas may be lost.
+    pub fn on_hint_merged(&mut self, partition: Partition, env: &mut Env) {
+        self.replay_ends = env.now.mono.after_millis(REPLAY_GAP_MS);
+        if verifies_ordinary_keys(env) {
+            self.mark_all(partition, env);
+            self.arm(env);
+        }
+    }
+
+    /// From a node that is not a replica, a loss notice is a [referral](Referrals).
+    pub fn on_loss_notice(&mut self, from: NodeId, partition: Partition, env: &mut Env) {
+        if !partition.holds_registers() && other_replicas(partition, env).all(|it| it != from) {
+            self.has_had_fault = true;
+            self.mark_all(partition, env);
+            self.arm(env);
+        }
+    }
+
     /// Verifies the partitions that `node` replicates with all their replicas. `None` is this node.
     pub fn verify(&mut self, node: Option<NodeId>, trees: &MerkleTrees, env: &mut Env) {
-        for &partition in trees.partitions().iter().filter(|it| it.holds_registers()) {
-            let peers = || other_replicas(partition, env);
-            if needs_verifying(partition, trees, env)
-                && node.is_none_or(|node| peers().any(|peer| peer == node))
-            {
-                peers().for_each(|peer| self.mark(peer, partition, false));
+        self.verify_in(KeySpace::Registers, node, trees, env);
+        self.verify_in(KeySpace::Ordinary, node, trees, env);
+    }
+
+    pub fn on_reachability(
+        &mut self,
+        node: NodeId,
+        (before, now): (Reach, Reach),
+        trees: &MerkleTrees,
+        cx: &mut Context,
+    ) {
+        // A slow peer often falls silent for a moment. It keeps its marks, and is reported anyway.
+        if !cx.rpc.peers.should_throttle(node) || [before, now].contains(&Reach::Away) {
+            self.verify_in(KeySpace::Registers, Some(node), trees, &mut cx.env);
+        }
+        let is_member = cx.env.view().is_some_and(|view| {
+            view.name_of(node).is_some_and(|name| !view.versions_of(name).is_empty())
+        });
+        if before == Reach::Away && now != Reach::Away {
+            self.verify_in(KeySpace::Ordinary, Some(node), trees, &mut cx.env);
+        } else if before != Reach::Away && now == Reach::Away && is_member {
+            // Any member may have coordinated writes of a partition, or held its hints.
+            self.has_had_fault = true;
+            self.verify_in(KeySpace::Ordinary, None, trees, &mut cx.env);
+        }
+    }
+
+    fn verify_in(
+        &mut self,
+        space: KeySpace,
+        node: Option<NodeId>,
+        trees: &MerkleTrees,
+        env: &mut Env,
+    ) {
+        if space == KeySpace::Registers || verifies_ordinary_keys(env) {
+            for &partition in trees.partitions().iter().filter(|it| KeySpace::of(**it) == space) {
+                if needs_verifying(partition, self.has_had_fault, trees, env)
+                    && node.is_none_or(|node| other_replicas(partition, env).any(|it| it == node))
+                {
+                    self.mark_all(partition, env);
+                }
             }
         }
         self.arm(env);
     }
 
-    pub fn lag(&self, trees: &MerkleTrees, env: &Env) -> Vec<RegisterLag> {
-        let all = self.peers.iter().flat_map(|(&node, peer)| {
+    fn mark_all(&mut self, partition: Partition, env: &Env) {
+        other_replicas(partition, env).for_each(|peer| self.mark(peer, partition, false));
+    }
+
+    fn mark(&mut self, node: NodeId, partition: Partition, is_missed: bool) {
+        let peer = self.peers.entry((node, KeySpace::of(partition))).or_default();
+        let mark = peer.marks.entry(partition).or_default();
+        *mark = Mark { is_missed: mark.is_missed || is_missed, is_claimed: false };
+    }
+
+    fn arm(&mut self, env: &mut Env) {
+        let has_work = !self.peers.is_empty() || !self.referrals.is_empty();
+        if has_work && !std::mem::replace(&mut self.is_armed, true) {
+            env.arm(env.now.mono.after_millis(PASS_EVERY_MS), Timer::CatchUp);
+        }
+    }
+}
+
+/// What reports and clears them.
+impl CatchUp {
+    pub fn lag(&self, trees: &MerkleTrees, env: &Env) -> Vec<ReplicaLag> {
+        let marked = self.peers.iter().flat_map(|(&(node, _), peer)| {
             peer.marks.iter().map(move |(&partition, mark)| mark.lag(node, partition))
         });
-        all.filter(|lag| lag.applies(trees, env)).collect()
+        let referred = self.referrals.missed();
+        let referred =
+            referred.map(|(peer, partition)| ReplicaLag { peer, partition, is_missed: true });
+        marked.filter(|lag| lag.applies(self.has_had_fault, trees, env)).chain(referred).collect()
     }
 
     /// Starts a pass with each peer that has none. The timer stops if all marked peers are away.
     pub(super) fn on_timer(
         &mut self,
+        has_hints: impl Fn(NodeId, &Context) -> bool,
         trees: &MerkleTrees,
         schedule: &mut Schedule,
         cx: &mut Context,
     ) {
         self.is_armed = false;
-        for (&node, peer) in &mut self.peers {
+        for (&(node, space), peer) in &mut self.peers {
             if !cx.rpc.peers.should_send(node) {
                 (peer.renewed, peer.backoff_ms) = (None, 0);
             } else if peer.is_pass_due(cx.env.now.mono) {
-                peer.marks.retain(|&it, mark| mark.lag(node, it).applies(trees, &cx.env));
+                let has_had_fault = self.has_had_fault;
+                peer.marks
+                    .retain(|&it, mark| mark.lag(node, it).applies(has_had_fault, trees, &cx.env));
                 peer.plan_pass(&mut cx.env);
             }
+            // Hints close most gaps, and cost less than a comparison.
+            let is_replaying = cx.env.now.mono < self.replay_ends || has_hints(node, cx);
+            if space == KeySpace::Ordinary && (is_replaying || cx.store.is_full) {
+                peer.limit_pass_to_missed();
+            }
         }
-        self.peers.retain(|&node, peer| !peer.marks.is_empty() && !cx.env.is_unknown_peer(node));
-        for (&node, peer) in &mut self.peers {
+        self.peers
+            .retain(|&(node, _), peer| !peer.marks.is_empty() && !cx.env.is_unknown_peer(node));
+        for (&(node, _), peer) in &mut self.peers {
             peer.request_sessions(node, schedule, cx);
         }
-        if self.peers.keys().any(|&node| cx.rpc.peers.should_send(node)) {
+        let has_referrals = self.referrals.send(cx);
+        if has_referrals || self.peers.keys().any(|&(node, _)| cx.rpc.peers.should_send(node)) {
             self.arm(&mut cx.env);
         }
     }
 
     /// A session begins. Returns those of its partitions that are marked.
     pub(super) fn claim(&mut self, node: NodeId, shared: &[Partition]) -> Vec<Partition> {
-        let Some(peer) = self.peers.get_mut(&node) else { return Vec::new() };
         let claim = |partition: &Partition| {
+            let peer = self.peers.get_mut(&(node, KeySpace::of(*partition)))?;
             peer.marks.get_mut(partition)?.is_claimed = true;
             Some(*partition)
         };
@@ -133,11 +251,12 @@ impl CatchUp {
     pub(super) fn on_session_ended(
         &mut self,
         node: NodeId,
+        lane: u16,
         claims: &BTreeMap<Partition, bool>,
         schedule: &mut Schedule,
         cx: &mut Context,
     ) {
-        let Some(peer) = self.peers.get_mut(&node) else { return };
+        let Some(peer) = self.peers.get_mut(&(node, KeySpace::of(Partition(lane)))) else { return };
         for (partition, &is_synced) in claims {
             if is_synced && peer.marks.get(partition).is_some_and(|mark| mark.is_claimed) {
                 peer.marks.remove(partition);
@@ -151,16 +270,11 @@ impl CatchUp {
             peer.request_sessions(node, schedule, cx);
         }
     }
+}
 
-    fn mark(&mut self, node: NodeId, partition: Partition, is_missed: bool) {
-        let mark = self.peers.entry(node).or_default().marks.entry(partition).or_default();
-        *mark = Mark { is_missed: mark.is_missed || is_missed, is_claimed: false };
-    }
-
-    fn arm(&mut self, env: &mut Env) {
-        if !self.peers.is_empty() && !std::mem::replace(&mut self.is_armed, true) {
-            env.arm(env.now.mono.after_millis(PASS_EVERY_MS), Timer::CatchUp);
-        }
+impl KeySpace {
+    fn of(partition: Partition) -> Self {
+        if partition.holds_registers() { Self::Registers } else { Self::Ordinary }
     }
 }
 
@@ -175,9 +289,15 @@ impl Peer {
         if self.renewed.take().is_some() {
             self.backoff_ms = (self.backoff_ms * 2).clamp(2 * PASS_EVERY_MS, BACKOFF_MS_MAX);
         }
-        let lanes = self.marks.keys().map(|it| Partition(it.lane()).registers().0);
+        let lanes = self.marks.keys().copied().map(lane_of);
         self.pass.extend(lanes.collect::<BTreeSet<_>>());
         self.pass.sort_by_cached_key(|_| env.random());
+    }
+
+    fn limit_pass_to_missed(&mut self) {
+        let missed = self.marks.iter().filter(|(_, mark)| mark.is_missed);
+        let lanes: BTreeSet<u16> = missed.map(|(partition, _)| lane_of(*partition)).collect();
+        self.pass.retain(|lane| lanes.contains(lane));
     }
 
     fn request_sessions(&mut self, node: NodeId, schedule: &mut Schedule, cx: &mut Context) {
@@ -190,8 +310,8 @@ impl Peer {
         let limit = if self.is_failing || is_slow { 1 } else { share };
         while cx.env.conditions.confirmed
             && cx.rpc.peers.should_repair(node, &cx.env)
-            && schedule.queue.catch_ups_with(node) < limit
-            && let Some(lane) = self.pass.pop()
+            && let Some(lane) =
+                self.pass.pop_if(|lane| schedule.queue.catch_ups_with(node, *lane) < limit)
         {
             schedule.request(Goal::CatchUp(lane), node, cx);
         }
@@ -199,22 +319,43 @@ impl Peer {
 }
 
 impl Mark {
-    fn lag(&self, peer: NodeId, partition: Partition) -> RegisterLag {
-        RegisterLag { peer, partition, is_missed: self.is_missed }
+    fn lag(&self, peer: NodeId, partition: Partition) -> ReplicaLag {
+        ReplicaLag { peer, partition, is_missed: self.is_missed }
     }
 }
 
-impl RegisterLag {
-    fn applies(self, trees: &MerkleTrees, env: &Env) -> bool {
+impl ReplicaLag {
+    fn applies(self, has_had_fault: bool, trees: &MerkleTrees, env: &Env) -> bool {
         other_replicas(self.partition, env).any(|peer| peer == self.peer)
-            && (self.is_missed || needs_verifying(self.partition, trees, env))
+            && (self.is_missed || needs_verifying(self.partition, has_had_fault, trees, env))
     }
 }
 
-/// An empty copy leaves the comparison to the peers that hold data, so a cluster without registers
-/// sends nothing. An older build would not start it.
-fn needs_verifying(partition: Partition, trees: &MerkleTrees, env: &Env) -> bool {
-    trees.may_have_records(partition) || !env.supports(Capability::SettledPartitions)
+/// The first partition of a partition's lane, in its key space.
+fn lane_of(partition: Partition) -> u16 {
+    let first = Partition(partition.lane());
+    if partition.holds_registers() { first.registers().0 } else { first.0 }
+}
+
+/// Without the change log, a restarted node would first have to read all of its data.
+fn verifies_ordinary_keys(env: &Env) -> bool {
+    env.supports(Capability::ChangeLog)
+}
+
+/// An empty copy leaves the comparison to the peers that hold data, so a new cluster sends nothing. It
+/// cannot if they may run a build that would not start it.
+fn needs_verifying(
+    partition: Partition,
+    has_had_fault: bool,
+    trees: &MerkleTrees,
+    env: &Env,
+) -> bool {
+    let must_lead = match KeySpace::of(partition) {
+        KeySpace::Registers => !env.supports(Capability::SettledPartitions),
+        // Only the first process on a disk starts without a clock.
+        KeySpace::Ordinary => has_had_fault || env.config.clock != Stamp::default(),
+    };
+    must_lead || trees.may_have_records(partition)
 }
 
 /// The peers that serve reads of a partition together with this node. Transfers fill any others, which

@@ -11,7 +11,7 @@
 //! - A *comparison* covers the partitions of one lane that both nodes replicate, because a lane
 //!   belongs to one worker on each side, whatever the number of workers. The node with the lower
 //!   name leads. It costs two small messages if nothing differs.
-//! - A *catch-up* is a comparison that repairs only marked register partitions. The node that marked
+//! - A *catch-up* is a comparison that repairs only marked partitions. The node that marked
 //!   them leads.
 //! - A *rebuild* refills a lost partition. The node that lost it leads.
 //! - A *transfer* fills a new replica. Each old replica leads one. Comparisons skip the new copy
@@ -32,6 +32,7 @@ mod queue;
 mod rate_limit;
 mod recent;
 mod recovery;
+mod referrals;
 mod rescan;
 mod saved_tree;
 mod schedule;
@@ -48,7 +49,7 @@ use bytes::Bytes;
 
 use self::batch::{Batches, Owner};
 use self::catch_up::CatchUp;
-pub use self::catch_up::RegisterLag;
+pub use self::catch_up::ReplicaLag;
 use self::congestion::Congestion;
 pub use self::page::PAGE_BYTES;
 use self::rate_limit::RateLimit;
@@ -126,11 +127,6 @@ impl AntiEntropy {
         self.schedule.compare_soon(node, cx);
     }
 
-    /// A peer lacks a write for which no hint could be kept.
-    pub fn on_hint_dropped(&mut self, node: NodeId, cx: &mut Context) {
-        self.schedule.owe_comparison(node, cx);
-    }
-
     /// The view has changed, so transfers may have started or ended.
     pub fn on_view(&mut self, cx: &mut Context) {
         self.schedule.retry_deferred(cx);
@@ -140,8 +136,14 @@ impl AntiEntropy {
         self.schedule.on_interval(cx);
     }
 
-    pub fn on_catch_up_timer(&mut self, trees: &MerkleTrees, cx: &mut Context) {
-        self.catch_up.on_timer(trees, &mut self.schedule, cx);
+    /// `has_hints` tells whether this node still holds hints for a peer.
+    pub fn on_catch_up_timer(
+        &mut self,
+        has_hints: impl Fn(NodeId, &Context) -> bool,
+        trees: &MerkleTrees,
+        cx: &mut Context,
+    ) {
+        self.catch_up.on_timer(has_hints, trees, &mut self.schedule, cx);
     }
 
     /// `has_hints` tells whether this node still holds hints for the peer.
@@ -415,8 +417,8 @@ impl AntiEntropy {
             }
             End::Rejected(why) => page::reject(peer, why, cx),
         }
-        if let Goal::CatchUp(_) = goal {
-            self.catch_up.on_session_ended(peer, session.claims(), &mut self.schedule, cx);
+        if let Goal::CatchUp(lane) = goal {
+            self.catch_up.on_session_ended(peer, lane, session.claims(), &mut self.schedule, cx);
         }
         if session.exchanged() > 0 {
             cx.env.event(WorkerEvent::Mended(peer, session.exchanged()));

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use crate::protocol::worker::continuation::Goal;
-use crate::types::{NodeId, Partition};
+use crate::types::{LANES, NodeId, Partition};
 
 /// A goal and a peer.
 type Exchange = (Goal, NodeId);
@@ -86,10 +86,11 @@ impl Queue {
         self.wanted.range((goal, NodeId(0))..=(goal, NodeId(u128::MAX))).next().is_some()
     }
 
-    /// The number of catch-ups with a peer that are waiting or running.
-    pub fn catch_ups_with(&self, node: NodeId) -> usize {
-        let all = self.wanted.range((Goal::CatchUp(0), node)..=(Goal::CatchUp(u16::MAX), node));
-        all.filter(|(_, peer)| *peer == node).count()
+    /// The number of catch-ups with a peer that are waiting or running, in the key space of `lane`.
+    pub fn catch_ups_with(&self, node: NodeId, lane: u16) -> usize {
+        let first = if Partition(lane).holds_registers() { Partition(0).registers().0 } else { 0 };
+        let lanes = (Goal::CatchUp(first), NodeId(0))..(Goal::CatchUp(first + LANES), NodeId(0));
+        self.wanted.range(lanes).filter(|(_, peer)| *peer == node).count()
     }
 
     /// The number of distinct exchanges that are waiting or running.

@@ -28,7 +28,7 @@ pub struct Schedule {
     deferred: BTreeSet<(Goal, NodeId)>,
     /// Peers with a comparison timer.
     delayed: BTreeSet<NodeId>,
-    /// Peers that lack a write with no hint. This node leads the comparison, whatever their names.
+    /// Peers that had no room for what a rebuild pushed. This node leads the comparison, whatever their names.
     owed: BTreeSet<NodeId>,
 }
 

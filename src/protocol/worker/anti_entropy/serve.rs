@@ -222,7 +222,8 @@ fn compare_lane(
     }) else {
         return SyncAnswer::NotMine;
     };
-    let shared: Vec<_> = Overlap::new(view, peer).in_lane(lane).collect();
+    let overlap = Overlap::new(view, peer);
+    let shared: Vec<_> = overlap.in_lane(lane).filter(|it| !cx.losses.awaits_refill(*it)).collect();
     let Some(roots) = trees.roots(&shared) else { return SyncAnswer::NotNow };
     if fold(roots.iter().copied()) != theirs {
         return SyncAnswer::Roots(roots);

@@ -10,7 +10,7 @@ use crate::types::{Partition, RecordHash, RoundNumber};
 pub enum Goal {
     /// Two replicas hold the same data in a lane.
     Compare(u16),
-    /// The same for those register partitions of a lane in which a write may have been missed.
+    /// The same for those partitions of a lane in which a write may have been missed.
     CatchUp(u16),
     /// A lost partition has everything that the peer holds.
     Rebuild(Partition),

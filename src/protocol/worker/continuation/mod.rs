@@ -90,6 +90,7 @@ pub enum Purpose {
     Rebuild(RebuildId),
     LossNotice(Partition, RebuildId),
     RecordLossNotice(Partition),
+    Referral(Partition),
     DiskProbe { op: OpId },
     TimeCheck { op: OpId },
     ReadRepair { key: Key },
@@ -238,7 +239,8 @@ pub enum Waiter {
 pub enum Signal {
     /// The coordinator has given up a write before applying it.
     WriteDeclined,
-    HintDropped(NodeId),
+    /// A replica has not stored a write, and no hint waits for it.
+    HintDropped(Partition, NodeId),
     /// A replica is not known to have stored a register's state.
     AcceptMissed(Partition, NodeId),
     RecordLost(Partition, Key),
@@ -298,6 +300,17 @@ pub struct PeerWaiter {
     pub trace: Option<TraceContext>,
     /// The hash of the record that it sent.
     pub hash: RecordHash,
+    /// Whether it delivers a hint.
+    pub from_hint: bool,
+}
+
+impl Waiter {
+    pub fn is_hint_delivery(&self) -> bool {
+        match self {
+            Self::Peer(peer) | Self::HintHolder(peer) => peer.from_hint,
+            other => matches!(other, Self::Delivered(_)),
+        }
+    }
 }
 
 impl PeerWaiter {

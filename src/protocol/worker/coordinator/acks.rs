@@ -255,8 +255,13 @@ impl Acks {
 
     /// Whether every replica stores the record or has a hint waiting for it.
     pub fn is_complete(&self) -> bool {
-        let filled = |at| self.wanted(at).places().all(|place| self.stored[place].holds(at));
-        (0..self.route.targets.len()).all(filled)
+        (0..self.route.targets.len()).all(|target| self.is_filled(target))
+    }
+
+    /// The targets for which that is not so, if any node stores the record.
+    pub fn skipped(&self) -> impl Iterator<Item = usize> {
+        let is_skipped = |at: &usize| !self.is_filled(*at) && self.stored_asks().next().is_some();
+        (0..self.route.targets.len()).filter(is_skipped)
     }
 
     /// Whether no answer is awaited.
@@ -290,6 +295,10 @@ impl Acks {
         let stores = |target| self.stored_asks().any(|ask| ask.target == target && !ask.hint);
         let missing = self.route.targets.iter().enumerate().filter(|&(at, _)| !stores(at));
         missing.map(|(_, target)| target.name.clone()).collect()
+    }
+
+    fn is_filled(&self, target: usize) -> bool {
+        self.wanted(target).places().all(|place| self.stored[place].holds(target))
     }
 
     fn stored_asks(&self) -> impl Iterator<Item = &Ask> {

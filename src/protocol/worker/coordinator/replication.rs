@@ -3,6 +3,7 @@
 //! Each replica is asked first. If it is down, refuses or is late, the next live fallback stores the
 //! record as a hint. If no fallback is left, the coordinator stores the hint. Replication continues
 //! after the client's reply, so an acknowledged write is on each replica or waits for it as a hint.
+//! A replica for which no hint could be stored is reported to anti-entropy.
 //!
 //! ```text
 //!   outstanding ── one replica timeout ──▶ late ── two more ──▶ overdue
@@ -221,16 +222,18 @@ impl Replication {
         }
     }
 
-    /// There was no space for a hint, so anti-entropy has to bring the replica up to date.
     pub fn on_hints_full(&mut self, ask: usize, cx: &mut Context) {
         self.hints_full = true;
-        let route = &self.plan.route;
-        if route.own_target.is_some()
-            && let Some(node) = route.targets[self.acks[ask].target].node
-        {
-            cx.env.signal(Signal::HintDropped(node));
-        }
         self.on_failed(ask, cx);
+    }
+
+    /// Replication has ended. Anti-entropy must bring the record to the replicas that have neither it
+    /// nor a hint.
+    pub fn report_missed(&self, env: &mut Env) {
+        let route = &self.plan.route;
+        for node in self.acks.skipped().filter_map(|target| route.targets[target].node) {
+            env.signal(Signal::HintDropped(route.partition, node));
+        }
     }
 
     pub fn on_failed(&mut self, ask: usize, cx: &mut Context) {

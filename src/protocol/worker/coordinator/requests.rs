@@ -615,8 +615,11 @@ impl Coordinator {
                 let status = put.restart(op, cx);
                 self.insert(op, Request::Put(put), status, cx);
             }
-            Some(Request::Put(put)) => {
+            Some(Request::Put(mut put)) => {
                 put.close_offer(cx);
+                if let Some(replication) = put.replication_mut() {
+                    replication.report_missed(&mut cx.env);
+                }
                 self.puts -= 1;
                 if let Some((key, count @ 2..)) = self.putting.remove_entry(put.key()) {
                     self.putting.insert(key, count - 1);

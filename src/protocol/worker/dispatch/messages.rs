@@ -105,6 +105,7 @@ impl Worker {
                 if ask.is_loss_notice() {
                     coordinator.on_replica_loss(from, partition, cx);
                     self.registers.on_replica_loss(partition, cx);
+                    anti_entropy.catch_up.on_loss_notice(from, partition, &mut cx.env);
                 }
                 anti_entropy.on_request(Request { sender, partition, call }, ask, trees, cx);
             }
@@ -239,6 +240,9 @@ impl Worker {
             Purpose::Quarantine(job) => {
                 self.gc.resume_quarantine(job, QuarantineOutcome::Compared(answer), cx);
             }
+            Purpose::Referral(partition) => {
+                anti_entropy.catch_up.referrals.on_call_ended(from, partition, true);
+            }
             Purpose::DiskProbe { op } => coordinator.on_disk_probe_reply(op, &answer, cx),
             _ => {}
         }
@@ -247,10 +251,7 @@ impl Worker {
     pub(super) fn on_reachability(&mut self, node: NodeId, reach: Reach) {
         let Self { cx, anti_entropy, trees, .. } = self;
         let before = cx.rpc.peers.set_reach(node, reach, cx.env.now.mono);
-        // A slow peer often falls silent for a moment. It keeps its marks, and is reported anyway.
-        if !cx.rpc.peers.should_throttle(node) || [before, reach].contains(&Reach::Away) {
-            anti_entropy.catch_up.verify(Some(node), trees, &mut cx.env);
-        }
+        anti_entropy.catch_up.on_reachability(node, (before, reach), trees, cx);
         // A peer that was only silent has its hints. Overload makes many peers fall silent.
         if before == Reach::Away && reach != Reach::Away {
             anti_entropy.compare_soon(node, cx);
@@ -373,6 +374,9 @@ impl Worker {
             }
             Purpose::RecordLossNotice(partition) => {
                 self.rebuild.records.on_notice_ended(partition, None, cx);
+            }
+            Purpose::Referral(partition) => {
+                self.anti_entropy.catch_up.referrals.on_call_ended(call.to, partition, false);
             }
             Purpose::DiskProbe { .. } | Purpose::TimeCheck { .. } => {}
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),

@@ -289,7 +289,7 @@ impl Worker {
                 self.with_gc(|gc, data, cx| gc.on_drain_page(partition, result, data, cx));
             }
             Reading::Quarantine(job) => {
-                self.gc.resume_quarantine(job, QuarantineOutcome::Read(result), cx)
+                self.gc.resume_quarantine(job, QuarantineOutcome::Read(result), cx);
             }
             Reading::Cleanup(partition) => {
                 self.rebalance.cleanup.on_page(partition, result, trees, cx);
@@ -326,7 +326,9 @@ impl Worker {
             Timer::Index => trees.on_index_timer(cx),
             Timer::Rescan => trees.on_rescan_timer(cx),
             Timer::Scrub => trees.on_scrub_timer(cx),
-            Timer::CatchUp => anti_entropy.on_catch_up_timer(trees, cx),
+            Timer::CatchUp => {
+                anti_entropy.on_catch_up_timer(|node, cx| hints.has_hints_for(node, cx), trees, cx);
+            }
             Timer::Compare => anti_entropy.on_compare_timer(cx),
             Timer::CompareWith(node) => {
                 anti_entropy.on_peer_timer(node, hints.has_hints_for(node, cx), cx);
@@ -370,8 +372,7 @@ impl Worker {
         let Self { cx, hints, trees, anti_entropy, rebuild, rebalance, .. } = self;
         match signal {
             Signal::WriteDeclined => self.forwarder.on_declined(&mut self.coordinator, cx),
-            Signal::HintDropped(node) => anti_entropy.on_hint_dropped(node, cx),
-            Signal::AcceptMissed(partition, node) => {
+            Signal::HintDropped(partition, node) | Signal::AcceptMissed(partition, node) => {
                 anti_entropy.catch_up.on_missed(partition, node, &mut cx.env);
             }
             Signal::RecordLost(partition, key) => {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Worker;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::tree::Tree;
-use crate::protocol::worker::anti_entropy::{MerkleTrees, RegisterLag};
+use crate::protocol::worker::anti_entropy::{MerkleTrees, ReplicaLag};
 use crate::protocol::worker::coordinator::Coordinator;
 use crate::protocol::worker::hinted_handoff::HintedHandoff;
 use crate::protocol::worker::rebalance::Cleanup;
@@ -77,8 +77,8 @@ impl Worker {
         self.cx.rpc.peers.farthest(&self.cx.env)
     }
 
-    /// The register partitions that are not known to be in sync with a peer.
-    pub(crate) fn register_lag(&self) -> Vec<RegisterLag> {
+    /// The partitions that are not known to be in sync with a peer.
+    pub(crate) fn replica_lag(&self) -> Vec<ReplicaLag> {
         self.anti_entropy.catch_up.lag(&self.trees, &self.cx.env)
     }
 

@@ -55,6 +55,9 @@ impl Worker {
         while let Some(commit) = self.cx.store.pop_durable(through, &self.cx.env) {
             if let (Some(id), Some(change)) = (&commit.record, commit.tree) {
                 self.trees.on_committed(id, change, &self.cx);
+                if commit.waiters.first().is_some_and(Waiter::is_hint_delivery) {
+                    self.anti_entropy.catch_up.on_hint_merged(id.partition, &mut self.cx.env);
+                }
             }
             self.notify_all(commit, true);
         }
@@ -72,6 +75,7 @@ impl Worker {
             self.hints.on_change_refused(id, commit.hint, cx);
             if let Some(change) = commit.tree {
                 self.trees.on_refused(id.partition, change, cx.store.record(id).is_some());
+                self.anti_entropy.catch_up.on_refused(id.partition, &mut cx.env);
             }
         }
         self.notify_all(commit, false);
@@ -99,7 +103,10 @@ impl Worker {
     fn delete_damaged(&mut self, id: &RecordId) {
         let cx = &mut self.cx;
         let mut changes = vec![Change { space: id.space(), key: id.store_key(), value: None }];
-        if id.hint_for.is_some() {
+        if let Some(target) = &id.hint_for {
+            if let Some(&node) = cx.env.view().and_then(|view| view.ids.get(target)) {
+                self.anti_entropy.catch_up.on_missed(id.partition, node, &mut cx.env);
+            }
             cx.env.stats.records_lost += 1;
             cx.env.event(WorkerEvent::RecordLost(id.partition, id.key.clone()));
             // Its original size is unknown, so its bytes count until a replay finds no hints.

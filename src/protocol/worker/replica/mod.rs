@@ -132,7 +132,13 @@ impl Replica {
             let incoming = Incoming { round, ..Incoming::from(record.clone()) };
             cx.store.submit(RecordId::own(partition, &key), Task::Merge(incoming, Waiter::None));
         }
-        let peer = PeerWaiter { to: sender.from, call, trace: sender.trace, hash: sealed.hash() };
+        let peer = PeerWaiter {
+            to: sender.from,
+            call,
+            trace: sender.trace,
+            hash: sealed.hash(),
+            from_hint,
+        };
         let needs_fsync = from_hint && cx.env.config.tuning.is_buffered;
         let waiter = if needs_fsync { Waiter::HintHolder(peer) } else { Waiter::Peer(peer) };
         let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };

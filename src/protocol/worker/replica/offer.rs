@@ -66,7 +66,13 @@ pub fn on_loaded(
         return Some((Record::default().into(), Waiter::Refusal(reply)));
     }
     answer(sender, partition, call, OfferAnswer::Matched, cx);
-    let peer = PeerWaiter { to: sender.from, call, trace: sender.trace, hash: write.record.hash() };
+    let peer = PeerWaiter {
+        to: sender.from,
+        call,
+        trace: sender.trace,
+        hash: write.record.hash(),
+        from_hint: false,
+    };
     let incoming =
         Incoming { record: record.into(), sealed: Some(write.record), round: write.round };
     Some((incoming, Waiter::Peer(peer)))

@@ -84,6 +84,12 @@ impl Losses {
         self.partitions.get(&partition).is_some_and(|lost| lost.is_refilled)
     }
 
+    /// Whether an ordinary partition is lost and has yet to be fetched. Comparing it would make every
+    /// other replica send it too.
+    pub fn awaits_refill(&self, partition: Partition) -> bool {
+        !partition.holds_registers() && self.is_lost(partition) && !self.is_refilled(partition)
+    }
+
     /// Notes that a replica has been merged into a partition. Returns false if it is not lost.
     pub fn note_merged(&mut self, partition: Partition, node: NodeId) -> bool {
         let Some(lost) = self.partitions.get_mut(&partition) else { return false };
