@@ -8,19 +8,20 @@ use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use crate::sim::{
-    self, Counters, Limits, Preset, Report, RunConfig, RunStats, Story, Totals, TraceMode,
+    self, Counters, Levels, Limits, Preset, Report, RunConfig, RunStats, Story, Totals, TraceMode,
 };
 use crate::term::{self, Output, Progress};
 
 /// Test the protocol in a deterministic simulation with injected faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Each seed defines one simulation run: 3 to 7 initial members, nodes that may join later, clients
-of ordinary keys and registers, and random faults. The faults include kills, paused machines, cold
-starts, network partitions, wrong clocks, slow or corrupt disks, and lost or delayed messages. The
-run then heals all faults and checks the clients' replies against every replica's disk. The same
-seed always produces the same run. A failing run is shrunk to a smaller one that fails in the same
-way. The presets --keys, --registers, --offers, --sick and --verdict narrow what a seed may draw.
+Each seed defines one simulation run: 3 to 7 initial members, nodes that may join later, clients of
+ordinary keys and registers, and random faults. The faults include kills, paused machines, cold
+starts, network partitions, wrong clocks, slow or corrupt disks, and lost or delayed messages. Most
+runs begin at an older feature level, and are upgraded meanwhile. The run then heals all faults and
+checks the clients' replies against every replica's disk. The same seed always produces the same
+run. A failing run is shrunk to a smaller one that fails in the same way. The presets --keys,
+--registers, --offers, --sick and --verdict narrow what a seed may draw.
 
 Examples:
   coterie sim --seeds 1000                 run seeds 0 to 999
@@ -120,6 +121,7 @@ struct WithTotals<T> {
     sequential: sim::Judged,
     registers: Counters,
     ttl_reads: u64,
+    feature_levels: Levels,
 }
 
 /// The document of a preset, for one seed or many.
@@ -130,6 +132,7 @@ struct PresetDocument {
     sequential: sim::Judged,
     #[serde(flatten)]
     registers: Counters,
+    feature_levels: Levels,
     faults: Counters,
     /// By seed, the first violation.
     failures: BTreeMap<u64, String>,
@@ -265,12 +268,22 @@ fn many(args: &SimArgs, options: &RunConfig) -> anyhow::Result<Exit> {
 }
 
 fn with_totals<T>(document: T, totals: Totals) -> WithTotals<T> {
-    let Totals { sequential, registers, ttl_reads, .. } = totals;
-    WithTotals { document, sequential, registers, ttl_reads }
+    let Totals { sequential, registers, ttl_reads, levels, .. } = totals;
+    WithTotals { document, sequential, registers, ttl_reads, feature_levels: levels }
 }
 
-fn coverage(Totals { sequential, registers, ttl_reads, .. }: &Totals) -> String {
-    format!("{sequential}\n{}\nTTLs: {ttl_reads} reads checked in true time", calls(registers))
+fn coverage(Totals { sequential, registers, ttl_reads, levels, .. }: &Totals) -> String {
+    format!(
+        "{sequential}\n{}\nTTLs: {ttl_reads} reads checked in true time\n{}",
+        calls(registers),
+        feature_levels(levels)
+    )
+}
+
+fn feature_levels(levels: &Levels) -> String {
+    let runs = levels.iter().map(|(level, it)| format!("{} at level {level}", it.runs));
+    let rose: u64 = levels.values().map(|it| it.rose).sum();
+    format!("runs: {}; {rose} upgraded during faults", runs.collect::<Vec<_>>().join(", "))
 }
 
 fn calls(registers: &Counters) -> String {
@@ -301,9 +314,19 @@ impl PresetDocument {
             failures.insert(seed, format!("{violation} ({})", report.plan));
             shrunk.insert(seed, format!("coterie sim {flag}{story} --seed {seed}{limits} --trace"));
         }
-        let (Totals { covered, sequential, registers, .. }, faults) =
-            (totals, CountsDocument::of(stats).faults);
-        Self { seeds, covered, sequential, registers, faults, failures, shrunk, trace }
+        let Totals { covered, sequential, registers, levels: feature_levels, .. } = totals;
+        let faults = CountsDocument::of(stats).faults;
+        Self {
+            seeds,
+            covered,
+            sequential,
+            registers,
+            feature_levels,
+            faults,
+            failures,
+            shrunk,
+            trace,
+        }
     }
 
     fn print(&self, args: &SimArgs) -> anyhow::Result<()> {

@@ -63,7 +63,7 @@ pub use self::model::trace::TraceMode;
 pub use self::observer::violation::{Check, Violation};
 pub use self::report::shrunk::{Limits, Shrunk, Size};
 pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
-pub(crate) use self::report::totals::{Counters, Totals};
+pub(crate) use self::report::totals::{Counters, Levels, Totals};
 pub(crate) use self::run::draw::{Preset, RunConfig};
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub use self::story::Story;

@@ -52,6 +52,8 @@ pub(crate) enum Fault {
     Overload(usize, usize),
     /// The ring is to change.
     Ring(Move),
+    /// A node no longer holds the feature level down.
+    Upgrade(usize),
 }
 
 /// The shape of a partition.
@@ -140,6 +142,7 @@ impl World {
             Fault::Snapshot(node) => self.snapshot(*node),
             Fault::Restore(node) => _ = self.restore(*node),
             Fault::Ring(what) => self.move_ring(*what),
+            Fault::Upgrade(node) => self.upgrade(*node),
         }
     }
 

@@ -4,3 +4,4 @@ pub(super) mod clocks;
 pub(super) mod inject;
 pub(super) mod plan;
 pub(super) mod sickness;
+pub(super) mod upgrades;

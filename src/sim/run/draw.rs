@@ -4,13 +4,15 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::step::Tuning;
 use crate::sim::faults::plan::Kind;
+use crate::sim::faults::upgrades::draw_level_limit;
 use crate::sim::model::clock::{PACE, SECOND, Time};
 use crate::sim::model::trace::TraceMode;
 use crate::sim::report::shrunk::Limits;
 use crate::sim::story::Story;
-use crate::sim::world::state::{LevelLimit, WorldConfig};
+use crate::sim::world::state::WorldConfig;
 
 /// From one round of collection to the next; none in half of the worlds.
 const COLLECT: [Time; 6] = [0, 0, 0, 5 * SECOND, 15 * SECOND, 45 * SECOND];
@@ -67,6 +69,19 @@ impl RunConfig {
         self.preset == Preset::Offers || self.preset == Preset::Mixed && !seed.is_multiple_of(13)
     }
 
+    /// The feature level at which the run is held. It supports what the preset is about. Many seeded defects
+    /// are in code that only the newest level runs.
+    pub(crate) fn level_limit(&self, seed: u64) -> Option<FeatureLevel> {
+        let lowest = match self.preset {
+            _ if self.defect.is_some() => FeatureLevel::NEWEST,
+            Preset::Registers => Capability::Registers.level(),
+            Preset::Offers => Capability::Offers.level(),
+            Preset::Sick => Capability::SlowNodeDetection.level(),
+            Preset::Mixed | Preset::Keys | Preset::Verdict => FeatureLevel::BASE,
+        };
+        draw_level_limit(seed, lowest)
+    }
+
     /// Whether nobody joins or leaves: a mistake that has nothing to do with that is met sooner without.
     pub(crate) fn is_still(&self) -> bool {
         self.defect.is_some_and(|mistake| !mistake.is_of_the_ring())
@@ -119,7 +134,7 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
         workers: rng.random_range(1..=2),
         pace: if rng.random_ratio(1, 100) { 1 } else { PACE },
         control,
-        level_limit: LevelLimit::draw(seed),
+        level_limit: options.level_limit(seed),
         tuning: Tuning {
             recent_bytes_max,
             sync_interval: ROUND,
@@ -134,9 +149,6 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
     };
     if options.collects(seed) {
         drawn.tuning.collect_interval = 5 * SECOND;
-    }
-    if options.preset == Preset::Offers {
-        drawn.level_limit = LevelLimit::None;
     }
     if options.is_small(seed) {
         drawn.partitions = 16;

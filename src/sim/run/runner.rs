@@ -16,6 +16,7 @@ use rand::seq::SliceRandom;
 use super::draw::{Preset, ROUND, RunConfig};
 use super::script::{JUDGE, Script};
 use super::setup::{Clients, Setup};
+use crate::protocol::feature::Capability;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::sim::checks::registers::Guarantees;
@@ -85,12 +86,10 @@ impl Script for Runner {
             self.plan.keep(faults);
         }
         self.begin();
+        let level = self.world.feature_level();
         self.until(self.plan.span.heal, |_| false);
-        let uses_registers = self.clients.registers.is_some() || self.clients.ttls.is_some();
-        if uses_registers && self.world.level_limit(0) != self.world.level_limit(1) {
-            // The node that holds the feature level down is upgraded at last.
-            self.world.kill(0);
-        }
+        totals.count_level(level, self.world.feature_level());
+        self.finish_upgrade();
         self.world.heal();
         let has_keys = !std::mem::replace(&mut self.workload.stopped, true);
         let late = self.world.network.last_arrival().max(self.world.time);
@@ -114,6 +113,15 @@ impl Runner {
     pub(crate) fn new(Setup { world, plan, workload, clients }: Setup) -> Self {
         let (final_reads, unread) = Default::default();
         Self { world, workload, clients, plan, final_reads, unread, exhausted: false }
+    }
+
+    /// Completes an upgrade that has begun, or that the final reads of registers need.
+    fn finish_upgrade(&mut self) {
+        let limit = self.world.config.level_limit;
+        let lacks_registers = limit.is_some_and(|it| !it.supports(Capability::Registers));
+        if !self.world.upgraded.is_empty() || lacks_registers && self.clients.registers.is_some() {
+            self.world.upgrade_all();
+        }
     }
 
     fn judge(&mut self, totals: &mut Totals) {

@@ -83,6 +83,7 @@ impl Setup {
         }
         // Their keys would draw disk faults away from the keys that expose a seeded defect.
         setup.clients.sequential = options.defect.is_none().then(|| Sequential::new(seed, length));
+        setup.plan.draw_upgrades(&setup.world);
         setup.adapt_to_faults();
         setup
     }

@@ -13,6 +13,7 @@
 
 use rand::seq::SliceRandom;
 
+use crate::protocol::feature::Capability;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
@@ -20,6 +21,7 @@ use crate::protocol::record::Record;
 use crate::protocol::rounds::Rounds;
 use crate::protocol::step::{Space, Tuning};
 use crate::sim::faults::inject::Fault;
+use crate::sim::faults::upgrades::draw_level_limit;
 use crate::sim::model::clock::Time;
 use crate::sim::model::disk::Spaces;
 use crate::sim::model::event::Event;
@@ -29,7 +31,7 @@ use crate::sim::model::place::Place;
 use crate::sim::model::tally::FaultKind;
 use crate::sim::model::trace::TraceMode;
 use crate::sim::observer::violation::Violation;
-use crate::sim::world::state::{LevelLimit, Tap, World, WorldConfig};
+use crate::sim::world::state::{Tap, World, WorldConfig};
 use crate::types::{Dot, Key, NodeId};
 
 /// A cluster has come up after this long.
@@ -71,7 +73,7 @@ impl Scenario {
     /// The same in another world: chance falls out otherwise.
     #[must_use]
     pub fn in_world(nodes: usize, seed: u64) -> Self {
-        let level_limit = LevelLimit::draw(seed);
+        let level_limit = draw_level_limit(seed, Capability::WriteHistory.level());
         Self::made(WorldConfig { seed, level_limit, ..Self::plan(nodes, Tuning::default()) })
     }
 
@@ -93,7 +95,7 @@ impl Scenario {
         nodes: usize,
         level: crate::protocol::feature::FeatureLevel,
     ) -> Self {
-        let level_limit = LevelLimit::Always(level);
+        let level_limit = Some(level);
         Self::made(WorldConfig { level_limit, ..WorldConfig::new(1, nodes, TraceMode::Lines) })
     }
 

@@ -15,7 +15,7 @@ use crate::sim::model::node::held_at;
 use crate::sim::model::place::Place;
 use crate::sim::model::ring::Move;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::world::state::{LevelLimit, World, WorldConfig};
+use crate::sim::world::state::{World, WorldConfig};
 
 /// The writes to each key space in one wave.
 const WAVE: usize = 24;
@@ -164,7 +164,7 @@ fn the_called_node_decides_and_its_refusal_names_the_cause() {
         (1, FeatureLevel::NEWEST, layout, Refusal::Zones(layout)),
     ] {
         let mut world = world(1, zones);
-        world.config.level_limit = LevelLimit::Always(level);
+        world.config.level_limit = Some(level);
         world.min_zones.truncate(1);
         start(&mut world, &[1, 3, 5]);
         assert_eq!(wave(&mut world, &[0], Consistency::Quorum, false), [0; 2], "{refusal:?}");

@@ -62,6 +62,7 @@ impl Script for SickNode {
     fn play(&mut self, options: &RunConfig, totals: &mut Totals) -> Result<(), String> {
         let run = &mut self.run;
         totals.cover(if run.is_heavy { "heavy traffic" } else { "sparse traffic" });
+        let level = run.world.feature_level();
         match self.sickness {
             None => run.load(GRACE, Some(&[]))?,
             Some(sickness) if self.affects_all => {
@@ -73,6 +74,7 @@ impl Script for SickNode {
                 sicken_one(run, sickness, options)?;
             }
         }
+        totals.count_level(level, run.world.feature_level());
         run.check_safety()
     }
 }

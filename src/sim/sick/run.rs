@@ -40,6 +40,7 @@ impl Run {
         let mut world = World::new(WorldConfig {
             replicas: if nodes >= 5 && rng.random_ratio(1, 4) { 5 } else { 3 },
             workers: 1 << rng.random_range(0..3),
+            level_limit: options.level_limit(seed),
             defect: options.defect,
             ..WorldConfig::new(seed, nodes, options.trace)
         });

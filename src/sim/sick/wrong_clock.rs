@@ -9,21 +9,23 @@ use crate::sim::checks::ttls::Slack;
 use crate::sim::faults::clocks::USUAL_DRIFT_PPM;
 use crate::sim::faults::inject::Fault;
 use crate::sim::faults::plan::{Distances, Plan, Span};
+use crate::sim::faults::upgrades::draw_level_limit;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::tally::FaultKind;
 use crate::sim::run::draw::{ROUND, RunConfig};
 use crate::sim::run::setup::{Clients, Setup};
 use crate::sim::workload::mixed::Workload;
 use crate::sim::workload::ttls::Ttls;
-use crate::sim::world::state::{LevelLimit, World, WorldConfig};
+use crate::sim::world::state::{World, WorldConfig};
 
 const SPAN: Span = Span { begin: 8 * SECOND, heal: 30 * SECOND, pace: 1, beat: None };
 
 pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
     let nodes = options.limits.nodes(if seed.is_multiple_of(5) { 5 } else { 3 }, 3);
-    let level = feature_level(seed);
+    let level_limit = draw_level_limit(seed, FeatureLevel::BASE);
+    let checks_time = level_limit.is_none_or(|it| it.supports(Capability::TimeChecks));
     let mut world = World::new(WorldConfig {
-        level_limit: LevelLimit::Always(level),
+        level_limit,
         defect: options.defect,
         ..WorldConfig::new(seed, nodes, options.trace)
     });
@@ -33,7 +35,7 @@ pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
     let (sick, at) = (rng.random_range(0..nodes), rng.random_range(11 * SECOND..15 * SECOND));
     let late = match seed % 11 {
         // Until it has caught up, a node that is behind may show values that have expired.
-        6.. if level.supports(Capability::TimeChecks) => plan.draw_paused_machine(sick, at, rng),
+        6.. if checks_time => plan.draw_paused_machine(sick, at, rng),
         6.. if nodes == 5 => plan.draw_cold_start(nodes, &[0, 1], at, rng),
         _ => draw_step(&mut plan.faults, nodes, sick, at, rng),
     };
@@ -44,18 +46,8 @@ pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
         slack: Some(Slack { drift_ppm: 0, late: Some(late) }),
         ..Clients::default()
     };
+    plan.draw_upgrades(&world);
     Setup { world, plan, workload, clients }
-}
-
-/// The modulus is coprime to those that select a wrong clock and the cluster's size.
-fn feature_level(seed: u64) -> FeatureLevel {
-    match seed % 7 {
-        0 => FeatureLevel::BASE,
-        1 => Capability::WriteHistory.level(),
-        2 => Capability::DigestReads.level(),
-        3 | 4 => Capability::Registers.level(),
-        _ => FeatureLevel::NEWEST,
-    }
 }
 
 /// A step of 32 ms to two years, which may end. One node may restart, and another may be down.

@@ -59,11 +59,13 @@ impl Script for Verdicts {
 
     fn play(&mut self, options: &RunConfig, totals: &mut Totals) -> Result<(), String> {
         let Self { world, rng, faults, falsify } = self;
+        let level = world.feature_level();
         *faults = state::inflict(world, &options.limits, rng);
         let Some((reports, failures)) = settled_probe(world) else {
             totals.cover("skipped: the state kept changing");
             return Ok(());
         };
+        totals.count_level(level, world.feature_level());
         state::cases(world, &reports).for_each(|case| totals.cover(case));
         let views = reports.views([Access::Connected, Access::Direct], *falsify);
         for view in &views {

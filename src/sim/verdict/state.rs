@@ -9,7 +9,7 @@ use crate::sim::model::clock::{PACE, SECOND, Time};
 use crate::sim::model::ring::Move;
 use crate::sim::report::shrunk::Limits;
 use crate::sim::run::draw::RunConfig;
-use crate::sim::world::state::{LevelLimit, World, WorldConfig};
+use crate::sim::world::state::{World, WorldConfig};
 
 /// A state is settled if the reports stay the same for this long, in the nodes' time. That is longer
 /// than a cut stream takes to break, and than a replacement waits for its predecessor.
@@ -31,7 +31,7 @@ pub(super) fn draw(seed: u64, options: &RunConfig, rng: &mut ChaCha8Rng) -> Worl
         replicas,
         workers: rng.random_range(1..=2),
         pace: PACE,
-        level_limit: LevelLimit::draw(seed),
+        level_limit: options.level_limit(seed),
         defect: options.defect,
         ..WorldConfig::new(seed, founders + 1, options.trace)
     });
@@ -41,7 +41,7 @@ pub(super) fn draw(seed: u64, options: &RunConfig, rng: &mut ChaCha8Rng) -> Worl
     world
 }
 
-/// Injects up to four faults, and returns their number.
+/// Injects up to four faults, and returns their number. The second comes with an upgrade.
 pub(super) fn inflict(world: &mut World, limits: &Limits, rng: &mut ChaCha8Rng) -> usize {
     let (founders, mut count) = (world.config.founders, 0);
     for number in 0..rng.random_range(1..=4) {
@@ -51,6 +51,9 @@ pub(super) fn inflict(world: &mut World, limits: &Limits, rng: &mut ChaCha8Rng) 
         if limits.keeps_fault(number) {
             inflict_one(world, kind, node, other);
             count += 1;
+        }
+        if number == 1 {
+            world.upgrade_all();
         }
         run(world, rng.random_range(0..2 * SECOND));
     }

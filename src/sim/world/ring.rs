@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
-use super::state::{LevelLimit, World};
-use crate::protocol::feature::{Capability, FeatureLevel};
+use super::state::World;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
 use crate::protocol::progress::Progress;
@@ -148,14 +148,8 @@ impl World {
         Arc::new(view.fencing(fenced).removing(removed).at_feature_level(level))
     }
 
-    /// The feature level at which a node's present process is held.
+    /// The feature level at which a node is held.
     pub(crate) fn level_limit(&self, at: usize) -> Option<FeatureLevel> {
-        match self.config.level_limit {
-            LevelLimit::None => None,
-            LevelLimit::UntilRestart => {
-                (at == 0 && self.nodes[at].starts == 1).then_some(Capability::WriteHistory.level())
-            }
-            LevelLimit::Always(level) => Some(level),
-        }
+        self.config.level_limit.filter(|_| !self.upgraded.contains(&at))
     }
 }

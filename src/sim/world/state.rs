@@ -88,7 +88,8 @@ pub(crate) struct WorldConfig {
     pub(crate) pace: u64,
     /// Whether nodes run the real control core, or an oracle tells them of the cluster.
     pub(crate) control: bool,
-    pub(crate) level_limit: LevelLimit,
+    /// The feature level at which each node is held until its upgrade.
+    pub(crate) level_limit: Option<FeatureLevel>,
     pub(crate) tuning: Tuning,
     pub(crate) trace: TraceMode,
     /// The mistake that the cores are to make.
@@ -109,29 +110,11 @@ impl WorldConfig {
             workers: 1,
             pace: 1,
             control: true,
-            level_limit: LevelLimit::None,
+            level_limit: None,
             tuning: Tuning::default(),
             trace,
             defect: None,
         }
-    }
-}
-
-/// What keeps a cluster below the newest feature level.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum LevelLimit {
-    None,
-    /// Node 0 is held at level 1 until it restarts. With control cores, that holds the cluster. With
-    /// the oracle, it is a node that has not heard of the rise.
-    UntilRestart,
-    /// Every node is held at this level.
-    Always(FeatureLevel),
-}
-
-impl LevelLimit {
-    /// One random run in five includes an upgrade.
-    pub(crate) fn draw(seed: u64) -> Self {
-        if seed % 5 == 4 { Self::UntilRestart } else { Self::None }
     }
 }
 
@@ -189,6 +172,8 @@ pub(crate) struct World {
     pub(crate) tap: Option<Tapper>,
     /// `replication.min_zones` by node, for processes that start from now on. It is 1 for those left out.
     pub(crate) min_zones: Vec<MinZones>,
+    /// The nodes to which `config.level_limit` no longer applies.
+    pub(crate) upgraded: BTreeSet<usize>,
     /// Why writes have failed because of that setting.
     pub(crate) zone_failures: Vec<ZoneShortage>,
     /// From a process of a node, to a node.
@@ -298,6 +283,7 @@ impl World {
             past_offers: Vec::new(),
             tap: None,
             min_zones: Vec::new(),
+            upgraded: BTreeSet::new(),
             zone_failures: Vec::new(),
             parked: Vec::new(),
             streams: Streams::default(),

@@ -1,0 +1,102 @@
+//! Holds a run at a feature level, and raises it during the faults.
+//!
+//! Every node starts with `upgrade.max_feature_level` at the drawn level, and an upgrade lifts one node's
+//! limit. Control cores then negotiate the rise. With the oracle, each node learns of it at its own upgrade.
+
+use rand::rngs::ChaCha8Rng;
+use rand::{RngExt, SeedableRng};
+
+use super::inject::Fault;
+use super::plan::{Kind, Plan};
+use crate::protocol::feature::FeatureLevel;
+use crate::sim::model::clock::SECOND;
+use crate::sim::model::event::{Event, News};
+use crate::sim::world::state::World;
+
+/// The level at which a seed holds its cluster, or `None` for the newest. The previous level is the most
+/// frequent, because upgrades from the last release run at it.
+pub(crate) fn draw_level_limit(seed: u64, lowest: FeatureLevel) -> Option<FeatureLevel> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x1e7e1);
+    let previous = FeatureLevel::NEWEST.0 - 1;
+    match rng.random_range(0..20) {
+        _ if lowest.0 > previous => None,
+        0..7 => None,
+        7..15 => Some(FeatureLevel(previous)),
+        _ => Some(FeatureLevel(rng.random_range(lowest.0..previous.max(lowest.0 + 1)))),
+    }
+}
+
+impl Plan {
+    /// Three held runs in four upgrade all nodes, in random order. Where nodes are killed anyway, some
+    /// restart for it.
+    pub(crate) fn draw_upgrades(&mut self, world: &World) {
+        let mut rng = ChaCha8Rng::seed_from_u64(world.config.seed ^ 0x0b96);
+        if world.config.level_limit.is_none() || rng.random_ratio(1, 4) {
+            return;
+        }
+        let length = self.span.heal - self.span.begin;
+        let first = self.span.begin + rng.random_range(0..length / 2);
+        for node in 0..world.config.nodes {
+            let at = first + rng.random_range(0..length / 4);
+            if self.has(Kind::Kill) && rng.random_ratio(1, 3) {
+                self.push(at, Fault::Kill(node));
+                self.push(at + rng.random_range(1..world.paced(SECOND)), Fault::Start(node));
+            }
+            self.push(at, Fault::Upgrade(node));
+        }
+        self.faults.sort_by_key(|fault| fault.0);
+    }
+}
+
+impl World {
+    /// Lifts a node's limit. A running process needs no restart, so the level can rise at any moment
+    /// of its life, as it does in production when a member was away.
+    pub(crate) fn upgrade(&mut self, node: usize) {
+        if self.level_limit(node).is_none() {
+            return;
+        }
+        self.upgraded.insert(node);
+        self.trace.say(self.time, Some(node), || "is upgraded".into());
+        let Some(process) = &mut self.nodes[node].process else { return };
+        let boot = process.number;
+        match process.brain.mind_mut() {
+            Some(mind) => mind.control.limit_feature_level(FeatureLevel::NEWEST),
+            None => self.schedule(0, Event::News { node, boot, news: News::View }),
+        }
+    }
+
+    pub(crate) fn upgrade_all(&mut self) {
+        (0..self.config.nodes).for_each(|node| self.upgrade(node));
+    }
+
+    /// The highest level in the view of a running process.
+    pub(crate) fn feature_level(&self) -> Option<FeatureLevel> {
+        let views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
+        views.map(|it| it.feature_level()).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::Preset;
+    use crate::sim::batch::assert_hold;
+
+    #[test]
+    fn every_level_is_drawn_and_the_previous_one_most_often() {
+        let mut counts = vec![0; usize::from(FeatureLevel::NEWEST.0) + 1];
+        for seed in 0..2_000 {
+            let level = draw_level_limit(seed, FeatureLevel::BASE).unwrap_or(FeatureLevel::NEWEST);
+            counts[usize::from(level.0)] += 1;
+        }
+        assert!(counts.iter().all(|&count| count > 50), "{counts:?}");
+        assert_eq!(counts.iter().max(), counts.iter().nth_back(1), "{counts:?}");
+    }
+
+    #[test]
+    fn runs_are_held_at_the_previous_level_and_some_rise_during_faults() {
+        let levels = assert_hold(100..124, Preset::Mixed).levels;
+        let previous = levels[&(FeatureLevel::NEWEST.0 - 1)];
+        assert!((1..previous.runs).contains(&previous.rose), "{levels:?}");
+    }
+}
