@@ -34,6 +34,7 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
 
 pub mod client;
+mod clock_rate;
 mod codec;
 mod consistency;
 mod files;

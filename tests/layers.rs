@@ -20,7 +20,17 @@ use self::modules::Modules;
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
 const LAYERS: &[&[&str]] = &[
-    &["types", "text", "sync", "files", "item", "codec", "consistency", "linearizability"],
+    &[
+        "types",
+        "text",
+        "sync",
+        "files",
+        "item",
+        "clock_rate",
+        "codec",
+        "consistency",
+        "linearizability",
+    ],
     &["protocol"],
     &["metrics", "health"],
     &["security"],

@@ -160,6 +160,8 @@ seeded_defects! {
     MinorityConfirmsTime,
     /// A coordinator or proposer ignores the time in its replicas' answers.
     IgnorePeerTime,
+    /// A forwarded write's start deadline allows for clock rates that differ by only 2%.
+    SlewIgnored,
     /// A vote still counts after its replica has reported a loss.
     LossNoticeIgnored,
     /// A node that is known to be slow is used like any other.

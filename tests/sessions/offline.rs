@@ -131,7 +131,10 @@ const WORLDS: &[(&str, &str)] = &[
         "[n] $1",
     ),
     (r"(sequential clients|register calls|TTLs|runs): .*", "$1: [counts]"),
-    (r#""(answered|\w+_reads|histories|not_started|places|settled|undecided)": \d+"#, r#""$1": [n]"#),
+    (
+        r#""(answered|\w+_reads|histories|not_started|places|settled|undecided)": \d+"#,
+        r#""$1": [n]"#,
+    ),
     (r#""(keys|writes|unchecked_writes|excused_\w+)": \d+"#, r#""$1": [n]"#),
     (r#"(?s)"feature_levels": \{(\}|.*?\n  \})"#, r#""feature_levels": [counts]"#),
     (r"seed 7: .*", "seed 7: [topology]"),

@@ -158,7 +158,8 @@ def test_a_lock_that_an_unknown_attempt_took_is_renewed_and_then_times_out(conne
     def hold():
         with connect(node.address, timeout=1).registers.lock("k", ttl=0.6) as lock:
             assert (lock.token, lock.held) == (5, True)
-            assert lock.wait_until_lost(0.6)
+            # This clock may be 10% slow while the cluster's is 10% fast.
+            assert lock.wait_until_lost(0.6 * 0.9 / 1.1)
 
     with pytest.raises(LockLostError):
         hold()

@@ -17,13 +17,13 @@ use super::wait::{PAUSE_MAX, Wait};
 use super::{Condition, Outcome, Registers};
 use crate::client::call::time_until;
 use crate::client::error::Error;
+use crate::clock_rate::least_elapsed;
 
-/// Renewals per TTL. After one that fails, two thirds of the TTL are left for retries.
-const RENEWALS_PER_TTL: u32 = 3;
+/// Renewals per TTL. After one that fails, over 60% of the TTL is left for retries.
+const RENEWALS_PER_TTL: u32 = 6;
 /// The pause after a failed renewal is a twentieth of the TTL, and at most this.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The holder does not count on the last hundredth of the TTL, because clocks run at different rates,
-/// nor on this, because nodes round to milliseconds.
+/// Nodes round a TTL to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
 /// A lock that is held, and is renewed in the background.
@@ -158,8 +158,10 @@ impl Drop for Lock {
 }
 
 impl Holder {
+    /// For how long the lock is certainly held, even if this clock is slow and the cluster's is fast.
     fn validity(&self) -> Duration {
-        self.ttl.saturating_sub(self.ttl / 100 + ROUNDING)
+        let micros = u64::try_from(self.ttl.as_micros()).unwrap_or(u64::MAX);
+        Duration::from_micros(least_elapsed(micros)).saturating_sub(ROUNDING)
     }
 
     /// Renews the lock within `limit`. Returns when the request was sent, or `None` if the lock is gone.

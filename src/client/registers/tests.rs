@@ -220,14 +220,15 @@ async fn a_lock_that_an_unknown_attempt_took_is_renewed_and_keeps_its_token() {
 }
 
 #[tokio::test]
-async fn a_lock_that_cannot_be_renewed_is_lost_when_its_ttl_ends() {
+async fn a_lock_that_cannot_be_renewed_is_lost_before_its_ttl_can_end_on_a_faster_clock() {
     let (registers, _) = scripted([Step::Succeed(5), Step::Hang, Step::Hang, Step::Hang]).await;
     let (ttl, began) = (Duration::from_secs(1), Instant::now());
     let lock = registers.lock("k", ttl, Duration::ZERO).await.unwrap().unwrap();
     let acquired = Instant::now();
     assert!(lock.is_held());
-    tokio::time::timeout_at(acquired + ttl, lock.lost()).await.unwrap();
-    assert!(!lock.is_held() && began.elapsed() > ttl * 9 / 10);
+    // This clock may be 10% slow while the cluster's is 10% fast.
+    tokio::time::timeout_at(acquired + ttl * 9 / 11, lock.lost()).await.unwrap();
+    assert!(!lock.is_held() && began.elapsed() > ttl * 3 / 4);
 }
 
 #[tokio::test]

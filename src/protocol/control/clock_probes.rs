@@ -6,11 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::clock_rate::most_elapsed;
 use crate::protocol::expiry::ClockBase;
 use crate::types::{Boot, Mono, NodeId, Now, Wall};
 
-/// A monotonic clock gains or loses at most one part in this many.
-const DRIFT_PARTS: u64 = 50;
 /// The least time between two probes of a peer.
 const PROBE_EVERY_MS: u64 = 500;
 /// The time between two rounds, for each peer in them. Rounds therefore cost at most ten probes a second.
@@ -36,6 +35,7 @@ pub(crate) struct Reading {
     pub(crate) wall: Interval,
     /// From feature level 4, if the peer knows it.
     pub(crate) cluster_time: Option<Interval>,
+    pub(crate) trip_ms: u64,
     received: Mono,
 }
 
@@ -58,10 +58,6 @@ impl Interval {
 
     pub(crate) fn width_ms(self) -> u64 {
         self.low.distance_ms(self.high)
-    }
-
-    pub(crate) fn middle(self) -> ClockBase {
-        self.low.plus(self.width_ms() / 2)
     }
 
     /// Moves each end just far enough to lie within `bounds`.
@@ -144,14 +140,19 @@ impl Probes {
         let trip_ms = now.micros_since(sent) / 1000;
         let bounds = |wall| {
             let low = ClockBase::of(Now { mono: now, wall });
-            Interval { low, high: low.plus(trip_ms + trip_ms / DRIFT_PARTS + 1) }
+            Interval { low, high: low.plus(most_elapsed(trip_ms) + 1) }
         };
         let (wall, cluster_time) = (bounds(wall), cluster_time.map(bounds));
-        self.readings.insert(from, Reading { wall, cluster_time, received: now });
+        self.readings.insert(from, Reading { wall, cluster_time, trip_ms, received: now });
     }
 }
 
 impl Reading {
+    /// The wall clock, if both ways took equally long.
+    pub(crate) fn estimate(&self) -> ClockBase {
+        self.wall.low.plus(self.trip_ms / 2)
+    }
+
     fn is_fresh(&self, now: Mono) -> bool {
         now < self.received.after_millis(READING_LIFE_MS)
     }
@@ -171,6 +172,15 @@ fn mask(prober: Boot) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reading_contains_a_fast_clock_that_a_slow_one_has_measured() {
+        // The answer takes a second, in which this clock counts 900 ms and the peer's 1,100 ms.
+        let (mut probes, now) = (Probes::default(), Mono(900_000));
+        probes.on_answer(NodeId(1), Mono(0), now, Wall(5_000), None);
+        let peer = ClockBase::of(Now { mono: now, wall: Wall(6_100) });
+        assert_eq!(probes.reading(NodeId(1), now).unwrap().wall.distance_ms(peer), 0);
+    }
 
     #[test]
     fn late_messages_from_every_peer_cause_two_probes_a_second() {

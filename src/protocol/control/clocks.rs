@@ -401,11 +401,11 @@ impl Heard {
 
     /// A probe corrects for the delay, but a later message may show that the clock has been stepped.
     fn agrees(&self, local: ClockBase, answer: Option<Reading>) -> bool {
-        let trip_ms = answer.map_or(0, |it| it.wall.width_ms());
+        let trip_ms = answer.map_or(0, |it| it.trip_ms);
         let last = Interval { low: self.clock, high: self.clock.plus(trip_ms) };
         trip_ms <= ORDINARY_MS_MAX
             && last.distance_ms(local) <= TOLERANCE_MS
-            && answer.is_none_or(|it| it.wall.middle().distance_ms(local) <= TOLERANCE_MS)
+            && answer.is_none_or(|it| it.estimate().distance_ms(local) <= TOLERANCE_MS)
     }
 }
 

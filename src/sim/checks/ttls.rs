@@ -13,6 +13,8 @@ const TOLERANCE: Time = 250_000;
 pub(crate) struct Slack {
     /// Without a majority, the time drifts with the monotonic clocks of the writer and the reader.
     pub(crate) drift_ppm: u32,
+    /// Whether a slewed clock may set the time, because most clocks slew or a node lacks a majority.
+    pub(crate) follows_slews: bool,
     /// For how long a value may outlive its TTL. `None` if the faults set no bound.
     pub(crate) late: Option<Time>,
 }
@@ -34,6 +36,8 @@ pub(crate) fn judge(world: &World, value: &Value, slack: Slack) -> Result<u64, S
     let tolerance = world.paced(TOLERANCE);
     let drift = 2 * (write.begin + ttl) * Time::from(slack.drift_ppm) / 1_000_000;
     let first = write.begin + ttl - tolerance - drift;
+    let first =
+        if slack.follows_slews { first.saturating_sub(slewed(world, first)) } else { first };
     if let Some(at) = erased(world, value).filter(|&at| at < first) {
         return Err(format!("a key was erased early, at {at} µs: TTL {ttl} µs, write {write:?}"));
     }
@@ -60,6 +64,12 @@ pub(crate) fn judge(world: &World, value: &Value, slack: Slack) -> Result<u64, S
         return Err(format!("a {noun} {problem}: TTL {ttl} µs, write {write:?}, read {read:?}"));
     }
     Ok(reads.len() as u64)
+}
+
+/// The most that a writer's clock has lost by `time`, plus the most that a reader's has gained.
+fn slewed(world: &World, time: Time) -> Time {
+    let most = |direction| world.nodes.iter().map(|it| it.clock.slewed(time, direction)).max();
+    most(-1).unwrap_or(0) + most(1).unwrap_or(0)
 }
 
 /// When a replica first freed or collected the value of an ordinary key.

@@ -1,17 +1,41 @@
-//! Faults that leave most clocks right, and so must not shorten any TTL.
+//! Slews, and the faults that leave most clocks right and so must not shorten any TTL.
 
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use super::inject::Fault;
 use super::plan::{Cast, Kind, Plan};
+use crate::clock_rate::SLEW_PPM_MAX;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::tally::FaultKind;
 
-/// The drift of a poor quartz clock. Other plans allow twenty times as much.
+/// The drift of a poor quartz clock. Other plans allow twenty times as much, apart from slews.
 pub(crate) const USUAL_DRIFT_PPM: u32 = 500;
 
+/// chrony's default limit.
+pub(crate) const CHRONY_SLEW_PPM: i64 = 83_333;
+
 impl Plan {
+    pub(crate) fn slews_clocks(&self) -> bool {
+        self.faults.iter().any(|it| matches!(it.1, Fault::Slew(..)))
+    }
+
+    /// A node's clocks change their rate up to four times, often to the limit.
+    pub(crate) fn draw_slews(&mut self, node: usize, rng: &mut ChaCha8Rng) {
+        let mut at = rng.random_range(0..2 * self.span.begin).min(self.span.heal - 1);
+        for _ in 0..rng.random_range(1..=4) {
+            let ppm = match rng.random_range(0..6) {
+                0..3 => SLEW_PPM_MAX,
+                3 => CHRONY_SLEW_PPM,
+                4 => rng.random_range(0..SLEW_PPM_MAX),
+                _ => 0,
+            };
+            self.push(at, Fault::Slew(node, if rng.random() { ppm } else { -ppm }));
+            at = rng.random_range(at..self.span.heal);
+        }
+        self.faults.sort_by_key(|fault| fault.0);
+    }
+
     pub(crate) fn changes_clocks(&self) -> bool {
         self.faults.iter().any(|it| matches!(it.1, Fault::WallClock(..) | Fault::PauseMachine(_)))
     }

@@ -39,6 +39,8 @@ pub(crate) enum Fault {
     Sick(usize, Sickness),
     Cure(usize),
     WallClock(usize, i64, FaultKind),
+    /// Both clocks of a node run faster by so many parts per million, until its next slew.
+    Slew(usize, i64),
     Flip(usize),
     Misdirect(usize),
     /// A disk is replaced by one with nothing on it.
@@ -126,6 +128,7 @@ impl World {
                 self.trace.say(self.time, Some(*node), || format!("wall clock off by {offset} ms"));
                 self.nodes[*node].clock.set_wall_offset(*offset, Some(*kind));
             }
+            Fault::Slew(node, ppm) => self.slew(*node, *ppm),
             Fault::Sick(node, sickness) => self.sicken(*node, *sickness),
             Fault::Cure(node) => {
                 self.trace.say(self.time, Some(*node), || "is cured".into());
@@ -144,6 +147,12 @@ impl World {
             Fault::Ring(what) => self.move_ring(*what),
             Fault::Upgrade(node) => self.upgrade(*node),
         }
+    }
+
+    pub(crate) fn slew(&mut self, node: usize, ppm: i64) {
+        self.trace.say(self.time, Some(node), || format!("clocks slew by {ppm} ppm"));
+        self.nodes[node].clock.slew(self.time, ppm);
+        self.arm(node);
     }
 
     /// Below feature level 5, nothing shows a node that its clocks have stopped, so they keep running.
@@ -204,6 +213,8 @@ impl World {
             self.report_disk(node);
             self.nodes[node].clock.thaw(self.time);
             self.nodes[node].clock.set_wall_offset(0, None);
+            self.nodes[node].clock.undo_slews(self.time);
+            self.arm(node);
             self.unstall_disk(node);
             self.cure(node);
             self.resume(node);

@@ -7,5 +7,6 @@ mod reads;
 mod scenarios;
 pub(super) mod schedules;
 mod script;
+mod slews;
 mod tests;
 mod warming;

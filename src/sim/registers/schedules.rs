@@ -2,6 +2,7 @@
 
 use super::reads::{questions, settle};
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
+use crate::clock_rate::SLEW_PPM_MAX;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::lost::Mark;
 use crate::protocol::record::Sealed;
@@ -60,6 +61,7 @@ schedules! {
     FreeByLocalClock: one_fast_clock_frees_no_live_value,
     TrustLocalClock: a_clock_step_does_not_end_a_lease,
     LossNoticeIgnored: a_vote_is_lost_with_its_partition,
+    SlewIgnored: a_settled_write_does_not_start_on_a_slow_clock,
     SlowNodeKeepsWork: a_slow_proposer_is_replaced,
 }
 
@@ -535,6 +537,19 @@ fn a_write_runs_at_most_once(s: &mut Script) {
     s.only(&[B, C]);
     s.discard();
     s.result(call);
+}
+
+fn a_settled_write_does_not_start_on_a_slow_clock(s: &mut Script) {
+    s.answer(B, add());
+    s.world.slew(A, -SLEW_PPM_MAX);
+    s.world.slew(B, SLEW_PPM_MAX);
+    s.run(4_000);
+    s.timeout = 4 * SECOND;
+    s.hold(|from, to, kind| (from, to, kind) == (B, A, Kind::Data));
+    assert_eq!(s.ask(B, add()), Err(RegisterError::Unknown));
+    s.answer(A, get());
+    s.release();
+    s.answer(A, get());
 }
 
 fn one_fast_clock_frees_no_live_value(s: &mut Script) {

@@ -82,6 +82,11 @@ impl RunConfig {
         draw_level_limit(seed, lowest)
     }
 
+    /// Slews widen the tolerance for TTLs, which could hide a seeded defect.
+    pub(crate) fn may_slew(&self) -> bool {
+        self.defect.is_none_or(|defect| defect == SeededDefect::SlewIgnored)
+    }
+
     /// Whether nobody joins or leaves: a mistake that has nothing to do with that is met sooner without.
     pub(crate) fn is_still(&self) -> bool {
         self.defect.is_some_and(|mistake| !mistake.is_of_the_ring())

@@ -136,8 +136,8 @@ impl Runner {
         if let Some(sequential) = &clients.sequential {
             totals.sequential = sequential.judge(world, &self.final_reads);
         }
-        let guarantees =
-            Guarantees { ttls: !plan.changes_clocks(), settling: !plan.has(Kind::Damage) };
+        let are_clocks_right = !plan.changes_clocks() && !plan.slews_clocks();
+        let guarantees = Guarantees { ttls: are_clocks_right, settling: !plan.has(Kind::Damage) };
         let histories = world.judge_registers(guarantees);
         totals.registers =
             [("histories", histories.checked), ("undecided", histories.undecided)].into();

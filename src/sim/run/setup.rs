@@ -83,6 +83,9 @@ impl Setup {
         }
         // Their keys would draw disk faults away from the keys that expose a seeded defect.
         setup.clients.sequential = options.defect.is_none().then(|| Sequential::new(seed, length));
+        if options.may_slew() {
+            setup.slew_clocks(seed);
+        }
         setup.plan.draw_upgrades(&setup.world);
         setup.adapt_to_faults();
         setup
@@ -105,7 +108,20 @@ impl Setup {
             self.plan.draw_wrong_minority(cast, &mut rng);
         }
         if are_most_right || !self.plan.changes_clocks() {
-            self.clients.slack = Some(Slack { drift_ppm: self.plan.drift_ppm, late: None });
+            self.clients.slack =
+                Some(Slack { drift_ppm: self.plan.drift_ppm, follows_slews: true, late: None });
+        }
+    }
+
+    /// In one run of three, most nodes slew their clocks, each in its own way.
+    fn slew_clocks(&mut self, seed: u64) {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x51e3);
+        if rng.random_ratio(1, 3) {
+            for node in 0..self.world.config.nodes {
+                if rng.random_ratio(2, 3) {
+                    self.plan.draw_slews(node, &mut rng);
+                }
+            }
         }
     }
 

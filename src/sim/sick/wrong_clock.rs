@@ -6,7 +6,7 @@ use rand::rngs::ChaCha8Rng;
 
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::sim::checks::ttls::Slack;
-use crate::sim::faults::clocks::USUAL_DRIFT_PPM;
+use crate::sim::faults::clocks::{CHRONY_SLEW_PPM, USUAL_DRIFT_PPM};
 use crate::sim::faults::inject::Fault;
 use crate::sim::faults::plan::{Distances, Plan, Span};
 use crate::sim::faults::upgrades::draw_level_limit;
@@ -37,17 +37,38 @@ pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
         // Until it has caught up, a node that is behind may show values that have expired.
         6.. if checks_time => plan.draw_paused_machine(sick, at, rng),
         6.. if nodes == 5 => plan.draw_cold_start(nodes, &[0, 1], at, rng),
+        0 | 1 => {
+            // Two nodes of three can tell whose clock is being corrected only by their cluster times.
+            let tells_time = level_limit.is_none_or(|it| it.supports(Capability::ClusterTime));
+            let down = (nodes == 5 || tells_time).then_some((sick + 2) % nodes);
+            draw_slew(&mut plan, sick, down.map(|node| (at, Fault::Kill(node))), rng);
+            0
+        }
         _ => draw_step(&mut plan.faults, nodes, sick, at, rng),
     };
     let mut workload = Workload::draw(SPAN.heal, rng);
     workload.stopped = true;
     let clients = Clients {
         ttls: Some(Ttls::new(seed, SPAN, if rng.random() { 400 } else { 15 })),
-        slack: Some(Slack { drift_ppm: 0, late: Some(late) }),
+        slack: Some(Slack { late: Some(late), ..Slack::default() }),
         ..Clients::default()
     };
     plan.draw_upgrades(&world);
     Setup { world, plan, workload, clients }
+}
+
+/// A right clock slews away, or a wrong one is corrected as chrony does it. The latter may come with a kill.
+fn draw_slew(plan: &mut Plan, sick: usize, kill: Option<(Time, Fault)>, rng: &mut ChaCha8Rng) {
+    if rng.random() {
+        return plan.draw_slews(sick, rng);
+    }
+    let offset: i64 = rng.random_range(1_000..50_000) * if rng.random() { 1 } else { -1 };
+    let corrected =
+        SPAN.begin + offset.unsigned_abs() * 1000 * SECOND / CHRONY_SLEW_PPM.unsigned_abs();
+    plan.faults.push((0, Fault::WallClock(sick, offset, FaultKind::ClockOffset)));
+    plan.faults.push((SPAN.begin, Fault::Slew(sick, -offset.signum() * CHRONY_SLEW_PPM)));
+    plan.faults.extend((corrected < SPAN.heal).then_some((corrected, Fault::Slew(sick, 0))));
+    plan.faults.extend(kill.filter(|_| rng.random()));
 }
 
 /// A step of 32 ms to two years, which may end. One node may restart, and another may be down.
@@ -104,6 +125,12 @@ mod tests {
     }
 
     #[test]
+    fn one_slewing_clock_changes_no_ttl() {
+        let seeds = (0..8).flat_map(|turn| [11 * turn, 11 * turn + 1]);
+        assert!(seeds.map(|seed| checked_reads(seed, |_| {})).sum::<u64>() > 1_000);
+    }
+
+    #[test]
     fn a_clock_that_is_corrected_while_a_restarted_node_disputes_it_shortens_no_ttl() {
         let set = |offset| Fault::WallClock(0, offset, FaultKind::ClockJump);
         // The first case looks the same as a pause of node 1, so its values live 9 s longer.
@@ -124,7 +151,7 @@ mod tests {
             let reads = checked_reads(seed, |setup| {
                 setup.plan.faults = (10..).map(|second| second * SECOND).zip(faults).collect();
                 setup.clients.ttls = Some(Ttls::new(seed, SPAN, 400));
-                setup.clients.slack = Some(Slack { drift_ppm: 0, late: Some(late) });
+                setup.clients.slack = Some(Slack { late: Some(late), ..Slack::default() });
             });
             assert!(reads > 0);
         }

@@ -247,7 +247,7 @@ impl World {
         self.arm(at);
     }
 
-    fn arm(&mut self, at: usize) {
+    pub(crate) fn arm(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let Some(process) = &mut node.process else { return };
         let timers = process.workers.iter().filter_map(Worker::next_timer);

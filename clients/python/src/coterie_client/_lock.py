@@ -15,13 +15,14 @@ from ._registers import RegisterOperations, encode_key, end_of, ttl_ms, write
 from ._retry import PAUSE_SECONDS_MAX, Pause, Resend, Steps
 from ._types import Data, Duration, Outcome
 
-# After a renewal that fails, two thirds of the TTL are left for retries.
-RENEWALS_PER_TTL = 3
+# After a renewal that fails, over 60% of the TTL is left for retries.
+RENEWALS_PER_TTL = 6
 # The pause after a failed renewal is a twentieth of the TTL, and at most this.
 RETRY_SECONDS_MAX = 1.0
-# The holder does not count on the end of the TTL, because clocks run at different rates, and nodes
-# round to milliseconds.
-DRIFT_SHARE = 0.01
+# The holder counts on this share of the TTL, because its clock may be slewed 10% slow while the
+# cluster's is 10% fast. src/clock_rate.rs owns the ratio.
+CLOCK_RATE_RATIO = 4 / 5
+# Nodes round a TTL to milliseconds.
 ROUNDING_SECONDS = 0.002
 # How often a holder that waits for the loss of its lock looks at it.
 POLL_SECONDS = 0.02
@@ -41,7 +42,7 @@ class Holder:
         self._own = proto.RegisterCondition(value=self._value)
         self._ttl_ms, self._timeout = ttl_ms(ttl), operations.timeout(timeout)
         self._ttl = self._ttl_ms / 1000
-        self._validity = self._ttl * (1 - DRIFT_SHARE) - ROUNDING_SECONDS
+        self._validity = self._ttl * CLOCK_RATE_RATIO - ROUNDING_SECONDS
         self._mutex = threading.Lock()
         self._valid_until = self._renew_at = 0.0
 

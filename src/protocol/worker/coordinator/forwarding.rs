@@ -414,7 +414,7 @@ impl Forwarder {
             self.outbound.expire_link((to, partition.lane()));
         }
         match self.outbound.acquire((to, partition.lane()), op, deadline, now) {
-            Permit::Granted { session, sequence, deadline } => {
+            Permit::Granted { session, sequence, deadline, .. } => {
                 forwarded.moves_on_at =
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
                 let ClientWrite { key, put, consistency, strict, again, trace, .. } =
@@ -444,6 +444,7 @@ impl Forwarder {
                 let (purpose, env) = (Purpose::Forward { op }, &mut cx.env);
                 let call = cx.rpc.call(to, purpose, partition, trace, message, env);
                 forwarded.sent = Some((to, call));
+                self.outbound.refresh(to, forwarded.write.deadline, &mut cx.env);
             }
             Permit::Queued => {}
             Permit::SessionNeeded => {

@@ -73,6 +73,7 @@ pub struct Sent {
     pub to: NodeId,
     pub call: CallId,
     pub at: Mono,
+    /// On this node's clock. A write cannot start after it, whatever the rate of the receiver's clock.
     pub start_by: Mono,
     /// Whether the connection has broken since, so that no reply can be expected.
     pub is_cut_off: bool,
@@ -82,6 +83,14 @@ impl Routed {
     pub fn start_deadline(&self, env: &Env) -> Mono {
         let micros = START_TIMEOUTS * env.config.tuning.replica_timeout;
         env.now.mono.after_micros(micros).min(self.last_start)
+    }
+
+    /// From when the request's sender relies on a write not starting any more.
+    pub fn start_limit(&self) -> Mono {
+        match self.origin {
+            Origin::Client(_) => self.deadline,
+            Origin::Peer { .. } => self.last_start,
+        }
     }
 
     /// Whether the pass that has just failed shows that waiting is useless: a majority is down, or the

@@ -8,8 +8,8 @@
 //!
 //! Each attempt has a *start deadline*, after which it is refused. Invariants:
 //! - A write is sent again only on proof that it was not started.
-//! - An unknown outcome is reported only after the write has started, or after its start deadline. It
-//!   therefore cannot overtake the client's next request.
+//! - An unknown outcome is reported only after the write has started, or after its start deadline has
+//!   passed on the receiver's clock, however slow that is. It therefore cannot overtake the client's next request.
 
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -21,6 +21,7 @@ use super::proposer::Proposer;
 use super::round::is_quorum;
 use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
+use crate::clock_rate::most_elapsed;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Forward, RegisterMessage, Session};
@@ -34,7 +35,8 @@ use crate::protocol::worker::services::{
 use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Mono, NodeId, Partition, TraceContext};
 
-/// The last start deadline leaves this part of the time, so that a refusal still arrives.
+/// The last start deadline leaves this part of the time, so that a refusal still arrives. A clock that is
+/// slewed slow also reaches it within the deadline in true time.
 const RESERVE_DIVISOR: u64 = 10;
 /// The pause after all replicas have refused starts at this and doubles, in microseconds.
 const PAUSE_MIN: u64 = 5_000;
@@ -59,7 +61,7 @@ impl Default for Router {
             requests: FxHashMap::default(),
             calls: FxHashMap::default(),
             inbound: Inbound::default(),
-            outbound: OutboundSessions::allowing_for_drift(),
+            outbound: OutboundSessions::for_registers(),
             last_op: 0,
             watches: 0,
             unknown_outcomes: 0,
@@ -241,8 +243,7 @@ impl Router {
     ) {
         let Some(it) = self.calls.get(&call).and_then(|op| self.requests.get(op)) else { return };
         let Attempt::Sent(sent) = it.attempt else { return };
-        // The factor covers the drift between the two clocks.
-        let is_newer = uptime <= 2 * cx.env.now.mono.micros_since(sent.at);
+        let is_newer = uptime <= most_elapsed(cx.env.now.mono.micros_since(sent.at));
         let error = if is_newer && it.request.operation.is_write() {
             RegisterError::Unknown
         } else {
@@ -333,7 +334,9 @@ impl Router {
             }
             Attempt::Sent(sent) if it.is_hopeless(sent, cx) => self.on_silence(op, proposer, cx),
             Attempt::Sent(sent) => {
-                it.arm(op, now.after_micros(cx.env.config.tuning.replica_timeout), &mut cx.env);
+                let next = now.after_micros(cx.env.config.tuning.replica_timeout);
+                let due = if now < sent.start_by { next.min(sent.start_by) } else { next };
+                it.arm(op, due, &mut cx.env);
                 cx.rpc.peers.check_alive(sent.to, &mut cx.env);
             }
         }
@@ -480,8 +483,17 @@ impl Router {
         }
         it.arm(op, now.after_micros(cx.env.config.tuning.replica_timeout), &mut cx.env);
         it.attempt = Attempt::Opening(to);
-        match self.outbound.acquire((to, partition.lane()), op, start_by, now) {
-            Permit::Granted { session, sequence, deadline } => {
+        let link = (to, partition.lane());
+        let is_write = it.request.operation.is_write();
+        let permit = if is_write {
+            self.outbound.acquire_bounded(link, op, start_by, it.start_limit(), &cx.env)
+        } else {
+            self.outbound.acquire(link, op, start_by, now)
+        };
+        match permit {
+            Permit::Granted { session, sequence, deadline, passed_by } => {
+                // A read that starts late does no harm.
+                let start_by = if is_write { passed_by } else { start_by };
                 let call = cx.rpc.next_call(&cx.env);
                 self.calls.insert(call, op);
                 it.attempt = Attempt::Sent(Sent { to, call, at: now, start_by, is_cut_off: false });
@@ -497,6 +509,7 @@ impl Router {
                     confirmation: it.votes.own.map(Box::new),
                 };
                 cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
+                self.outbound.refresh(to, it.deadline, &mut cx.env);
             }
             Permit::Queued => {}
             Permit::SessionNeeded => {

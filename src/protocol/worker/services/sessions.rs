@@ -9,12 +9,18 @@
 //!
 //! Opening a session costs a round trip. A worker that needs one therefore opens those of its other lanes
 //! too. While it has recent requests, it also keeps its sessions with distant peers *warm* by renewing them.
+//!
+//! A session includes a *reading* of the receiver's clock, which translates deadlines. Clock rates differ, so
+//! the error grows with the reading's age. For most requests, that costs at most a refusal. A register write
+//! must never start after its sender has given up, so it gets a [bounded](OutboundSessions::acquire_bounded) deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::context::Context;
 use super::env::Env;
 use super::peers::{DISTANT_WITNESSES, ping};
+use crate::clock_rate::{least_elapsed, most_elapsed};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session,
@@ -27,15 +33,14 @@ const SEEN_MAX: usize = 8192;
 /// How long a reading of the receiver's clock is trusted, in microseconds. After that the session
 /// is requested again, and the same session comes back with a new reading.
 const CLOCK_READING_TTL: u64 = 60_000_000;
-/// The allowance for drift grows with the age of a reading. One that is older than this is used only if
-/// the allowance leaves a request half of its time.
-const FRESH_READING_TTL: u64 = 10_000_000;
-/// The time between two renewals with a peer, for each member. Up to the caps on it, a worker sends two a second.
+/// The time between two renewals that keep a session warm, for each member. Up to the caps on it, a worker
+/// sends two a second.
 const RENEWAL_PER_MEMBER: u64 = 500_000;
-/// By default, the allowance for drift takes half of a register request's time to start after 18 s.
+const RENEWAL_MIN: u64 = 5_000_000;
+/// With the default deadline, a register write can use a reading for 17 s.
 const REGISTER_RENEWAL_MAX: u64 = 15_000_000;
-/// Two monotonic clocks differ in rate by at most one part in this many.
-const DRIFT_DIVISOR: u64 = 50;
+/// The least time between two renewals of a session that is in use, however short the deadlines are.
+const REFRESH_MIN: u64 = 50_000;
 /// How long sessions are kept warm after a request, in milliseconds.
 const WARM_MS: u64 = 30_000;
 
@@ -121,14 +126,21 @@ pub struct OutboundSessions {
 #[derive(Debug)]
 enum Outbound {
     Requested { at: Mono, waiting: Vec<OpId> },
-    Open { nonce: u64, issued: Mono, received: Mono, last_sequence: u64 },
+    Open { nonce: u64, reading: Reading, last_sequence: u64 },
+}
+
+/// The receiver's clock read `issued` no later than ours read `received`.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    issued: Mono,
+    received: Mono,
 }
 
 /// Whether a write can be forwarded now.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Permit {
-    /// It can. The deadline is on the receiver's clock.
-    Granted { session: u64, sequence: u64, deadline: Mono },
+    /// It can. `deadline` is on the receiver's clock. It has passed there when ours reads `passed_by`.
+    Granted { session: u64, sequence: u64, deadline: Mono, passed_by: Mono },
     /// It waits for a session that was already requested.
     Queued,
     /// It waits for a session that the caller must [request](OutboundSessions::request).
@@ -136,8 +148,7 @@ pub enum Permit {
 }
 
 impl OutboundSessions {
-    /// Sessions for registers: a deadline passes at the receiver first, even if its clock runs slowly.
-    pub fn allowing_for_drift() -> Self {
+    pub fn for_registers() -> Self {
         Self { is_for_registers: true, ..Self::default() }
     }
 
@@ -193,27 +204,76 @@ impl OutboundSessions {
         self.renewals.insert(node, env.now.mono);
     }
 
-    /// Allocates a sequence number for a write, or queues the write until a session is open.
+    /// Renews the sessions that a request with this deadline has just used, so that the next request finds a
+    /// recent reading. For registers, that also shortens the wait for a silent receiver. Without batches, it
+    /// would take too many messages.
+    pub fn refresh(&mut self, node: NodeId, deadline: Mono, env: &mut Env) {
+        let Some(view) = env.view().filter(|it| it.supports(Capability::BatchedSessions)) else {
+            return;
+        };
+        let mut interval = deadline.micros_since(env.now.mono);
+        if self.is_for_registers {
+            interval = interval.min(view.ids.len() as u64 * RENEWAL_PER_MEMBER / 2);
+        }
+        self.renew_after(interval.max(REFRESH_MIN), node, env);
+    }
+
+    /// Allocates a sequence number for a request, or queues the request until a session is open. The deadline
+    /// is translated as if both clocks had the same rate.
     pub fn acquire(&mut self, link: Link, op: OpId, deadline: Mono, now: Mono) -> Permit {
-        let drift = |received| {
-            if self.is_for_registers { deadline.micros_since(received) / DRIFT_DIVISOR } else { 0 }
-        };
-        let is_usable = |received| {
-            let is_exact = drift(received) <= deadline.micros_since(now) / 2;
-            now.micros_since(received)
-                < if is_exact { CLOCK_READING_TTL } else { FRESH_READING_TTL }
-        };
+        self.grant(link, op, now, |received| Some(deadline.micros_since(received)))
+    }
+
+    /// The same, but the deadline passes at the receiver before our clock reads `limit`, at any clock rates. It
+    /// is brought forward only as far as that requires. If the request would lose half of its time, it waits for
+    /// a new reading.
+    pub fn acquire_bounded(
+        &mut self,
+        link: Link,
+        op: OpId,
+        deadline: Mono,
+        limit: Mono,
+        env: &Env,
+    ) -> Permit {
+        let now = env.now.mono;
+        if env.has(SeededDefect::SlewIgnored) {
+            let span = |received| Some(deadline.micros_since(received) / 50 * 49);
+            return match self.grant(link, op, now, span) {
+                Permit::Granted { session, sequence, deadline: theirs, .. } => {
+                    Permit::Granted { session, sequence, deadline: theirs, passed_by: deadline }
+                }
+                waits => waits,
+            };
+        }
+        self.grant(link, op, now, |received| {
+            let wanted = deadline.micros_since(received);
+            let span = wanted.min(least_elapsed(limit.micros_since(received)));
+            (wanted - span <= deadline.micros_since(now).div_ceil(2)).then_some(span)
+        })
+    }
+
+    /// `span` is told when the reading was received. It returns the time from then to the deadline, or `None` if
+    /// the reading is too old.
+    fn grant(
+        &mut self,
+        link: Link,
+        op: OpId,
+        now: Mono,
+        span: impl Fn(Mono) -> Option<u64>,
+    ) -> Permit {
+        if let Some(Outbound::Open { nonce, reading, last_sequence }) = self.links.get_mut(&link)
+            && now.micros_since(reading.received) < CLOCK_READING_TTL
+            && let Some(span) = span(reading.received)
+        {
+            *last_sequence += 1;
+            return Permit::Granted {
+                session: *nonce,
+                sequence: *last_sequence,
+                deadline: reading.issued.after_micros(span),
+                passed_by: reading.received.after_micros(most_elapsed(span)),
+            };
+        }
         match self.links.get_mut(&link) {
-            Some(Outbound::Open { nonce, issued, received, last_sequence })
-                if is_usable(*received) =>
-            {
-                // The receiver's clock read `issued` no later than ours read `received`, so it
-                // reaches the translated deadline no later than ours reaches the original.
-                let deadline =
-                    issued.after_micros(deadline.micros_since(*received) - drift(*received));
-                *last_sequence += 1;
-                Permit::Granted { session: *nonce, sequence: *last_sequence, deadline }
-            }
             Some(Outbound::Requested { waiting, .. }) => {
                 waiting.push(op);
                 Permit::Queued
@@ -248,7 +308,8 @@ impl OutboundSessions {
         let last_sequence = cx.rpc.calls_made();
         let Session { nonce, now: issued, .. } = session;
         let waiting = self.close(link);
-        self.links.insert(link, Outbound::Open { nonce, issued, received: now, last_sequence });
+        let reading = Reading { issued, received: now };
+        self.links.insert(link, Outbound::Open { nonce, reading, last_sequence });
         waiting
     }
 
@@ -291,8 +352,13 @@ impl OutboundSessions {
     fn renew_if_due(&mut self, node: NodeId, env: &mut Env) {
         let Some(view) = env.view() else { return };
         let most = if self.is_for_registers { REGISTER_RENEWAL_MAX } else { CLOCK_READING_TTL / 2 };
-        let interval =
-            (view.ids.len() as u64 * RENEWAL_PER_MEMBER).clamp(FRESH_READING_TTL / 2, most);
+        let interval = (view.ids.len() as u64 * RENEWAL_PER_MEMBER).clamp(RENEWAL_MIN, most);
+        self.renew_after(interval, node, env);
+    }
+
+    /// Renews all sessions with a peer, unless the last renewal was within `interval`.
+    fn renew_after(&mut self, interval: u64, node: NodeId, env: &mut Env) {
+        let Some(view) = env.view() else { return };
         if self.renewals.get(&node).is_none_or(|at| env.now.mono.micros_since(*at) >= interval) {
             let is_own = |&lane: &u16| {
                 let partition = lane_in(lane, self.is_for_registers);
@@ -322,13 +388,20 @@ mod tests {
         sessions.on_session(LINK, session, &mut cx)
     }
 
+    /// The sequence number and the deadline.
+    fn grant_of(permit: &Permit) -> Option<(u64, Mono)> {
+        let Permit::Granted { session: 7, sequence, deadline, .. } = *permit else { return None };
+        Some((sequence, deadline))
+    }
+
     #[test]
     fn a_renewal_delays_no_write_and_is_ignored_if_late_or_from_before_a_reconnect() {
         let mut sessions = OutboundSessions::default();
         let at = |seconds: u64| Mono(seconds * 1_000_000);
         let session = |now| Session { boot: Boot(1), nonce: 7, now: at(now) };
-        let write = |it: &mut OutboundSessions, now| it.acquire(LINK, OpId(1), at(99), at(now));
-        let granted = |sequence| Permit::Granted { session: 7, sequence, deadline: at(99) };
+        let write =
+            |it: &mut OutboundSessions, now| grant_of(&it.acquire(LINK, OpId(1), at(99), at(now)));
+        let granted = |sequence| Some((sequence, at(99)));
         for (calls, sent, answered) in [(0, 0, 0), (1, 30, 35), (2, 45, 45)] {
             sessions.renewals.insert(LINK.0, at(sent));
             open(&mut sessions, session(sent), calls, at(answered));
@@ -338,18 +411,33 @@ mod tests {
         assert_eq!(write(&mut sessions, 80), granted(4));
         sessions.expire(LINK.0);
         open(&mut sessions, session(80), 4, at(80));
-        assert_eq!(write(&mut sessions, 80), Permit::SessionNeeded);
+        assert_eq!(sessions.acquire(LINK, OpId(1), at(99), at(80)), Permit::SessionNeeded);
     }
 
-    #[test]
-    fn an_old_clock_reading_serves_only_requests_with_time_to_spare() {
-        let mut sessions = OutboundSessions::allowing_for_drift();
+    /// The translated deadline of a write and when it has passed, in milliseconds, with a reading from time 0.
+    fn bounded(now: u64, deadline: u64, limit: u64) -> Option<(u64, u64)> {
+        let mut sessions = OutboundSessions::for_registers();
         sessions.acquire(LINK, OpId(1), Mono(0), Mono(0));
         open(&mut sessions, Session { boot: Boot(1), nonce: 7, now: Mono(0) }, 0, Mono(0));
         let at = |ms| Mono(0).after_millis(ms);
-        let granted = Permit::Granted { session: 7, sequence: 1, deadline: at(49_000) };
-        assert_eq!(sessions.acquire(LINK, OpId(1), at(50_000), at(45_000)), granted);
-        assert_eq!(sessions.acquire(LINK, OpId(1), at(46_000), at(45_000)), Permit::SessionNeeded);
+        let mut env = Context::for_test(3).env;
+        env.now.mono = at(now);
+        match sessions.acquire_bounded(LINK, OpId(1), at(deadline), at(limit), &env) {
+            Permit::Granted { deadline, passed_by, .. } => {
+                Some((deadline.0 / 1000, passed_by.0 / 1000))
+            }
+            Permit::Queued | Permit::SessionNeeded => None,
+        }
+    }
+
+    #[test]
+    fn an_old_clock_reading_serves_only_writes_with_time_to_spare() {
+        // The sender waits longer, as far as its limit allows. Only then does the write lose time.
+        assert_eq!(bounded(8_000, 8_800, 13_000), Some((8_800, 11_000)));
+        assert_eq!(bounded(17_000, 17_800, 22_000), Some((17_600, 22_000)));
+        assert_eq!(bounded(19_000, 19_800, 24_000), None);
+        assert_eq!(bounded(0, 360, 400), Some((320, 400)));
+        assert_eq!(bounded(8_000, 8_360, 8_400), None);
     }
 
     #[test]
@@ -372,7 +460,8 @@ mod tests {
         let session = Session { boot: Boot(1), nonce: 7, now: Mono(0) };
         assert_eq!(open(&mut sessions, session, 3, Mono(0)), [OpId(1)]);
         assert!(open(&mut sessions, session, 9, Mono(100)).is_empty());
-        let granted = Permit::Granted { session: 7, sequence: 4, deadline: Mono(500) };
+        let granted =
+            Permit::Granted { session: 7, sequence: 4, deadline: Mono(500), passed_by: Mono(625) };
         assert_eq!(sessions.acquire(LINK, OpId(1), Mono(500), Mono(100)), granted);
     }
 
@@ -383,7 +472,12 @@ mod tests {
         assert_eq!(sessions.acquire(LINK, OpId(2), Mono(500), Mono(0)), Permit::Queued);
         let session = Session { boot: Boot(1), nonce: 7, now: Mono(9_000) };
         assert_eq!(open(&mut sessions, session, 3, Mono(100)), [OpId(1), OpId(2)]);
-        let granted = Permit::Granted { session: 7, sequence: 4, deadline: Mono(9_400) };
+        let granted = Permit::Granted {
+            session: 7,
+            sequence: 4,
+            deadline: Mono(9_400),
+            passed_by: Mono(600),
+        };
         assert_eq!(sessions.acquire(LINK, OpId(1), Mono(500), Mono(100)), granted);
     }
 }
