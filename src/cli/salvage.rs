@@ -12,7 +12,7 @@ use super::exit::{self, Coded, Exit};
 use super::local_path;
 use crate::backup::salvage::{DirectoryReport, Salvage};
 use crate::backup::{Incomplete, Manifest, Writer, ranges};
-use crate::store::{DataFolder, Visibility};
+use crate::store::{Flag, Visibility};
 use crate::term::{self, Output, Progress};
 
 use crate::types::Wall;
@@ -94,7 +94,7 @@ pub fn salvage(args: &SalvageArgs) -> anyhow::Result<Exit> {
     );
     let message = if salvage.has_skipped_quarantined() {
         format!(
-            "no backup was written, because a quarantined engine was skipped, and {partitions} may \
+            "no backup was written, because a quarantined engine was skipped or is of unknown origin, and {partitions} may \
              be incomplete: salvage that engine separately, and use --accept-loss to save the rest"
         )
     } else {
@@ -142,7 +142,7 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
 
 /// Whether the node of a data directory, or of a quarantined engine inside one, ran with security.
 fn was_secured(path: &Path) -> bool {
-    DataFolder::was_secured(path) || DataFolder::was_secured(&path.join(".."))
+    Flag::Secured.is_set(path) || Flag::Secured.is_set(&path.join(".."))
 }
 
 /// Refuses to write into a directory that is being salvaged.

@@ -81,6 +81,10 @@ pub(super) fn check(
         return engine.without_gap(all, &[]).map(Ok);
     };
     for at in 1..journals.len() {
+        // A journal of another history can have a lower number and newer commits.
+        if engine.read(&journals[at - 1..at])?.scan.last_commit > Some(commit) {
+            break;
+        }
         let mut tail = engine.read(&journals[at..])?;
         tail.has_hints |= all.has_hints;
         if engine.find_gap(&mut tail)?.is_none() && engine.has_all_before(&tail)? {

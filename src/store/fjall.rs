@@ -247,6 +247,14 @@ impl FjallStore {
     }
 }
 
+/// Whether an engine has failed because of what its files hold, and not for want of space or a lock.
+pub(super) fn is_damage(error: &StoreError) -> bool {
+    let StoreError::Read(cause) = error else { return false };
+    let is_unusable =
+        matches!(cause.downcast_ref(), Some(EngineError::Poisoned | EngineError::Locked));
+    !is_unusable && !is_system_error(error)
+}
+
 /// The note that a read has met a corrupt block of the engine in this directory.
 pub(super) fn corrupt(engine: &Path) -> PathBuf {
     engine.with_extension(CORRUPT)

@@ -13,8 +13,6 @@
 //!  each keyspace: version (8) ‖ journal with unflushed writes (8; all ones if there is none)
 //! ```
 
-use std::path::Path;
-
 use bytes::{BufMut as _, Bytes};
 use fjall::{AbstractTree as _, Keyspace};
 
@@ -53,6 +51,8 @@ pub(super) struct Flushed {
 #[derive(Default)]
 pub(super) struct FlushNotes {
     written: Option<FlushNote>,
+    /// For each keyspace, the ID of its oldest memtable when that note was made.
+    oldest_memtables: [u64; 2],
 }
 
 impl Flushed {
@@ -95,37 +95,44 @@ impl FlushNotes {
         if meta.tree.get_highest_seqno().is_none() {
             return Ok(());
         }
-        let note = self.observe(trees, trees.disk.directory());
-        if let Some(note) = note.filter(|note| self.written != Some(*note)) {
+        let Some((note, oldest_memtables)) = self.observe(trees) else { return Ok(()) };
+        if self.written != Some(note) {
             trees.write_own(|batch| batch.insert(meta, FLUSH_NOTE_KEY, note.encode()))?;
-            self.written = Some(note);
         }
+        *self = Self { written: Some(note), oldest_memtables };
         Ok(())
     }
 
     /// `None` if a table list has changed meanwhile.
-    fn observe(&self, trees: &Trees, engine: &Path) -> Option<FlushNote> {
+    fn observe(&self, trees: &Trees) -> Option<(FlushNote, [u64; 2])> {
         let keyspaces = NOTED_SPACES.map(|space| &trees.keyspaces[index(space)]);
         let versions = keyspaces.map(version);
         let is_unflushed = keyspaces.map(has_unflushed_writes);
+        let oldest_memtables = keyspaces.map(oldest_memtable);
         // Listed afterwards, so that the newest journal is no older than any of those writes.
-        let journals = journal::journals(engine).ok()?;
+        let journals = journal::journals(trees.disk.directory()).ok()?;
         let oldest_journal = journals.first()?.id;
         let newest_journal = journals.last()?.id;
         let flushed = |at: usize| {
-            let before = self.written.map(|note| note.keyspaces[at]);
-            let since =
-                before.filter(|it| it.version == versions[at]).and_then(|it| it.unflushed_in);
+            // A merge raises the version too, but flushes nothing.
+            let before = self.written.filter(|_| self.oldest_memtables[at] == oldest_memtables[at]);
+            let since = before.and_then(|note| note.keyspaces[at].unflushed_in);
             let unflushed_in = since.or(is_unflushed[at].then_some(newest_journal));
             Flushed { version: versions[at], unflushed_in }
         };
         let note = FlushNote { oldest_journal, keyspaces: std::array::from_fn(flushed) };
-        (keyspaces.map(version) == versions).then_some(note)
+        (keyspaces.map(version) == versions).then_some((note, oldest_memtables))
     }
 }
 
 fn version(keyspace: &Keyspace) -> u64 {
     keyspace.tree.current_version().id()
+}
+
+/// If a memtable is sealed meanwhile, the result is too high, which looks like a flush.
+fn oldest_memtable(keyspace: &Keyspace) -> u64 {
+    let sealed = keyspace.tree.sealed_memtable_count() as u64;
+    keyspace.tree.active_memtable().id.saturating_sub(sealed)
 }
 
 fn has_unflushed_writes(keyspace: &Keyspace) -> bool {

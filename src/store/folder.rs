@@ -11,6 +11,8 @@
 //!  CLUSTER     the name of the cluster, once founded: for who looks without opening the engine,
 //!              which holds the truth
 //!  SECURED     empty; exists if the node last ran with security, so that a salvage is private too
+//!  SHARDED     empty; exists if the cluster has more members than replicas
+//!  CONSENT     empty; exists if the node last ran with `recovery.accept_rollback`
 //!  engine/     the engine's own
 //!  forgotten-N a quarantined engine: see `quarantine`
 //! ```
@@ -39,7 +41,6 @@ pub(super) const IDENTITY: &str = "IDENTITY";
 const GENERATION: &str = "GENERATION";
 pub(super) const MARK: &str = "MARK";
 const CLUSTER: &str = "CLUSTER";
-const SECURED: &str = "SECURED";
 pub(super) const ENGINE: &str = "engine";
 /// What the name of a quarantined engine starts with.
 pub(super) const QUARANTINED: &str = "forgotten-";
@@ -78,6 +79,40 @@ pub struct DataFolder {
     generation: Generation,
     /// Holds the lock until it is closed.
     _lock: File,
+}
+
+/// A fact that is known without the engine, because an empty file stands for it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Flag {
+    /// The node last ran with security.
+    Secured,
+    /// The node does not replicate every partition of its cluster.
+    Sharded,
+    /// The node last ran with `recovery.accept_rollback`.
+    Consent,
+}
+
+impl Flag {
+    pub(crate) fn is_set(self, directory: &Path) -> bool {
+        directory.join(self.name()).exists()
+    }
+
+    pub(crate) fn set(self, directory: &Path, is_true: bool) -> io::Result<()> {
+        let file = directory.join(self.name());
+        match (self.is_set(directory), is_true) {
+            (false, true) => replace(&file, b""),
+            (true, false) => std::fs::remove_file(file),
+            (false, false) | (true, true) => Ok(()),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Secured => "SECURED",
+            Self::Sharded => "SHARDED",
+            Self::Consent => "CONSENT",
+        }
+    }
 }
 
 /// Why a data folder cannot be used. None of these has changed what is stored.
@@ -265,21 +300,6 @@ impl DataFolder {
             let _ = lock.set_permissions(Permissions::from_mode(0o600));
         }
         Ok(())
-    }
-
-    /// Records whether the node runs with security.
-    pub(crate) fn note_security(&self, is_secured: bool) -> io::Result<()> {
-        let file = self.path.join(SECURED);
-        match (Self::was_secured(&self.path), is_secured) {
-            (false, true) => replace(&file, b""),
-            (true, false) => std::fs::remove_file(file),
-            (false, false) | (true, true) => Ok(()),
-        }
-    }
-
-    /// Whether the node of the directory at `path` last ran with security.
-    pub(crate) fn was_secured(path: &Path) -> bool {
-        path.join(SECURED).exists()
     }
 
     /// Whether the node `name` could open the folder, as far as can be told without writing: its

@@ -38,8 +38,8 @@ fn security_changes_no_permissions_in_a_directory_that_holds_data() {
     assert_eq!(visibility_beside(&path.join(ENGINE)), Visibility::Umask);
     let opened = DataFolder::open(path, &name("node-0")).unwrap();
     for is_secured in [true, false] {
-        opened.note_security(is_secured).unwrap();
-        assert_eq!(DataFolder::was_secured(path), is_secured);
+        Flag::Secured.set(opened.path(), is_secured).unwrap();
+        assert_eq!(Flag::Secured.is_set(path), is_secured);
     }
 }
 

@@ -64,7 +64,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// A journal or a manifest could not be read, or a journal's tail could not be set aside.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {doing} the {what} {path}: check the disk")]
+#[error(
+    "cannot {doing} the {what} {path}: check the disk; `coterie salvage` reads around bad sectors"
+)]
 pub struct JournalError {
     /// What was tried.
     pub doing: &'static str,

@@ -69,14 +69,14 @@ pub use self::engine::{
 pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
 pub use self::folder::{DataFolder, FolderError};
-pub(crate) use self::folder::{IF_NOT_RESTORED, replace as replace_file};
+pub(crate) use self::folder::{Flag, IF_NOT_RESTORED, replace as replace_file};
 pub(crate) use self::format::FormatGuard;
 pub use self::journal::JournalError;
 pub use self::loss::Loss;
 pub use self::mark::{Mark, MarkError};
 pub use self::memory::MemoryStore;
 pub use self::open::{Amnesia, Begin, OpenError, Opened, open, open_anew, scan_meta, set_aside};
-pub(crate) use self::open::{open_anew_with, open_for_recovery};
+pub(crate) use self::open::{forget_corrupt_block, open_anew_with, open_for_recovery};
 pub use self::point::{COMMIT_KEY, CommitPoint};
 pub(crate) use self::quarantine::quarantined_engines;
 pub use self::queue::{Completion, Meters, NOTES, Submission};

@@ -16,14 +16,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
-use super::fjall::{FjallStore, Resources, StoreOptions, corrupt, suspect};
+use super::fjall::{FjallStore, Resources, StoreOptions, corrupt, is_damage, suspect};
 use super::folder::{DataFolder, ENGINE, FolderError, IF_NOT_RESTORED};
 use super::journal::JournalError;
 use super::loss::Loss;
 use super::mark::{Mark, MarkError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::quarantine::quarantine;
-use super::tables::is_system_error;
 use super::verify::{Verdict, find_unreadable_table, verify};
 use crate::protocol::control::META_PREFIX;
 use crate::protocol::worker::TREE_PREFIX;
@@ -207,7 +206,7 @@ pub(crate) fn open_for_recovery(
     if !corrupt(&engine).exists() {
         match open_anew_with(path, name, options, resources, begin) {
             Err(OpenError::Folder(FolderError::Missing { .. } | FolderError::Damaged { .. })) => {}
-            Err(OpenError::Engine { folder, source }) if !is_system_error(&source) => {
+            Err(OpenError::Engine { folder, source }) if is_damage(&source) => {
                 let noted = std::fs::write(corrupt(&engine), b"");
                 noted.map_err(|source| OpenError::Aside { folder, source })?;
             }
@@ -217,6 +216,11 @@ pub(crate) fn open_for_recovery(
     let quarantine = || if engine.exists() { quarantine(path, 0).map(drop) } else { Ok(()) };
     DataFolder::repair(path, name, quarantine)?;
     open_anew_with(path, name, options, resources, begin)
+}
+
+/// Forgets that a read has met a corrupt block, so that [`open_for_recovery`] keeps the engine.
+pub(crate) fn forget_corrupt_block(directory: &Path) {
+    let _ = std::fs::remove_file(corrupt(&directory.join(ENGINE)));
 }
 
 /// Where a recovery builds the engine that is to replace this one.
@@ -247,7 +251,7 @@ fn open_folder(
     // An interrupted recovery has left it. It holds only copies.
     let _ = std::fs::remove_dir_all(recovery_directory(&engine));
     // If the block is still corrupt, a read notes that again.
-    let _ = std::fs::remove_file(corrupt(&engine));
+    forget_corrupt_block(folder.path());
     let was_open = mark.is_some() || folder.had_engine();
     if marked > CommitNumber(0) && !engine.exists() {
         return Err(amnesia(Loss::Short { recovered: CommitNumber(0), marked }));

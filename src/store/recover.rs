@@ -31,7 +31,7 @@ const BATCH_BYTES: usize = 4 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoveryError {
     #[error(
-        "the volume has no room for a second copy of the records, which a damaged table needs: \
+        "the volume has no room for a second copy of the data that cannot be shared: \
          enlarge it, or save the data to another disk with `coterie salvage`"
     )]
     NoRoom(#[source] StoreError),

@@ -25,7 +25,7 @@ pub(super) struct Membership {
 #[derive(Default)]
 pub(super) struct Dropped {
     pub(super) warnings: Vec<String>,
-    /// One of them is a quarantined engine, which may hold data of any partition.
+    /// A quarantined engine is among them, or may be of another cluster. Any partition may lack its data.
     pub(super) has_quarantined: bool,
 }
 
@@ -76,6 +76,14 @@ pub(super) fn select(sources: &mut Vec<Source>) -> anyhow::Result<Dropped> {
                  metadata is damaged: salvage it separately",
                 chosen.path.display(),
             ),
+            (None, Some(_)) if is_quarantined => {
+                dropped.warnings.push(format!(
+                    "{path} was merged, but its membership is unreadable, so it may be the only \
+                     copy of an earlier cluster"
+                ));
+                dropped.has_quarantined = true;
+                sources.push(source);
+            }
             _ => sources.push(source),
         }
     }

@@ -21,7 +21,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::worker::{Worker, WorkerOptions};
-use crate::store::DataFolder;
+use crate::store::{DataFolder, Flag};
 use crate::types::{Boot, Mono, NodeId, Now, Stamp, Wall};
 use crate::{api, http, redis};
 
@@ -92,7 +92,7 @@ pub(crate) fn control(
     }
     control.configure_recovery(settings.recovery.clone());
     if DataFolder::has_past(&settings.node.data) {
-        control.note_past();
+        control.note_past(Flag::Sharded.is_set(&settings.node.data));
     }
     // A volume snapshot keeps inode numbers, so the path and the listener count as well.
     let path = settings.node.data.canonicalize()?;

@@ -11,7 +11,7 @@ use crate::config::budget::Budget;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{self, META_PREFIX};
 use crate::store::offline::OfflineStore;
-use crate::store::{self, DataFolder, Opened, Resources, StoreOptions};
+use crate::store::{self, DataFolder, Flag, Opened, Resources, StoreOptions};
 use crate::types::NodeId;
 
 const LOG_TARGET: &str = "coterie::node::start";
@@ -59,6 +59,9 @@ impl Directory {
             directory = opener.open()?;
             recovery::check_partitions(settings, &directory.opened, &directory.meta)?;
         }
+        if let Err(error) = Flag::Consent.set(path, settings.recovery.rollback) {
+            tracing::warn!(target: LOG_TARGET, %error, "failed to record the recovery setting in the data directory");
+        }
         warn_of_quarantined_engines(path);
         Ok(directory)
     }
@@ -73,10 +76,16 @@ impl<'a> Opener<'a> {
         };
         let resources =
             Resources { memtable_bytes: budget.memory.memtables, open_files: budget.files.tables };
-        // Read before the engine may be quarantined.
-        let entries = || OfflineStore::read_meta(&settings.node.data, META_PREFIX);
-        let is_consent_stale =
-            settings.recovery.rollback && !control::shows_unexpired_consent(&entries());
+        let path = &settings.node.data;
+        let mut is_consent_stale = false;
+        if settings.recovery.rollback {
+            // Read before the engine may be quarantined.
+            let entries = OfflineStore::read_meta(path, META_PREFIX);
+            is_consent_stale = control::is_consent_stale(&entries, Flag::Consent.is_set(path));
+            if control::has_consent_expired(&entries) {
+                store::forget_corrupt_block(path);
+            }
+        }
         Self { settings, options, resources, is_consent_stale }
     }
 

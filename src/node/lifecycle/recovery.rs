@@ -63,7 +63,9 @@ pub(super) fn recover(
         now: SystemClock::start().now().wall,
     };
     let mut old = source.as_ref().map_or(&[][..], |source| &source.control);
-    if !is_usable(settings, old, node.id)? {
+    let former_id = source.as_ref().and_then(|source| source.store.former_id);
+    let is_outdated = former_id.is_some_and(|id| Some(id) != control::predecessor(current));
+    if is_outdated && control::knows_cluster(current) || !is_usable(settings, old, node.id)? {
         old = &[];
     }
     let recovery = Recovery {
@@ -73,7 +75,17 @@ pub(super) fn recover(
     };
     recovery.run(opened, options, resources).context("cannot recover the quarantined engine")?;
     match &source {
-        Some(Source { store, .. }) => report(store, &survey, old, node.partitions),
+        Some(Source { store, .. }) => {
+            let cluster =
+                StoredCluster::read(old, None).or_else(|| StoredCluster::read(current, None));
+            let mut problems = problems(store, &survey, cluster.as_ref(), node.partitions);
+            if is_outdated {
+                problems.push(
+                    "it is from an earlier quarantine, and lacks every later write".to_owned(),
+                );
+            }
+            report(store, &survey, &problems);
+        }
         None => tracing::warn!(
             target: LOG_TARGET,
             "recovered nothing, because the data directory has no readable engine. All of this \
@@ -155,13 +167,17 @@ impl Survey {
     }
 }
 
-/// Logs the result. `control` are the usable control entries of `store`.
-fn report(store: &OfflineStore, survey: &Survey, control: &[(Bytes, Bytes)], configured: u16) {
-    let cluster = StoredCluster::read(control, None);
+/// Why writes may be missing. `configured` is the number of partitions if the cluster is unknown.
+fn problems(
+    store: &OfflineStore,
+    survey: &Survey,
+    cluster: Option<&StoredCluster>,
+    configured: u16,
+) -> Vec<String> {
     let mut problems = store.problems.clone();
     if survey.has_unreadable_blocks {
         let partitions =
-            unreadable_partitions(store, cluster.as_ref().map_or(configured, |it| it.partitions));
+            unreadable_partitions(store, cluster.map_or(configured, |it| it.partitions));
         problems
             .push(format!("these partitions have corrupt blocks: {}", ranges(&partitions, None)));
     }
@@ -175,11 +191,15 @@ fn report(store: &OfflineStore, survey: &Survey, control: &[(Bytes, Bytes)], con
     if cluster.is_none() {
         problems.push("the cluster's membership is unreadable".to_owned());
     }
+    problems
+}
+
+fn report(store: &OfflineStore, survey: &Survey, problems: &[String]) {
     let missing = if problems.is_empty() {
         "Nothing is missing from it".to_owned()
     } else {
         format!(
-            "Missing: {}. Unless other replicas have the missing writes, their keys are absent or \
+            "Writes may be missing: {}. Unless other replicas have them, their keys are absent or \
              have older values, and deleted keys may be back",
             problems.join("; ")
         )

@@ -1,5 +1,6 @@
 //! Wiring: from a data folder and bound ports to a node that runs.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -28,7 +29,7 @@ use crate::peers::bus::Bus;
 use crate::peers::{Limits, Peers};
 use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
-use crate::store::{self, Committer, DataFolder, FjallStore, Opened};
+use crate::store::{self, Committer, DataFolder, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
 use crate::types::{Boot, NodeId, Now, Stamp};
 
@@ -87,7 +88,7 @@ impl Prepared {
             DataFolder::create_private(&settings.node.data)?;
         }
         let directory = Directory::open(settings)?;
-        if let Err(error) = directory.opened.folder.note_security(security.is_some()) {
+        if let Err(error) = Flag::Secured.set(&settings.node.data, security.is_some()) {
             tracing::warn!(target: LOG_TARGET, %error, "failed to record the security mode in the data directory");
         }
         Ok(Self { directory, security })
@@ -184,6 +185,8 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let data_beat = spawn_tasks(&tasks, &switchboard, &completions, news_of_control);
         let note = note_cluster(switchboard.host.clone(), settings.clone());
         spawn(&tasks, &switchboard.ending, "the cluster's name", note);
+        let note = note_sharding(switchboard.host.clone(), settings.node.data.clone());
+        spawn(&tasks, &switchboard.ending, "the cluster's size", note);
 
         let inbox = Arc::downgrade(&switchboard);
         let listener = tokio::net::TcpListener::from_std(internal)?;
@@ -315,6 +318,26 @@ async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
     let note = move || DataFolder::note_cluster(&settings.node.data, &settings.cluster.name);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(note).await {
         tracing::warn!(target: LOG_TARGET, %error, "failed to record the cluster name in the data directory");
+    }
+}
+
+/// Keeps [`Flag::Sharded`] up to date. A node that loses its membership needs it.
+async fn note_sharding<W: HostedWorker>(host: Host<W>, directory: PathBuf) {
+    let mut noted = None;
+    loop {
+        let is_sharded = host.view().map(|view| {
+            let newest = view.newest();
+            newest.members.len() > usize::from(newest.replicas)
+        });
+        if let Some(is_sharded) = is_sharded.filter(|it| noted != Some(*it)) {
+            let directory = directory.clone();
+            let note = move || Flag::Sharded.set(&directory, is_sharded);
+            // On a full disk, it is tried again.
+            if let Ok(Ok(())) = tokio::task::spawn_blocking(note).await {
+                noted = Some(is_sharded);
+            }
+        }
+        tokio::time::sleep(BEAT_EVERY).await;
     }
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct OfflineStore {
     pub(crate) node: Option<(NodeId, NodeName)>,
     /// The node that had quarantined it, if that is known.
     pub(crate) former_node: Option<NodeName>,
+    /// The node ID that it had then, if the engine has its own copy of `IDENTITY`.
+    pub(crate) former_id: Option<NodeId>,
     pub(crate) is_quarantined: bool,
     pub(crate) last_commit: CommitNumber,
     /// The node's clock at that commit.
@@ -103,10 +105,11 @@ impl OfflineStore {
         let mut store = Self::open(engine, secret);
         store.is_quarantined = true;
         store.former_node = identity.map(|(_, name, _)| name);
-        if own.is_some() {
+        store.former_id = own.map(|(id, ..)| id);
+        if store.former_id.is_some() {
             store.check_mark(&engine.join(folder::MARK));
         } else {
-            store.problems.push("nothing shows whether its newest writes are missing".to_owned());
+            store.problems.push("it has no MARK, so lost writes cannot be ruled out".to_owned());
         }
         Ok(store)
     }
@@ -183,6 +186,7 @@ impl OfflineStore {
             path: engine.into(),
             node: None,
             former_node: None,
+            former_id: None,
             is_quarantined: false,
             last_commit: last.number,
             clock: last.clock,

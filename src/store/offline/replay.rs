@@ -16,6 +16,8 @@ pub(super) struct Replay {
     /// The commit that the next batch follows.
     commit: CommitNumber,
     sequence: Option<u64>,
+    /// The secret has fitted a batch. It does not if the directory's identity is lost.
+    knows_secret: bool,
 }
 
 impl Replay {
@@ -27,7 +29,13 @@ impl Replay {
         flushed: CommitNumber,
         mut apply: impl FnMut(u64, Item),
     ) -> Self {
-        let mut replay = Self { problems: Vec::new(), secret, commit: flushed, sequence: None };
+        let mut replay = Self {
+            problems: Vec::new(),
+            secret,
+            commit: flushed,
+            sequence: None,
+            knows_secret: false,
+        };
         for Journal { path, .. } in journals {
             let name = path.file_name().unwrap_or_default().display();
             let problem = match File::open(path).and_then(|it| Ok((it.metadata()?.len(), it))) {
@@ -73,6 +81,7 @@ impl Replay {
                 _ => batch.sequence,
             };
             self.sequence = Some(sequence);
+            self.knows_secret |= batch.point.is_some();
             self.commit = batch.point.map_or(self.commit, |it| it.point.number);
             journal::items(&window.rest()[..batch.len]).for_each(|item| apply(sequence, item));
             window.advance(batch.len);
@@ -91,6 +100,7 @@ impl Replay {
 
     /// Whether a batch that was found by searching is one of this journal's, and not part of a value.
     fn is_genuine(&self, batch: &Batch) -> bool {
-        batch.point.is_some() && journal::in_order(self.sequence, batch.sequence)
+        (batch.point.is_some() || !self.knows_secret)
+            && journal::in_order(self.sequence, batch.sequence)
     }
 }

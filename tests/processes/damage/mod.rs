@@ -152,7 +152,8 @@ impl Case {
             tokio::time::sleep(BRIEF_READ).await;
         }
         let logs: String = history.cluster.places().map(|(place, _)| place.log_text()).collect();
-        let reports = ["Missing: ", "recovered nothing", "acknowledged writes are missing"];
+        let reports =
+            ["Writes may be missing: ", "recovered nothing", "acknowledged writes are missing"];
         let is_reported = reports.iter().any(|report| logs.contains(report));
         for node in 0..self.nodes {
             let mut wrong = 0;

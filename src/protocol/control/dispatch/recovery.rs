@@ -21,10 +21,10 @@ impl Control {
         self.recovery.last_copy.on_reports(BTreeSet::new());
     }
 
-    /// Says that the data directory has belonged to a cluster, or has lost writes. Call it before
-    /// the first step.
-    pub(crate) fn note_past(&mut self) {
-        self.recovery.past = Past::found_at(self.env.now.mono);
+    /// Says that the data directory has belonged to a cluster, or has lost writes. `was_sharded` says
+    /// that the cluster had more members than replicas. Call it before the first step.
+    pub(crate) fn note_past(&mut self, was_sharded: bool) {
+        self.recovery.past = Past::found_at(self.env.now.mono, was_sharded);
     }
 
     /// Whether the driver should keep calling [`Self::on_rebuild_reports`].

@@ -54,7 +54,7 @@ pub(crate) enum Origin {
 pub(crate) struct Replacement {
     id: NodeId,
     /// The name's previous node ID, as far as was known.
-    before: NodeId,
+    pub(super) before: NodeId,
     since: Wall,
     /// The disk may still hold data from its previous ID.
     pub(super) has_past: bool,

@@ -38,11 +38,13 @@ type Entries = [(Bytes, Bytes)];
 pub(crate) struct Past {
     /// When the node started, if its directory has belonged to a cluster or has lost writes.
     started: Option<Mono>,
+    /// Its cluster had more members than replicas, so the initial members may lack partitions.
+    was_sharded: bool,
 }
 
 impl Past {
-    pub(crate) fn found_at(now: Mono) -> Self {
-        Self { started: Some(now) }
+    pub(crate) fn found_at(now: Mono, was_sharded: bool) -> Self {
+        Self { started: Some(now), was_sharded }
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -53,6 +55,7 @@ impl Past {
     pub(crate) fn allows_bootstrap(&self, env: &Env, consent: &Consent) -> bool {
         self.started.is_none_or(|started| {
             consent.rollback
+                && !self.was_sharded
                 && all_replicate_everything(env)
                 && !env.is_within(started, SEARCH_MICROS)
         })
@@ -127,10 +130,21 @@ pub(crate) fn recovered_entries(old: &Entries, current: &Entries, node: &Recover
     kept.chain(replacement).collect()
 }
 
-/// Whether the readable control entries of an engine prove that `recovery.accept_rollback` has not
-/// expired there. A setting that was left on must not accept a later loss.
-pub(crate) fn shows_unexpired_consent(entries: &Entries) -> bool {
-    (knows_cluster(entries) || has(entries, ANEW_KEY)) && !has(entries, EXPIRED_KEY)
+/// Whether `recovery.accept_rollback` has expired on a disk with these entries.
+pub(crate) fn has_consent_expired(entries: &Entries) -> bool {
+    has(entries, EXPIRED_KEY)
+}
+
+/// Whether `recovery.accept_rollback` may have been left on, and so must not accept a new loss.
+/// `entries` are those that are readable, and `was_set` says that the last start had the setting too.
+pub(crate) fn is_consent_stale(entries: &Entries, was_set: bool) -> bool {
+    let is_readable = knows_cluster(entries) || has(entries, ANEW_KEY);
+    has_consent_expired(entries) || was_set && !is_readable
+}
+
+/// The node ID that a waiting directory had before its loss.
+pub(crate) fn predecessor(entries: &Entries) -> Option<NodeId> {
+    stored_replacement(entries).map(|it| it.before)
 }
 
 /// Whether control entries include a bootstrap record.

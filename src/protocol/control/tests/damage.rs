@@ -7,8 +7,8 @@ use super::recovery::{
     ADMITTED_MS, accept_rollback, all_serve, assert_waits, cluster, is_admitted,
 };
 use crate::protocol::control::{
-    META_PREFIX, Recovered, expired_consent, forget, may_recover, needs_recovery,
-    recovered_entries, shows_unexpired_consent,
+    META_PREFIX, Recovered, expired_consent, forget, is_consent_stale, may_recover, needs_recovery,
+    recovered_entries,
 };
 use crate::protocol::step::Change;
 use crate::types::{NodeId, Wall};
@@ -48,7 +48,7 @@ fn recover(world: &mut World, index: Index, old: &Entries) {
     let current = control_entries(world, index);
     let name = world.nodes[index].name.clone();
     let waiting = world.nodes[index].id;
-    assert!(shows_unexpired_consent(&current) && needs_recovery(&current, &name, waiting));
+    assert!(!is_consent_stale(&current, true) && needs_recovery(&current, &name, waiting));
     assert!(may_recover(old, &current));
     let id = NodeId(waiting.0 / 2);
     let node = Recovered { name: &name, waiting, id, partitions: 64, now: Wall(2) };
@@ -103,8 +103,10 @@ fn one_directory_with_a_past_keeps_empty_ones_from_bootstrapping() {
 
 #[test]
 fn without_any_membership_nodes_bootstrap_only_if_each_replicates_everything() {
-    for (nodes, may_bootstrap) in [(3, true), (5, false)] {
+    for (nodes, has_grown, may_bootstrap) in [(3, false, true), (3, true, false), (5, false, false)]
+    {
         let mut world = cluster(1, nodes, 3);
+        world.nodes[0].was_sharded = has_grown;
         quarantine(&mut world, nodes);
         (0..nodes).for_each(|index| recover(&mut world, index, &Vec::new()));
         world.run_ms(20_000);
@@ -120,8 +122,9 @@ fn a_setting_that_was_left_on_accepts_no_later_damage() {
     let mut world = cluster(1, 1, 1);
     super::recovery::restart_with(&mut world, 0, accept_rollback());
     world.run_ms(10_000);
-    assert!(!shows_unexpired_consent(&control_entries(&world, 0)));
-    assert!(!shows_unexpired_consent(&[]), "an unreadable engine proves nothing");
+    assert!(is_consent_stale(&control_entries(&world, 0), true));
+    assert!(is_consent_stale(&[], true), "an unreadable engine proves nothing");
+    assert!(!is_consent_stale(&[], false), "the setting is new");
     let mut changes = forget(&[], false, world.nodes[0].id, NodeId(7), 64, Wall(1));
     changes.push(expired_consent());
     restart_on(&mut world, 0, changes);
