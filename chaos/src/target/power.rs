@@ -99,7 +99,7 @@ impl PowerDisk {
     }
 
     /// Also releases the loop device.
-    pub async fn unmount(&self) -> anyhow::Result<()> {
+    async fn unmount(&self) -> anyhow::Result<()> {
         self.namespace.run(&["umount", &self.directory.to_string_lossy()]).await
     }
 

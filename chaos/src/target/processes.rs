@@ -562,11 +562,8 @@ impl Processes {
                 troubles.push(format!("{error:#}"));
             }
         }
-        if let Some(disk) = self.power.take()
-            && let Err(error) = disk.unmount().await
-        {
-            troubles.push(format!("{error:#}"));
-        }
+        // This ends its namespace, which also works in the middle of a power cut.
+        self.power = None;
         troubles
     }
 }
