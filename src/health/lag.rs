@@ -74,12 +74,7 @@ impl Lag {
                 && !stopped.contains(&peer)
                 && !nodes[peer].rebuilding.has_registers(partition)
         };
-        // A comparison waits for the hints of either node.
-        let has_keys = |peer| {
-            can_compare(peer)
-                && nodes[peer].pending_hints == 0
-                && !nodes[peer].rebuilding.has_keys(partition)
-        };
+        let has_keys = |peer| can_compare(peer) && !nodes[peer].rebuilding.has_keys(partition);
         self.registers.is_behind(at, partition, has_registers)
             || self.ordinary.is_behind(at, partition, has_keys)
     }

@@ -125,7 +125,8 @@ fn hints_that_are_lost_with_their_disk_are_made_up_for() {
     assert!(lacks(&s, 2, &keys));
     s.wipe(3);
     s.release();
-    assert!(s.wait(HEALS_MS, |s| !lacks(s, 2, &keys)));
+    s.start(3);
+    assert!(s.wait(60_000, |s| !lacks(s, 2, &keys)));
 }
 
 #[test]

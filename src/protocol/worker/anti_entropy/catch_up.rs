@@ -141,16 +141,15 @@ impl CatchUp {
         if !cx.rpc.peers.should_throttle(node) || [before, now].contains(&Reach::Away) {
             self.verify_in(KeySpace::Registers, Some(node), trees, &mut cx.env);
         }
-        let is_member = cx.env.view().is_some_and(|view| {
-            view.name_of(node).is_some_and(|name| !view.versions_of(name).is_empty())
-        });
-        if before == Reach::Away && now != Reach::Away {
+        if (before == Reach::Away) != (now == Reach::Away) {
+            self.has_had_fault |= now == Reach::Away;
             self.verify_in(KeySpace::Ordinary, Some(node), trees, &mut cx.env);
-        } else if before != Reach::Away && now == Reach::Away && is_member {
-            // Any member may have coordinated writes of a partition, or held its hints.
-            self.has_had_fault = true;
-            self.verify_in(KeySpace::Ordinary, None, trees, &mut cx.env);
         }
+    }
+
+    /// A member's disk was replaced or removed. It may have held hints of any partition.
+    pub fn on_disk_lost(&mut self, trees: &MerkleTrees, env: &mut Env) {
+        self.verify_in(KeySpace::Ordinary, None, trees, env);
     }
 
     fn verify_in(
