@@ -119,12 +119,6 @@ impl Cluster {
         xxh3_128(&bytes)
     }
 
-    /// The node IDs that were admitted after this one. For an initial member, those are all.
-    pub(crate) fn admitted_after(&self, id: NodeId) -> impl Iterator<Item = NodeId> {
-        let new = self.admissions.iter().rev().filter(|it| !it.reaffirms() && !it.removes());
-        new.map(|it| it.id).take_while(move |other| *other != id)
-    }
-
     /// The number of the next admission.
     pub(crate) fn next_number(&self) -> u64 {
         self.admissions.len() as u64 + 1

@@ -66,8 +66,6 @@ pub struct View {
     reads: usize,
     /// Members that were removed by force: no disk of theirs is waited for.
     removed: Arc<BTreeSet<NodeName>>,
-    /// The node IDs that were admitted after this one.
-    admitted_later: Arc<BTreeSet<NodeId>>,
     names: BTreeMap<NodeId, NodeName>,
     feature_level: FeatureLevel,
     fingerprint: Option<u128>,
@@ -212,7 +210,6 @@ impl View {
             live: Vec::new(),
             reads: 0,
             removed: Arc::default(),
-            admitted_later: Arc::default(),
             names: BTreeMap::new(),
             // A driver that knows only the released effects cannot carry register messages.
             feature_level: FeatureLevel::WITHOUT_REGISTERS,
@@ -282,15 +279,6 @@ impl View {
     /// The fingerprint as clients see it.
     pub(crate) fn fingerprint_text(&self) -> Option<String> {
         self.fingerprint.map(|it| format!("{it:032x}"))
-    }
-
-    pub(crate) fn with_later_admissions(self, ids: impl IntoIterator<Item = NodeId>) -> Self {
-        Self { admitted_later: Arc::new(ids.into_iter().collect()), ..self }
-    }
-
-    /// Whether a node ID has joined, or replaced another, since this node got its own.
-    pub(crate) fn was_admitted_later(&self, node: NodeId) -> bool {
-        self.admitted_later.contains(&node)
     }
 
     /// The same view with another source of time for expiry.

@@ -237,7 +237,7 @@ fn replicas_that_were_replaced_since_a_quarantine_are_no_evidence() {
 }
 
 #[test]
-fn a_replica_that_is_being_rebuilt_is_no_evidence() {
+fn a_replica_is_no_evidence_during_or_after_its_rebuild() {
     let mut cluster = Cluster::new(3);
     let is_sync = |it: &PeerMessage| matches!(it, PeerMessage::Sync(..));
     cluster.s.intercept(move |_, _, it| if is_sync(it) { Tap::Drop } else { Tap::Pass });
@@ -250,7 +250,9 @@ fn a_replica_that_is_being_rebuilt_is_no_evidence() {
     cluster.s.run(30_000);
     assert_eq!(cluster.quarantined(), [DELETED].into());
     cluster.s.release();
-    cluster.assert_recovers();
+    cluster.await_rebuilds();
+    cluster.s.run(60_000);
+    assert_eq!(cluster.quarantined(), [DELETED].into());
 }
 
 #[test]

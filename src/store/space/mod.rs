@@ -42,9 +42,9 @@ const BALLAST_STEP: u64 = 4 << 20;
 pub(super) enum Demand {
     /// Removals and metadata.
     Nothing,
-    /// Tombstones, small records with a freed value, and entries of the due index.
+    /// Tombstones, small records with a freed value, entries of the due index, and quarantined records.
     Reserve,
-    /// Values, including quarantined ones.
+    /// Values.
     Growth,
 }
 
@@ -56,7 +56,7 @@ impl Demand {
                 Self::of_record(&record.unwrap_or_default())
             }
             Some(_) if change.key.starts_with(DUE_PREFIX) => Self::Reserve,
-            Some(_) if change.key.starts_with(QUARANTINE_PREFIX) => Self::Growth,
+            Some(_) if change.key.starts_with(QUARANTINE_PREFIX) => Self::Reserve,
             _ => Self::Nothing,
         };
         changes.iter().map(of_one).max().unwrap_or(Self::Nothing)
@@ -366,9 +366,6 @@ mod tests {
         }
         let both = [stores(Space::Records, &[tombstone]), stores(Space::Records, &[value])];
         assert!(admit(&both).is_err());
-        let quarantined = |value| Change { space: Space::Meta, key: "aside/k".into(), value };
-        assert!(admit(&[quarantined(Some("v".into()))]).is_err());
-        assert!(admit(&[quarantined(None)]).is_ok());
     }
 
     #[test]
@@ -396,6 +393,8 @@ mod tests {
         let disk = Disk::new(directory.path(), 0);
         let usage = Usage { tables: 0, unflushed: 1 << 60 };
         assert!(disk.admit(&[stores(Space::Records, &[Content::Tombstone])], usage).is_err());
+        let moved = Change { space: Space::Meta, key: "aside/k".into(), value: Some("v".into()) };
+        assert!(disk.admit(&[moved], usage).is_err());
         let removal = Change { space: Space::Records, key: "k".into(), value: None };
         assert!(disk.admit(&[removal], usage).is_ok());
         assert!(!disk.prepare_flush(usage) && disk.claim(1..=1, usage).is_none());

@@ -88,7 +88,6 @@ impl ViewPublisher {
         let view = view
             .fencing(cluster.fenced.keys().copied())
             .removing(cluster.removed.iter().cloned())
-            .with_later_admissions(cluster.admitted_after(me.id))
             .replacing(local.is_replacement)
             .with_past(local.has_old_data)
             .with_fingerprint(cluster.fingerprint())

@@ -151,6 +151,9 @@ impl Worker {
                 }
                 Some(Purpose::Forward { op }) => forwarder.on_oversized(op, size, &mut cx.env),
                 Some(Purpose::Scan { op }) => coordinator.on_scan_oversized(op, size, cx),
+                Some(Purpose::Quarantine(job)) => {
+                    self.gc.resume_quarantine(job, QuarantineOutcome::CallFailed, cx);
+                }
                 _ => {}
             },
             PeerMessage::ReadReply(call, round, answer, time) => {
@@ -160,9 +163,6 @@ impl Worker {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
                 } else if let Some(Purpose::TimeCheck { op }) = purpose {
                     coordinator.on_time_checked(op, cx);
-                } else if let Some(Purpose::Quarantine(job)) = purpose {
-                    let outcome = QuarantineOutcome::Probed(sender, round, answer);
-                    self.gc.resume_quarantine(job, outcome, cx);
                 }
             }
             PeerMessage::WriteReply(call, answer) => {
@@ -190,11 +190,13 @@ impl Worker {
                     forwarder.on_zone_failure(op, why, failure, &mut cx.env);
                 }
             }
-            PeerMessage::ScanReply(call, answer) => {
-                if let Some(Purpose::Scan { op }) = answered(call) {
-                    coordinator.on_scan_reply(op, from, answer, cx);
+            PeerMessage::ScanReply(call, answer) => match answered(call) {
+                Some(Purpose::Scan { op }) => coordinator.on_scan_reply(op, from, answer, cx),
+                Some(Purpose::Quarantine(job)) => {
+                    self.gc.resume_quarantine(job, QuarantineOutcome::Probed(sender, answer), cx);
                 }
-            }
+                _ => {}
+            },
             PeerMessage::ProbeReply(call, answer) => {
                 if let Some(Purpose::PrefixProbe { op, ask }) = answered(call) {
                     coordinator.probes.on_answer(op, ask, &answer, cx);

@@ -3,24 +3,24 @@
 //! Such a record is a ghost or a last copy, and looks the same either way. It is a ghost if the other
 //! replicas hold every write that was acknowledged with it:
 //!
-//! - Every one of them answers, is confirmed, has reached the missed round and is not being rebuilt.
-//! - One of them is a *witness*: it has kept its disk since the quarantine. If all were replaced,
-//!   they may have been rebuilt from this replica, after the record had left it.
+//! - Every one of them answers, is confirmed, has reached the missed round and is rebuilding nothing.
+//! - Every one of them is a *witness*: its copy does not derive from this replica's quarantined one. A
+//!   replica that was rebuilt or filled since then lacks whatever only this one had.
 
 use std::collections::BTreeSet;
 
 use super::Outcome;
-use crate::protocol::message::{PeerMessage, ReadAnswer, ReadRequest};
+use crate::protocol::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::worker::continuation::{Purpose, QuarantineJob};
 use crate::protocol::worker::services::{Context, RecordId};
 use crate::types::{NodeId, Partition, RoundNumber};
 
-/// The replicas that had a newer copy when this process quarantined a partition. After a restart,
-/// only those that were admitted before this node's ID are known to be witnesses.
+/// The replicas that had a newer copy when this process quarantined a partition. They are not stored,
+/// so after a restart there are witnesses only if the cluster has never lost another disk.
 #[derive(Debug, Default)]
 pub struct Witnesses(BTreeSet<(Partition, RoundNumber, NodeId)>);
 
-/// A read from all other replicas. Only one that is complete answers a read.
+/// A scan of one record on all other replicas. Only one that is complete answers a scan.
 #[derive(Debug)]
 pub struct Probe {
     missed: RoundNumber,
@@ -53,23 +53,23 @@ impl Probe {
     ) -> Option<Self> {
         let partition = id.partition;
         let route = cx.env.route(partition)?;
-        let is_witness = |node| {
-            !route.view.was_admitted_later(node) || witnesses.0.contains(&(partition, missed, node))
-        };
-        // During a ring change, a replica that is still being filled answers reads.
+        let own_predecessors = usize::from(route.view.is_replacement || route.view.has_past);
+        let is_only_loss = route.view.fenced.len() <= own_predecessors;
+        let is_witness = |node| is_only_loss || witnesses.0.contains(&(partition, missed, node));
+        // During a ring change, a replica that is still being filled answers too.
         let may_find = route.view.is_member()
             && !route.view.is_changing()
             && cx.env.conditions.confirmed
             && cx.rpc.peers.should_ask_all(route.others())
-            && route.others().flatten().any(is_witness);
+            && route.others().next().is_some()
+            && route.others().flatten().all(is_witness);
         if !may_find {
             return None;
         }
         for node in route.others().flatten() {
-            let key = id.key.clone();
-            let read =
-                |call| PeerMessage::Read(ReadRequest { call, key, hint_for: None, known: None });
-            cx.rpc.call(node, Purpose::Quarantine(job), partition, None, read, &mut cx.env);
+            let after = id.key.bytes().clone();
+            let scan = |call| PeerMessage::Scan(ScanRequest { call, after, bytes_max: 1 });
+            cx.rpc.call(node, Purpose::Quarantine(job), partition, None, scan, &mut cx.env);
         }
         let unanswered = route.others().count();
         Some(Self { missed, view_epoch: cx.env.view_epoch(), unanswered, has_failed: false })
@@ -80,7 +80,7 @@ impl Probe {
         self.unanswered -= 1;
         self.has_failed |= !matches!(
             outcome,
-            Outcome::Probed(sender, round, ReadAnswer::Absent | ReadAnswer::Record(_))
+            Outcome::Probed(sender, ScanAnswer::Page { round, .. })
                 if sender.confirmed && *round >= self.missed
         );
         if self.unanswered > 0 {

@@ -23,11 +23,11 @@ pub use self::keys::QUARANTINE_PREFIX;
 use self::release::Release;
 use self::sift::Progress;
 pub use self::sift::Sift;
-use crate::protocol::message::{ReadAnswer, SyncAnswer};
+use crate::protocol::message::{ScanAnswer, SyncAnswer};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{QuarantineJob, Sender, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, Partition, RoundNumber};
+use crate::types::{Mono, Partition};
 
 /// Pages that are sifted at a time. A peer serves 32, and must have room for rebuilds too.
 const PAGES_MAX: usize = 16;
@@ -52,8 +52,8 @@ pub enum Outcome {
     Read(Result<Page, ReadFailed>),
     /// A peer has answered the request to compare a page.
     Compared(SyncAnswer),
-    /// A peer has answered a read, from a copy of this round.
-    Probed(Sender, RoundNumber, ReadAnswer),
+    /// A peer has answered a scan.
+    Probed(Sender, ScanAnswer),
     CallFailed,
     Committed {
         is_durable: bool,
@@ -94,20 +94,26 @@ impl Quarantine {
             self.waiting.push_back(partition);
         } else {
             let progress = self.sifts.get_mut(&partition)?.resume(outcome, &self.witnesses, cx);
-            self.end_turn(partition, progress, &mut cx.env);
+            self.end_turn(partition, progress, cx);
         }
         self.start_pages(cx);
         (!self.sifts.contains_key(&partition)).then_some(partition)
     }
 
-    fn end_turn(&mut self, partition: Partition, progress: Progress, env: &mut Env) {
+    fn end_turn(&mut self, partition: Partition, progress: Progress, cx: &mut Context) {
+        let env = &mut cx.env;
         let timer = Timer::Quarantine(QuarantineJob::Sift(partition));
         match progress {
             Progress::Running => return,
             Progress::Failed => env.retry(timer),
             Progress::Paused { bytes, has_moved } => {
                 self.paid_at = env.now.mono.max(self.paid_at).after_micros(pause(bytes, env));
-                env.arm(self.paid_at, timer);
+                if has_moved && cx.store.is_full {
+                    // A move needs no space, but only once the store has reclaimed the originals.
+                    env.retry(timer);
+                } else {
+                    env.arm(self.paid_at, timer);
+                }
                 if has_moved {
                     self.release.on_quarantined(env);
                 }
