@@ -119,6 +119,11 @@ pub mod proto {
     /// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
     pub(crate) const UNCHECKED: &str = "coterie-unchecked";
 
+    /// The response metadata of a health check with a reading of the node's monotonic clock.
+    pub(crate) const CLOCK: &str = "coterie-clock";
+    /// The request metadata of a register write with its deadline on that clock.
+    pub(crate) const DEADLINE: &str = "coterie-deadline";
+
     /// The response metadata of `Health` and `CanRestart` with the counts of partitions.
     pub(crate) const UNDER_REPLICATED: &str = "coterie-under-replicated-partitions";
     pub(crate) const UNAVAILABLE: &str = "coterie-unavailable-partitions";

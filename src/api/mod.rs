@@ -23,6 +23,7 @@ mod dispatch;
 pub(crate) mod error;
 pub(crate) mod full_reply;
 pub(crate) mod node;
+mod node_clock;
 pub(crate) mod operator;
 pub(crate) mod register_error;
 mod request;

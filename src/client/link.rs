@@ -17,6 +17,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::connection::{Connection, Dialer};
 use super::connector::{BoxError, Check};
+use super::node_clock::NodeClock;
 use super::options::Options;
 use super::transport::{ANSWER_BYTES_MAX, silent};
 use crate::proto::registers_client::RegistersClient;
@@ -24,6 +25,8 @@ use crate::sync::lock;
 
 /// See [`Link::is_new`].
 const NEW_FOR: Duration = Duration::from_millis(50);
+/// The allowance for clock rates takes a fifth of a reading's age from a request's time.
+const READING_AGE_MAX: Duration = Duration::from_millis(250);
 
 pub(super) type Stub = RegistersClient<Connection>;
 type Slot = Mutex<Option<Arc<Link>>>;
@@ -46,7 +49,15 @@ pub(super) struct Link {
     /// How often the channel has connected. Only the first connection is used.
     connects: Arc<AtomicUsize>,
     has_answered: AtomicBool,
+    last_check: Mutex<Option<HealthCheck>>,
     opened: Instant,
+}
+
+/// A health check that a server has answered.
+#[derive(Clone, Debug)]
+struct HealthCheck {
+    at: Instant,
+    clock: Option<NodeClock>,
 }
 
 impl Links {
@@ -90,7 +101,13 @@ impl Links {
         });
         let (endpoint, timeout) = (self.endpoint.clone(), self.connect_timeout);
         let connection = self.dialer.checked_connection(endpoint, timeout, Some(only_once));
-        Link { connection, connects, has_answered: AtomicBool::new(false), opened: Instant::now() }
+        Link {
+            connection,
+            connects,
+            has_answered: AtomicBool::new(false),
+            last_check: Mutex::default(),
+            opened: Instant::now(),
+        }
     }
 }
 
@@ -115,17 +132,33 @@ impl Link {
 
     /// Makes sure that a server has answered on this link. Any answer will do.
     pub(super) async fn confirm(&self, limit: Duration) -> Result<(), Status> {
-        if self.has_answered.load(Relaxed) {
-            return Ok(());
+        if !self.has_answered.load(Relaxed) {
+            self.check(limit).await?;
         }
+        Ok(())
+    }
+
+    /// A recent reading of the server's clock, unless it runs an older build.
+    pub(super) async fn clock(&self, limit: Duration) -> Result<Option<NodeClock>, Status> {
+        let last = lock(&self.last_check).clone();
+        match last.filter(|it| it.at.elapsed() < READING_AGE_MAX.min(limit / 4)) {
+            Some(recent) => Ok(recent.clock),
+            None => self.check(limit).await,
+        }
+    }
+
+    async fn check(&self, limit: Duration) -> Result<Option<NodeClock>, Status> {
         let mut health = HealthClient::new(self.connection.clone());
-        match tokio::time::timeout(limit, health.check(HealthCheckRequest::default())).await {
-            Err(_) => Err(silent(limit)),
-            Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(status),
-            Ok(_) => {
-                self.answered();
-                Ok(())
-            }
-        }
+        let answer = tokio::time::timeout(limit, health.check(HealthCheckRequest::default())).await;
+        let at = Instant::now();
+        let clock = match answer {
+            Err(_) => return Err(silent(limit)),
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => return Err(status),
+            Ok(Err(_)) => None,
+            Ok(Ok(response)) => NodeClock::of(response.metadata(), at.into()),
+        };
+        self.answered();
+        *lock(&self.last_check) = Some(HealthCheck { at, clock: clock.clone() });
+        Ok(clock)
     }
 }

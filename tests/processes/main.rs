@@ -37,6 +37,7 @@ mod handoff;
 mod import_redis;
 mod impostors;
 mod kills;
+mod late_attempts;
 mod load;
 mod log_pipe;
 mod logs;

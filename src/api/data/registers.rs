@@ -13,6 +13,7 @@ use super::kv::{Call, KvService, Leveled, leveled, places, unless_given_up};
 use crate::api::admission::gate::Gate;
 use crate::api::error;
 use crate::api::node::NodeApi;
+use crate::api::node_clock;
 use crate::api::register_error::{register_failed, upgrade_required};
 use crate::api::request::{self, Fields};
 use crate::api::scan::walk::{Scope, register_entry};
@@ -83,7 +84,8 @@ impl<B: NodeApi> RegisterService<B> {
         let _place =
             Gate::enter(&self.keys.requests, places(name.len() + operation.value_bytes()))?;
         unless_given_up().await;
-        let answer = self.run(call, key, operation, call.timeout).await?;
+        let timeout = node_clock::limit(call.timeout, &call.metadata)?;
+        let answer = self.run(call, key, operation, timeout).await?;
         let is_changed = answer.status == register::Status::Changed;
         Ok(RegisterWriteResponse {
             succeeded: answer.status != register::Status::ConditionFailed,

@@ -13,7 +13,9 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::api::admission::usage::Usage;
 use crate::api::node::Readiness;
+use crate::api::node_clock;
 use crate::metrics::Limit;
+use crate::proto::CLOCK;
 
 /// The services that can be asked about; the empty name is the node as a whole.
 const SERVICES: [&str; 7] = [
@@ -105,7 +107,9 @@ impl<B: Readiness> Health for HealthService<B> {
             let told = format!("known services are {}, {SERVING}", SERVICES[1..].join(", "));
             return Err(Status::not_found(told));
         }
-        Ok(Response::new(response(status)))
+        let mut response = Response::new(response(status));
+        response.metadata_mut().insert(CLOCK, node_clock::reading());
+        Ok(response)
     }
 
     type WatchStream = ReceiverStream<Result<HealthCheckResponse, Status>>;

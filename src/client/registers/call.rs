@@ -13,9 +13,11 @@ use crate::client::error::{Error, ErrorKind};
 use crate::client::follow::{self, Shared};
 use crate::client::handle::Client;
 use crate::client::link::{Link, Stub};
+use crate::client::node_clock::NodeClock;
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
 use crate::client::transport::{is_cut_off, silent};
+use crate::proto::DEADLINE;
 
 /// What a call does, which decides whether it may be resent and how long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,10 +31,11 @@ pub(super) enum Kind {
     Write,
     /// A write that its condition lets take effect at most once, however often it is sent.
     GuardedWrite,
-    /// A write whose caller does not mind if it takes effect twice.
+    /// A write that does no harm if it takes effect twice, however late.
     IdempotentWrite,
-    /// An idempotent write that can no longer start once its call has returned, so that it cannot
-    /// undo a later write.
+    /// The write that takes a lock. A late attempt would take it again after its release.
+    Acquire,
+    /// The write of an import or a restore. A late attempt would undo a later write.
     Load,
 }
 
@@ -60,8 +63,18 @@ impl Kind {
     fn writes(self) -> bool {
         match self {
             Self::Read | Self::Watch(_) | Self::Scan => false,
-            Self::Write | Self::GuardedWrite | Self::IdempotentWrite | Self::Load => true,
+            Self::Write
+            | Self::GuardedWrite
+            | Self::IdempotentWrite
+            | Self::Acquire
+            | Self::Load => true,
         }
+    }
+
+    /// Whether each attempt carries a deadline on the node's clock, and is not resent before it. The
+    /// attempt that succeeds then settles the earlier ones.
+    fn expires(self) -> bool {
+        matches!(self, Self::Acquire | Self::Load)
     }
 
     /// For how much longer the node may hold its answer back.
@@ -174,7 +187,7 @@ impl<'a> Call<'a> {
             // The rest is for other nodes. An attempt without an answer always takes this long.
             Kind::Load => return options.attempt_timeout.max(self.timeout / 3),
             _ if attempts + 1 >= options.attempts => return self.timeout,
-            Kind::Read | Kind::Watch(_) | Kind::IdempotentWrite => {
+            Kind::Read | Kind::Watch(_) | Kind::IdempotentWrite | Kind::Acquire => {
                 options.attempt_timeout.min(self.timeout / 2)
             }
             // Giving up loses the outcome, or the scan's work.
@@ -233,14 +246,15 @@ impl<'a> Call<'a> {
         F: Fn(Stub, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
-        if self.kind.writes() {
-            let limit = self.client.shared.options.attempt_timeout.min(time_until(self.until) / 2);
-            link.confirm(limit).await.map_err(|status| Failed::of(status, node, false))?;
-        }
+        let clock = self.prepare(link, patience).await;
+        let clock = clock.map_err(|status| Failed::of(status, node, false))?;
         let end = self.until.min(within(patience.saturating_add(self.kind.hold())));
         let (mut request, limit) = (Request::new(()), time_until(end));
         if self.kind != Kind::Scan {
             request.set_timeout(limit);
+        }
+        if let Some(clock) = clock {
+            request.metadata_mut().insert(DEADLINE, clock.deadline(end));
         }
         node.expect(request.metadata_mut());
         let span = Attempt::begin(self.method, &node.address);
@@ -253,7 +267,7 @@ impl<'a> Call<'a> {
         span.end(&answer);
         let answer = answer.map_err(|status| Failed::of(status, node, self.kind.writes()));
         if let Err(Failed { error, .. }) = &answer
-            && self.kind == Kind::Load
+            && self.kind.expires()
             && !error.outcome_is_known()
             && error.reason().is_empty()
         {
@@ -265,6 +279,15 @@ impl<'a> Call<'a> {
         node.answered();
         node.cluster.learn(answer.metadata());
         Ok(answer.into_inner())
+    }
+
+    /// Confirms the link before a write, and reads the node's clock if the write expires.
+    async fn prepare(&self, link: &Link, patience: Duration) -> Result<Option<NodeClock>, Status> {
+        let limit = |wanted: Duration| wanted.min(time_until(self.until) / 2);
+        if self.kind.writes() {
+            link.confirm(limit(self.client.shared.options.attempt_timeout)).await?;
+        }
+        if self.kind.expires() { link.clock(limit(patience)).await } else { Ok(None) }
     }
 }
 

@@ -74,7 +74,7 @@ impl Registers {
             let sent = Instant::now();
             let write = wait.retry(|| {
                 let write = self.set(holder.key.clone(), holder.value.clone());
-                write.ttl(ttl).when(Condition::Absent).send_as(Kind::IdempotentWrite)
+                write.ttl(ttl).when(Condition::Absent).send_as(Kind::Acquire)
             });
             let Outcome { succeeded, register: mut current, .. } = write.await?.response;
             while let Some(register) = current {

@@ -62,7 +62,8 @@ class Holder:
 
         def take() -> Steps[Outcome]:
             call = self._operations.call(self._timeout, queued=False)
-            return write(call, "Set", request, Resend.IDEMPOTENT)
+            # A late attempt would take the lock again after its release.
+            return write(call, "Set", request, Resend.EXPIRING)
 
         while True:
             sent = time.monotonic()

@@ -13,6 +13,7 @@ import grpc
 
 from ._credentials import Credentials, Secrets
 from ._errors import ClientClosedError
+from ._node_clock import NodeClock
 
 ChannelT = TypeVar("ChannelT")
 ChannelOptions = list[tuple[str, Any]]
@@ -51,6 +52,7 @@ class Link(Generic[ChannelT]):
     secrets: Secrets | None
     users: int = 0
     has_answered: bool = False
+    clock: NodeClock | None = None
     locate_at: float = 0.0
     streams: WeakSet[Any] = field(default_factory=WeakSet)
 

@@ -20,6 +20,7 @@ from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
 from ._failure import CUT_OFF, NO_GROUPS, NO_REGISTERS, Failure, Metadata
+from ._node_clock import NodeClock
 from ._pool import LOCATE_SECONDS, Link, Pool
 
 T = TypeVar("T")
@@ -100,7 +101,10 @@ class Resend(enum.Enum):
 
     IF_NOT_APPLIED = enum.auto()
     GUARDED = enum.auto()  # Its condition lets it take effect at most once.
-    IDEMPOTENT = enum.auto()  # It does no harm if it takes effect twice.
+    IDEMPOTENT = enum.auto()  # It does no harm if it takes effect twice, however late.
+    # Each attempt carries a deadline on the node's clock, and is not resent before it. The attempt
+    # that succeeds then settles the earlier ones.
+    EXPIRING = enum.auto()
 
 
 @dataclass(frozen=True)
@@ -269,7 +273,9 @@ class Call:
     ) -> Steps[Sequence[R | Failure]]:
         if self._pool.zone and (failure := (yield from self._locate(link))):
             return [failure] * len(entries)
-        if method.resend and not link.has_answered and (failure := (yield from self._probe(link))):
+        expires = method.resend is Resend.EXPIRING
+        probes = expires or (method.resend and not link.has_answered)
+        if probes and (failure := (yield from self._probe(link))):
             return [failure] * len(entries)
         request = method.request(entries).SerializeToString()
         # Half of the time is kept for another node. The limit doubles after each timeout.
@@ -291,7 +297,7 @@ class Call:
             method.stream.close()
             method.stream.opened_by = send
         started = time.monotonic()
-        yield send
+        yield from _send_expiring(send) if expires else [send]
         self._timeouts += time.monotonic() - started >= send.timeout * TIMED_OUT_SHARE
         results = method.results(send) if send.responses else []
         unimplemented = send.failure and send.failure.code is StatusCode.UNIMPLEMENTED
@@ -335,13 +341,14 @@ class Call:
         return send
 
     def _probe(self, link: Link[Any]) -> Steps[Failure | None]:
-        """Checks that a node answers. A write to a frozen one would have an unknown outcome."""
+        """Reads a node's clock. A write to a node that is frozen would have an unknown outcome."""
         timeout = min(self._attempt_timeout, self._remaining() / 2)
         send = Send(link, "/grpc.health.v1.Health/Check", b"", (), timeout, bytes, None, bool)
         yield send
         if send.failure and send.failure.blames_node:
             return replace(send.failure, outcome_known=True)
         link.has_answered = True
+        link.clock = NodeClock.parse(send.headers.get("coterie-clock"), time.monotonic())
         return None
 
     def _settle(
@@ -398,3 +405,14 @@ class Call:
 
     def _remaining(self) -> float:
         return self._deadline - time.monotonic()
+
+
+def _send_expiring(send: Send) -> Steps[None]:
+    """Makes an attempt that can no longer start once this has returned."""
+    end = time.monotonic() + send.timeout
+    if clock := send.link.clock:
+        send.metadata += (("coterie-deadline", clock.deadline(end)),)
+    yield send
+    if (it := send.failure) and it.transient and not it.outcome_known and not it.reason:
+        # A proxy may have given up. The node can start the write until its deadline.
+        yield Pause(max(end - time.monotonic(), 0))

@@ -1,0 +1,110 @@
+"""A first attempt reaches a node after its retry has returned, and after a later write."""
+
+import contextlib
+import queue
+import socket
+import threading
+
+import pytest
+from cluster import PATIENCE
+
+PREFACE_BYTES = 24
+DATA, HEADERS = 0, 1
+END_STREAM = 1
+
+
+def frames(stream):
+    """Yields the type, flags, stream ID and bytes of each HTTP/2 frame."""
+    while len(head := stream.read(9)) == 9:
+        payload = stream.read(int.from_bytes(head[:3], "big"))
+        yield head[3], head[4], head[5:], head + payload
+
+
+class Relay:
+    """Holds back the request with `name` that follows `passing` others, and its connection."""
+
+    def __init__(self, node, name, passing):
+        self._node, self._name, self._passing = tuple(node.split(":")), name.encode(), passing
+        self._held = None
+        self._sockets = [socket.create_server(("127.0.0.1", 0))]
+        self.address = f"127.0.0.1:{self._sockets[0].getsockname()[1]}"
+        self._spawn(self._accept)
+
+    def close(self):
+        for one in self._sockets:
+            with one, contextlib.suppress(OSError):
+                one.shutdown(socket.SHUT_RDWR)
+
+    def deliver(self):
+        """Delivers the request, and waits for the node's answer."""
+        node, request, stream, answered = self._held
+        node.sendall(request)
+        while answered.get(timeout=PATIENCE) != stream:
+            pass
+
+    @staticmethod
+    def _spawn(function, *arguments):
+        def run():
+            with contextlib.suppress(OSError):
+                function(*arguments)
+
+        threading.Thread(target=run, daemon=True).start()
+
+    def _accept(self):
+        while True:
+            client, _ = self._sockets[0].accept()
+            node, answered = socket.create_connection(self._node), queue.Queue()
+            self._sockets += [client, node]
+            self._spawn(self._requests, client, node, answered)
+            self._spawn(self._responses, node, client, answered)
+
+    def _requests(self, client, node, answered):
+        with client.makefile("rb") as source:
+            pending, is_open = source.read(PREFACE_BYTES), False
+            for kind, flags, stream, frame in frames(source):
+                pending += frame
+                if kind in (DATA, HEADERS):
+                    is_open = not flags & END_STREAM
+                if is_open:
+                    continue
+                if self._name in pending:
+                    self._passing -= 1
+                    if self._passing == -1:
+                        self._held = node, pending, stream, answered
+                        return
+                node.sendall(pending)
+                pending = b""
+
+    @staticmethod
+    def _responses(node, client, answered):
+        with node.makefile("rb") as source:
+            for kind, flags, stream, frame in frames(source):
+                if kind == HEADERS and flags & END_STREAM:
+                    answered.put(stream)
+                with contextlib.suppress(OSError):
+                    client.sendall(frame)
+
+
+@pytest.fixture
+def relay(cluster, closing, key):
+    return lambda passing: closing(Relay(cluster.addresses[0], key, passing))
+
+
+@pytest.mark.parametrize("passing", [0, 1])
+def test_a_late_range_delete_erases_no_later_write(connect, client, relay, key, passing):
+    cart, slow = client.group(key), relay(passing)
+    cart.set("milk", "old")
+    assert connect(slow.address).group(key).delete_range() == 1
+    assert cart.get("milk") is None
+    cart.set("milk", "new")
+    slow.deliver()
+    assert cart.get("milk") == b"new"
+
+
+def test_a_late_attempt_does_not_take_a_released_lock(connect, client, relay, key):
+    client.registers.get(key)
+    slow = relay(0)
+    with connect(slow.address).registers.lock(key, ttl=600):
+        pass
+    slow.deliver()
+    assert client.registers.get(key) is None

@@ -1,0 +1,50 @@
+//! Translates a deadline to a node's monotonic clock, so that the node refuses a delayed request.
+
+use tokio::time::Instant;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+
+use crate::proto::CLOCK;
+
+/// A node's clock runs at least at this share of the client's rate. NTP can slew each by 10%.
+const RATE_MIN: f64 = 0.8;
+
+/// A reading of a node's clock.
+#[derive(Clone, Debug)]
+pub(super) struct NodeClock {
+    name: String,
+    millis: u64,
+    /// The node read its clock before this.
+    received: Instant,
+}
+
+impl NodeClock {
+    /// The reading in a health check's response. Older builds send none.
+    pub(super) fn of(metadata: &MetadataMap, received: Instant) -> Option<Self> {
+        let (name, millis) = metadata.get(CLOCK)?.to_str().ok()?.split_once(':')?;
+        Some(Self { name: name.to_owned(), millis: millis.parse().ok()?, received })
+    }
+
+    /// A time that the node's clock has reached by `end`.
+    pub(super) fn deadline(&self, end: Instant) -> AsciiMetadataValue {
+        let passed = end.saturating_duration_since(self.received).mul_f64(RATE_MIN);
+        let text = format!("{}:{}", self.name, u128::from(self.millis) + passed.as_millis());
+        text.try_into().expect("the name came from metadata")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_deadline_has_passed_on_a_slow_node_when_a_fast_client_gives_up() {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(CLOCK, "a:500".parse().unwrap());
+        let received = Instant::now();
+        let clock = NodeClock::of(&metadata, received).unwrap();
+        // In ten seconds, the client's clock advances by 11 and the node's by 9.
+        assert_eq!(clock.deadline(received + Duration::from_secs(11)), "a:9300");
+    }
+}
