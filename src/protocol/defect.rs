@@ -196,6 +196,12 @@ seeded_defects! {
     ShortReadForward,
     /// The same for a backward query.
     ShortReadBackward,
+    /// A client repeats a `DeleteRange` call that was not answered.
+    RepeatDeleteRange,
+    /// A range delete succeeds after its first page.
+    DeleteOnePage,
+    /// A range delete ignores the end of its range.
+    DeletePastRange,
 }
 
 impl SeededDefect {
@@ -213,6 +219,11 @@ impl SeededDefect {
                 | Self::TakeUntold
                 | Self::BareTrackers
         )
+    }
+
+    /// Whether it is a mistake of the simulator's clients that delete ranges.
+    pub(crate) fn is_of_range_deletes(self) -> bool {
+        matches!(self, Self::RepeatDeleteRange | Self::DeleteOnePage | Self::DeletePastRange)
     }
 
     /// Whether loss notices, which are a second defence, would hide it.

@@ -39,6 +39,7 @@ pub mod placement;
 pub mod progress;
 pub(crate) mod query;
 pub mod quorum;
+pub(crate) mod range_delete;
 pub mod record;
 pub(crate) mod register;
 pub mod rounds;

@@ -27,14 +27,17 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::FoundWithoutAll | SeededDefect::RetireEarly | SeededDefect::BareTrackers => {
             &[M]
         }
-        SeededDefect::MinorityConfirmsTime | SeededDefect::IgnorePeerTime => &[C1],
+        SeededDefect::MinorityConfirmsTime
+        | SeededDefect::IgnorePeerTime
+        | SeededDefect::RepeatDeleteRange
+        | SeededDefect::DeletePastRange => &[C1],
         SeededDefect::LagRecent => &[C4, C8, R, D4],
         SeededDefect::DeleteChangedHint
         | SeededDefect::DropHintBeforeAck
         | SeededDefect::DeleteHintOnAnyAck => &[D2],
         SeededDefect::RunPassedTwice => &[P],
         SeededDefect::ClockBelowLast => &[D3],
-        SeededDefect::LoseContext => &[C3],
+        SeededDefect::LoseContext | SeededDefect::DeleteOnePage => &[C3],
         SeededDefect::ScanFirstHome
         | SeededDefect::ShortReadForward
         | SeededDefect::ShortReadBackward => &[S],
@@ -160,5 +163,16 @@ fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
     for text in ["a key expired early", "a register expired early"] {
         assert_caught((5..200).step_by(6), Preset::Sick, SeededDefect::TrustLocalClock, text);
         assert_caught(0..200, Preset::Mixed, SeededDefect::TrustLocalClock, text);
+    }
+}
+
+#[test]
+fn a_range_delete_that_deletes_too_much_or_too_little_is_caught() {
+    for (defect, text) in [
+        (SeededDefect::RepeatDeleteRange, "started after the range delete had returned"),
+        (SeededDefect::DeletePastRange, "outside the deleted range"),
+        (SeededDefect::DeleteOnePage, "has survived a successful range delete"),
+    ] {
+        assert_caught(0..100, Preset::Keys, defect, text);
     }
 }

@@ -12,8 +12,8 @@ use coterie::proto::admin_client::AdminClient;
 use coterie::proto::groups_client::GroupsClient;
 use coterie::proto::registers_client::RegistersClient;
 use coterie::proto::{
-    BatchSetItemsRequest, ItemWrite, LocateRequest, QueryRequest, RegisterScanRequest,
-    StatusResponse,
+    BatchSetItemsRequest, DeleteRangeRequest, ItemWrite, LocateRequest, QueryRequest,
+    RegisterScanRequest, SortRange, StatusResponse,
 };
 
 use crate::cluster::{Cluster, NO_EARLY_HINTS, Threads, address, folder};
@@ -121,6 +121,32 @@ async fn items_have_siblings_ttls_and_a_limit_on_their_names() {
     let entries = vec![ItemWrite { sort: "tea".into(), ..Default::default() }; 2];
     let twice = BatchSetItemsRequest { group: "cart/7".into(), entries, ..Default::default() };
     assert_says(stub.batch_set(twice).await.unwrap_err().message(), &["entries[1].sort:"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_delete_range_rpc_deletes_a_page_at_a_time() {
+    let cluster = Cluster::start_with(1, SMALL).await;
+    let group = cluster.client_of(0).group("inbox");
+    fill(&group, &numbered(0..1_100)).await;
+    group.delete("0500").await.unwrap();
+
+    let mut stub = GroupsClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
+    let range =
+        SortRange { gt: Some("0000".into()), lt: Some("1099".into()), ..Default::default() };
+    let mut request =
+        DeleteRangeRequest { group: "inbox".into(), range: Some(range), ..Default::default() };
+    let mut deleted = 0;
+    loop {
+        let page = stub.delete_range(request.clone()).await.unwrap().into_inner();
+        assert!(page.deleted <= 1_000);
+        deleted += page.deleted;
+        if page.page_token.is_empty() {
+            break;
+        }
+        request.page_token = page.page_token;
+    }
+    assert_eq!(deleted, 1_097);
+    assert_eq!(sorts(&group, Query::all()).await, numbered([0, 1_099]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,5 @@
-//! Queries and deletes ranges of a group. [`Query`] decides which pages to read.
+//! Queries and deletes ranges of a group. [`Query`] decides which pages to read, and
+//! [`range_delete`] what to delete.
 
 use std::ops::{Bound, Range};
 use std::time::{Duration, Instant};
@@ -10,16 +11,16 @@ use super::batch::KEYS_MAX;
 use super::kv::{Call, KvService, unless_given_up};
 use crate::api::admission::gate::Gate;
 use crate::api::error;
-use crate::api::full_reply::FullReply;
 use crate::api::node::NodeApi;
 use crate::api::register_error::upgrade_required;
 use crate::api::request::Fields;
 use crate::api::scan::token::{PageToken, TokenError, prefix_hash};
 use crate::api::scan::walk::{Scope, Show};
 use crate::protocol::feature::Capability;
-use crate::protocol::op::{Action, Failure, Op, Outcome, Put};
+use crate::protocol::op::{Action, Op};
 use crate::protocol::query::{Query, intersection};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::range_delete;
 use crate::protocol::record::Record;
 use crate::protocol::scan::Direction;
 use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, RequestId, Wall};
@@ -78,13 +79,9 @@ pub(super) async fn delete<B: NodeApi>(
     let (selection, began) = (Selection::new(service, call, &query)?, Instant::now());
     let (reading, mut ops) = (Gate::enter(&service.requests, 1)?, Vec::new());
     let take = |_, key, record: Record, now| {
-        let is_live = !record.visible(now).is_empty();
-        if is_live {
-            let (context, request) = (Some(record.seen().clone()), Some(RequestId(rand::random())));
-            let action = Action::Put(Put { value: None, ttl_ms: None, context, request });
-            ops.push(Op { key, consistency: selection.consistency, strict: false, action });
-        }
-        is_live
+        let request = RequestId(rand::random());
+        let delete = range_delete::delete_of(key, &record, now, selection.consistency, request);
+        delete.map(|it| ops.push(it)).is_some()
     };
     // The deletes must leave room for other requests.
     let limit = (service.settings.in_flight_max / 4).clamp(1, KEYS_MAX);
@@ -99,23 +96,12 @@ pub(super) async fn delete<B: NodeApi>(
         (ops.first().map(|op| op.action.clone()), call.timeout.saturating_sub(began.elapsed()));
     let replies = service.backend.put_many(ops, left, call.traced.context()).await;
     call.traced.note_outcomes(replies.iter().map(|reply| &reply.outcome));
-    let deleted = replies.iter().filter(|it| matches!(it.outcome, Outcome::Written(_))).count();
-    let failure = replies.iter().find_map(|reply| match &reply.outcome {
-        Outcome::Failed(failure) => Some(failure),
-        Outcome::Written(_) | Outcome::Read(_) => None,
-    });
-    match failure.zip(action) {
-        Some((failure, action)) => {
-            // The call as a whole has had an effect if any of its deletes may have.
-            let may_have_effect = |reply: &FullReply| !matches!(&reply.outcome, Outcome::Failed(it) if !it.maybe_applied);
-            let maybe_applied = replies.iter().any(may_have_effect);
-            Err(error::failed(&Failure { maybe_applied, ..failure.clone() }, &action))
-        }
-        None => {
-            let deleted = u32::try_from(deleted).unwrap_or(u32::MAX);
-            Ok(proto::DeleteRangeResponse { deleted, page_token })
-        }
+    let failure = range_delete::failure_of(replies.iter().map(|reply| &reply.outcome));
+    if let Some((failure, action)) = failure.zip(action) {
+        return Err(error::failed(&failure, &action));
     }
+    let deleted = u32::try_from(replies.len()).unwrap_or(u32::MAX);
+    Ok(proto::DeleteRangeResponse { deleted, page_token })
 }
 
 impl Selection {

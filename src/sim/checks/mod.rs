@@ -3,6 +3,7 @@
 mod bounds;
 mod catch_up;
 mod pipelines;
+mod ranges;
 mod reads;
 mod register;
 pub(super) mod registers;

@@ -1,5 +1,6 @@
 //! What clients requested and what they were told.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use crate::protocol::query::Query;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{RegisterResult, Request};
 use crate::protocol::scan::{Direction, ScanFilter};
+use crate::protocol::step::MergedPage;
 use crate::types::{Key, Partition};
 
 /// One thing that a client wants, with all its attempts.
@@ -63,6 +65,8 @@ pub(crate) struct ScanRecord {
     pub(crate) is_probe: bool,
     /// If set, it is the next page of this query, which decides what is read.
     pub(crate) query: Option<QueryRecord>,
+    /// If set, a workload awaits the page in this turn, and asks for the next one itself.
+    pub(crate) turn: Option<usize>,
     pub(crate) consistency: Consistency,
     pub(crate) invoked: Time,
     pub(crate) answered: bool,
@@ -100,6 +104,8 @@ pub(crate) struct History {
     pub(crate) ops: Vec<OpRecord>,
     pub(crate) attempts: Vec<Attempt>,
     pub(crate) scans: Vec<ScanRecord>,
+    /// The pages that workloads have not taken yet, by turn.
+    pub(crate) pages: BTreeMap<usize, MergedPage>,
     pub(crate) registers: Vec<RegisterCall>,
     pub(crate) pipelines: Vec<Pipeline>,
     /// How many requests the clients of all workloads have wanted to send.

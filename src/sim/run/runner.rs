@@ -133,6 +133,7 @@ impl Runner {
             }
         }
         totals.overwritten = world.judge(&self.workload.keys, &self.final_reads);
+        self.workload.ranges.iter().for_each(|it| it.judge(world, &self.final_reads));
         if let Some(sequential) = &clients.sequential {
             totals.sequential = sequential.judge(world, &self.final_reads);
         }

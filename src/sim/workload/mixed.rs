@@ -8,6 +8,7 @@
 //! | `w…` | read, overwritten blindly, now and then deleted blindly | C5, R |
 //! | `t…` | written once, to expire | C1, and what reads show |
 //! | `s…` | strict reads and writes | C8 |
+//! | `r…` | overwritten, and deleted by range: see [`super::ranges`] | C1, C3 |
 //! | `p…` | written in sequence by one client: see [`super::sequential`] | C5 |
 //!
 //! In some worlds one more client scans the partitions of these keys, and queries them: see
@@ -20,6 +21,8 @@ use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
 
+use super::ranges::{RANGES, Ranges};
+use super::sequential::SEQUENTIAL;
 use crate::item;
 use crate::protocol::op::{Action, Op, Put, ReadOutcome};
 use crate::protocol::quorum::Consistency;
@@ -73,6 +76,8 @@ pub(crate) struct Workload {
     weights: [u32; 6],
     consistencies: [u32; 3],
     clients: usize,
+    /// How long the clients are at work.
+    length: Time,
     think: Time,
     /// Whether clients ask many times in a row, all at a time, and then rest: writes of one key
     /// queue up.
@@ -92,6 +97,7 @@ pub(crate) struct Workload {
     after_read: BTreeMap<usize, Intent>,
     /// What a client has read and means to write over, once it has thought about it.
     thinking: BTreeMap<usize, Thought>,
+    pub(crate) ranges: Option<Ranges>,
     /// Every key that was ever named.
     pub(crate) keys: BTreeSet<Key>,
     pub(crate) stopped: bool,
@@ -120,7 +126,7 @@ impl Class {
             b'u' => Self::Unique,
             b'c' => Self::Causal,
             b'd' => Self::Deleted,
-            b'w' => Self::Blind,
+            b'w' | b'r' => Self::Blind,
             b't' => Self::Expiring,
             b's' => Self::Strict,
             b'p' => Self::Sequential,
@@ -188,6 +194,7 @@ impl Workload {
             weights: [0; 6],
             consistencies: [0; 3],
             clients,
+            length,
             // So that what the clients may ask for lasts for about the whole time.
             think: length * clients as u64 / wanted as u64,
             bursts: false,
@@ -200,6 +207,7 @@ impl Workload {
             written: 0,
             after_read: BTreeMap::new(),
             thinking: BTreeMap::new(),
+            ranges: None,
             keys: BTreeSet::new(),
             stopped: false,
         }
@@ -263,7 +271,8 @@ impl Workload {
     }
 
     /// All clients begin.
-    pub(crate) fn begin(&self, world: &mut World) {
+    pub(crate) fn begin(&mut self, world: &mut World) {
+        self.ranges = Ranges::begin(world, self.length);
         for client in 0..self.clients {
             let after = world.rng.random_range(0..=self.think);
             world.schedule(after, Event::Planned(TURNS + client));
@@ -286,6 +295,9 @@ impl Workload {
 
     /// It is a client's turn.
     pub(crate) fn turn(&mut self, world: &mut World, client: usize) {
+        if let (RANGES.., Some(ranges), false) = (TURNS + client, &mut self.ranges, self.stopped) {
+            return ranges.turn(world, TURNS + client);
+        }
         let tired = self.wanted >= self.wanted_max && !self.thinking.contains_key(&client);
         if self.stopped || tired {
             return;
@@ -342,6 +354,9 @@ impl Workload {
     /// An op of a client has ended: the client goes on.
     pub(crate) fn ended(&mut self, world: &mut World, op: usize) {
         let client = world.history.ops[op].client;
+        if (RANGES..SEQUENTIAL).contains(&client) {
+            return world.schedule(0, Event::Planned(client));
+        }
         if client >= self.clients {
             return;
         }

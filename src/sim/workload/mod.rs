@@ -2,6 +2,7 @@
 
 pub(super) mod mixed;
 mod pipelines;
+pub(super) mod ranges;
 pub(super) mod registers;
 pub(super) mod sequential;
 pub(super) mod ttls;

@@ -19,10 +19,11 @@ use crate::protocol::query::Query;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::scan::{Direction, ScanFilter, just_after};
 use crate::protocol::step::MergedPage;
+use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
 use crate::sim::model::history::{QueryRecord, ScanRecord};
 use crate::sim::observer::violation::Check;
-use crate::types::Key;
+use crate::types::{Key, Partition};
 
 /// A query that follows a write covers up to this many keys behind the written one, and ahead of it.
 const KEYS_BEHIND_MAX: usize = 1;
@@ -52,19 +53,35 @@ impl World {
         let first = keys.range(..=key).rev().take(below + 1).last().unwrap_or(key);
         let last = keys.range(key..).take(above + 1).last().unwrap_or(key);
         let query = Some(self.draw_limit(first.bytes().clone()..just_after(last), direction));
-        self.send_page_request(ScanRecord {
-            node,
-            partition,
-            after: Bytes::new(),
-            // Each page has one record.
-            bytes_max: 1,
-            filter: ScanFilter::default(),
-            is_probe: false,
-            query,
-            consistency: Consistency::Quorum,
-            invoked: 0,
-            answered: false,
+        // Each page has one record.
+        let scan = ScanRecord { bytes_max: 1, query, ..page_request(node, partition) };
+        self.send_page_request(scan, 0);
+    }
+
+    /// Asks `node` for the next page of a forward query, after `delay`. The answer schedules `turn`.
+    pub(crate) fn await_page(
+        &mut self,
+        turn: usize,
+        node: usize,
+        partition: Partition,
+        query: &Query,
+        consistency: Consistency,
+        delay: Time,
+    ) {
+        let query = Some(QueryRecord {
+            query: query.clone(),
+            direction: Direction::Forward,
+            limit: u32::MAX,
+            found: 0,
         });
+        let turn = Some(turn);
+        let scan = ScanRecord { query, turn, consistency, ..page_request(node, partition) };
+        self.send_page_request(scan, delay);
+    }
+
+    /// The page that has scheduled `turn`, unless its request failed.
+    pub(crate) fn take_page(&mut self, turn: usize) -> Option<MergedPage> {
+        self.history.pages.remove(&turn)
     }
 
     /// A query of the group of `key`, or of its partition if it is no item. It may start or end at the key.
@@ -129,5 +146,22 @@ impl World {
                 QueryRecord { query: Query::new(rest?, run.direction, run.limit), found: 0, ..run };
         }
         Some(run)
+    }
+}
+
+/// A request at QUORUM, which still lacks its query.
+fn page_request(node: usize, partition: Partition) -> ScanRecord {
+    ScanRecord {
+        node,
+        partition,
+        after: Bytes::new(),
+        bytes_max: u32::MAX,
+        filter: ScanFilter::default(),
+        is_probe: false,
+        query: None,
+        turn: None,
+        consistency: Consistency::Quorum,
+        invoked: 0,
+        answered: false,
     }
 }

@@ -61,6 +61,7 @@ impl World {
                 omit_values_above: self.rng.random_ratio(1, 3).then_some(0),
             },
             query: None,
+            turn: None,
             consistency,
             invoked: 0,
             answered: false,
@@ -77,12 +78,12 @@ impl World {
     /// Sends a request to a random node.
     fn ask_page(&mut self, scan: ScanRecord) {
         let node = self.rng.random_range(0..self.config.nodes);
-        self.send_page_request(ScanRecord { node, ..scan });
+        self.send_page_request(ScanRecord { node, ..scan }, 0);
     }
 
-    pub(super) fn send_page_request(&mut self, scan: ScanRecord) {
+    pub(super) fn send_page_request(&mut self, scan: ScanRecord, delay: Time) {
         self.history.scans.push(ScanRecord { invoked: self.time, answered: false, ..scan });
-        self.schedule(WAY, Event::Page { scan: self.history.scans.len() - 1 });
+        self.schedule(WAY + delay, Event::Page { scan: self.history.scans.len() - 1 });
     }
 
     pub(crate) fn page_is_asked_for(&mut self, scan: usize) {
@@ -94,11 +95,15 @@ impl World {
             filter,
             is_probe,
             query,
+            turn,
             consistency,
             ..
         } = self.history.scans[scan].clone();
         if self.nodes[node].process.is_none() {
             // Connection refused: this walk ends here.
+            if let Some(turn) = turn {
+                self.schedule(WAY, Event::Planned(turn));
+            }
             return;
         }
         self.trace.event(self.time, node, b'p', &partition.0.to_le_bytes());
@@ -139,6 +144,10 @@ impl World {
             Err(failure) => format!("→ scanner: {:?}", failure.reason),
         };
         self.trace.say(self.time, Some(node), line);
+        if let Some(turn) = scan.turn {
+            self.history.pages.extend(page.ok().map(|page| (turn, page)));
+            return self.schedule(WAY, Event::Planned(turn));
+        }
         let Ok(page) = page else { return };
         if let Some(run) = scan.query.clone() {
             if let query @ Some(_) = self.advance_query(&scan, run, page) {
