@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn the_python_client_has_the_same_ratio() {
-        let lock = include_str!("../clients/python/src/coterie_client/_lock.py");
-        assert!(lock.contains(&format!("\nCLOCK_RATE_RATIO = {SLOW} / {FAST}\n")));
+        let python = include_str!("../clients/python/src/coterie_client/_node_clock.py");
+        assert!(python.contains(&format!("\nCLOCK_RATE_RATIO = {SLOW} / {FAST}\n")));
     }
 }

@@ -3,10 +3,8 @@
 use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
+use crate::clock_rate::least_elapsed;
 use crate::proto::CLOCK;
-
-/// A node's clock runs at least at this share of the client's rate. NTP can slew each by 10%.
-const RATE_MIN: f64 = 0.8;
 
 /// A reading of a node's clock.
 #[derive(Clone, Debug)]
@@ -26,8 +24,9 @@ impl NodeClock {
 
     /// A time that the node's clock has reached by `end`.
     pub(super) fn deadline(&self, end: Instant) -> AsciiMetadataValue {
-        let passed = end.saturating_duration_since(self.received).mul_f64(RATE_MIN);
-        let text = format!("{}:{}", self.name, u128::from(self.millis) + passed.as_millis());
+        let passed = end.saturating_duration_since(self.received).as_millis();
+        let passed = least_elapsed(u64::try_from(passed).unwrap_or(u64::MAX));
+        let text = format!("{}:{}", self.name, self.millis.saturating_add(passed));
         text.try_into().expect("the name came from metadata")
     }
 }

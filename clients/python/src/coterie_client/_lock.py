@@ -11,6 +11,7 @@ import time
 
 from . import _proto as proto
 from ._errors import CoterieError, LockLostError, LockTimeoutError, OutcomeUnknownError
+from ._node_clock import CLOCK_RATE_RATIO
 from ._registers import RegisterOperations, encode_key, end_of, ttl_ms, write
 from ._retry import PAUSE_SECONDS_MAX, Pause, Resend, Steps
 from ._types import Data, Duration, Outcome
@@ -19,9 +20,6 @@ from ._types import Data, Duration, Outcome
 RENEWALS_PER_TTL = 6
 # The pause after a failed renewal is a twentieth of the TTL, and at most this.
 RETRY_SECONDS_MAX = 1.0
-# The holder counts on this share of the TTL, because its clock may be slewed 10% slow while the
-# cluster's is 10% fast. src/clock_rate.rs owns the ratio.
-CLOCK_RATE_RATIO = 4 / 5
 # Nodes round a TTL to milliseconds.
 ROUNDING_SECONDS = 0.002
 # How often a holder that waits for the loss of its lock looks at it.

@@ -3,8 +3,9 @@
 import re
 from dataclasses import dataclass
 
-# A node's clock runs at least at this share of the client's rate. NTP can slew each by 10%.
-RATE_MIN = 0.8
+# One clock counts at least this share of what another counts, because one may be slewed 10% slow
+# while the other is 10% fast. src/clock_rate.rs owns the ratio.
+CLOCK_RATE_RATIO = 4 / 5
 
 
 @dataclass(frozen=True)
@@ -23,5 +24,5 @@ class NodeClock:
 
     def deadline(self, end: float) -> str:
         """A time that the node's clock has reached by `end`."""
-        passed = max(end - self.received, 0) * RATE_MIN
+        passed = max(end - self.received, 0) * CLOCK_RATE_RATIO
         return f"{self.name}:{self.millis + int(passed * 1000)}"
