@@ -8,9 +8,10 @@ use rand::{RngExt, SeedableRng};
 
 use super::inject::Fault;
 use super::plan::{Kind, Plan};
-use crate::protocol::feature::FeatureLevel;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::sim::model::clock::SECOND;
 use crate::sim::model::event::{Event, News};
+use crate::sim::model::node::SimNode;
 use crate::sim::world::state::World;
 
 /// The level at which a seed holds its cluster, or `None` for the newest. The previous level is the most
@@ -67,6 +68,16 @@ impl World {
 
     pub(crate) fn upgrade_all(&mut self) {
         (0..self.config.nodes).for_each(|node| self.upgrade(node));
+    }
+
+    /// Whether the run began without a capability, and some node is not known to have it yet.
+    pub(crate) fn may_lack(&self, capability: Capability) -> bool {
+        let has_it = |node: &SimNode| {
+            let view = node.process.as_ref().and_then(|it| it.view.as_ref());
+            view.is_some_and(|it| it.supports(capability))
+        };
+        self.config.level_limit.is_some_and(|it| !it.supports(capability))
+            && !self.nodes[..self.config.nodes].iter().all(has_it)
     }
 
     /// The highest level in the view of a running process.

@@ -64,6 +64,8 @@ pub(crate) struct Observer {
     passed_again: BTreeMap<RequestId, usize>,
     /// The requests that had a second coordinator. Only such a retry excuses a late attempt.
     pub(crate) forwarded_twice: BTreeSet<RequestId>,
+    /// The requests that were forwarded in the first release's format.
+    pub(crate) forwarded: BTreeSet<RequestId>,
     /// All that a node has ever durably held of a key for a home, or what superseded it.
     held: BTreeMap<Key, BTreeMap<(NodeName, usize), VersionVector>>,
     /// Writes that were acknowledged.
@@ -98,6 +100,7 @@ impl Observer {
             replaced_retries: BTreeSet::new(),
             passed_again: BTreeMap::new(),
             forwarded_twice: BTreeSet::new(),
+            forwarded: BTreeSet::new(),
             held: BTreeMap::new(),
             acked: BTreeSet::new(),
             hinted: BTreeMap::new(),

@@ -327,6 +327,9 @@ impl World {
         self.sent.count(&bytes);
         self.use_streams(from, to);
         self.trace.event(self.time, from, b'S', &bytes);
+        if let Body::Data(_, PeerMessage::Pass(pass)) = &packet.body {
+            self.observer.forwarded.extend(pass.put.request);
+        }
         let bytes = Bytes::from(bytes);
         let tap = match (&mut self.tap, &packet.body) {
             (Some(tap), Body::Data(_, message)) => tap(from, to, message),
