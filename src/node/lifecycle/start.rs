@@ -326,7 +326,7 @@ async fn note_sharding<W: HostedWorker>(host: Host<W>, directory: PathBuf) {
     let mut noted = None;
     loop {
         let is_sharded = host.view().map(|view| {
-            let newest = view.newest();
+            let newest = &view.newest().placement;
             newest.members.len() > usize::from(newest.replicas)
         });
         if let Some(is_sharded) = is_sharded.filter(|it| noted != Some(*it)) {
