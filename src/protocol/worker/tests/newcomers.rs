@@ -459,3 +459,13 @@ fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_home() {
     cluster.restart(2);
     assert!((0..64).all(|partition| !cluster.workers[2].cx.lacks_gc_state(Partition(partition))));
 }
+
+/// Earlier releases left a single node in this state once it had quarantined its engine.
+#[test]
+fn an_empty_disk_that_is_the_only_member_starts_from_round_zero() {
+    let mut cluster = Cluster::new(1, 1);
+    cluster.wipe(0);
+    cluster.pass(5 * SECOND);
+    cluster.set(0, &key("k"), "v");
+    assert_eq!(cluster.get(0, &key("k"), Consistency::Quorum), ["v"]);
+}

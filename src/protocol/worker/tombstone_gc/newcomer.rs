@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::other_members;
+use crate::protocol::message::RoundMessage;
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::services::{Context, RETRY_MS};
 use crate::types::{Mono, NodeId, Partition};
@@ -39,7 +40,13 @@ impl StateQueries {
             owned.filter(|&it| view.is_home(it) && cx.lacks_gc_state(it)).collect();
         // A joining node asks about thousands of partitions, so each lane shares one message.
         let mut queries: BTreeMap<(NodeId, u16), Vec<Partition>> = BTreeMap::new();
+        let is_alone = other_members(&view).next().is_none();
         for &partition in &unknown {
+            if is_alone {
+                // Every member, which is this one, lacks the state.
+                cx.send_gc(view.me, partition, RoundMessage::There(vec![(partition, None)]));
+                continue;
+            }
             let mut asked: Vec<_> = cx.rpc.peers.to_ask(view.other_homes(partition)).collect();
             if asked.is_empty() {
                 let members = view.members().into_iter();
