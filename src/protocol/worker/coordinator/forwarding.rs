@@ -444,7 +444,11 @@ impl Forwarder {
                 let (purpose, env) = (Purpose::Forward { op }, &mut cx.env);
                 let call = cx.rpc.call(to, purpose, partition, trace, message, env);
                 forwarded.sent = Some((to, call));
-                self.outbound.refresh(to, forwarded.write.deadline, &mut cx.env);
+                self.outbound.refresh(
+                    (to, partition.lane()),
+                    forwarded.write.deadline,
+                    &mut cx.env,
+                );
             }
             Permit::Queued => {}
             Permit::SessionNeeded => {

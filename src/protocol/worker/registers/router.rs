@@ -509,7 +509,9 @@ impl Router {
                     confirmation: it.votes.own.map(Box::new),
                 };
                 cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
-                self.outbound.refresh(to, it.deadline, &mut cx.env);
+                if is_write {
+                    self.outbound.refresh(link, it.deadline, &mut cx.env);
+                }
             }
             Permit::Queued => {}
             Permit::SessionNeeded => {

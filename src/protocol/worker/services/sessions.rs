@@ -39,8 +39,11 @@ const RENEWAL_PER_MEMBER: u64 = 500_000;
 const RENEWAL_MIN: u64 = 5_000_000;
 /// With the default deadline, a register write can use a reading for 17 s.
 const REGISTER_RENEWAL_MAX: u64 = 15_000_000;
-/// The least time between two renewals of a session that is in use, however short the deadlines are.
-const REFRESH_MIN: u64 = 50_000;
+/// The least time between two renewals for register writes, for each member. However short the deadlines are,
+/// a worker sends at most twenty a second.
+const REFRESH_PER_MEMBER: u64 = 50_000;
+/// Without batches, a register write renews only its own lane's session, once the reading is this old.
+const LANE_REFRESH: u64 = 2_000_000;
 /// How long sessions are kept warm after a request, in milliseconds.
 const WARM_MS: u64 = 30_000;
 
@@ -134,6 +137,8 @@ enum Outbound {
 struct Reading {
     issued: Mono,
     received: Mono,
+    /// When a newer reading was requested for this lane alone.
+    refreshed: Option<Mono>,
 }
 
 /// Whether a write can be forwarded now.
@@ -204,18 +209,28 @@ impl OutboundSessions {
         self.renewals.insert(node, env.now.mono);
     }
 
-    /// Renews the sessions that a request with this deadline has just used, so that the next request finds a
-    /// recent reading. For registers, that also shortens the wait for a silent receiver. Without batches, it
-    /// would take too many messages.
-    pub fn refresh(&mut self, node: NodeId, deadline: Mono, env: &mut Env) {
-        let Some(view) = env.view().filter(|it| it.supports(Capability::BatchedSessions)) else {
-            return;
-        };
-        let mut interval = deadline.micros_since(env.now.mono);
-        if self.is_for_registers {
-            interval = interval.min(view.ids.len() as u64 * RENEWAL_PER_MEMBER / 2);
+    /// Renews the session that a write with this deadline has just used, so that the next one finds a recent
+    /// reading. For registers, that also shortens the wait for a silent receiver.
+    pub fn refresh(&mut self, link: Link, deadline: Mono, env: &mut Env) {
+        let Some(view) = env.view() else { return };
+        let members = view.ids.len() as u64;
+        let left = deadline.micros_since(env.now.mono);
+        if view.supports(Capability::BatchedSessions) {
+            let interval = if self.is_for_registers {
+                left.clamp(members * REFRESH_PER_MEMBER, members * RENEWAL_PER_MEMBER / 2)
+            } else {
+                left.max(members * RENEWAL_PER_MEMBER)
+            };
+            self.renew_after(interval, link.0, env);
+        } else if let Some(Outbound::Open { reading, .. }) = self.links.get_mut(&link)
+            && self.is_for_registers
+            && env.now.mono.micros_since(reading.refreshed.unwrap_or(reading.received))
+                >= LANE_REFRESH
+        {
+            reading.refreshed = Some(env.now.mono);
+            let open = PeerMessage::OpenSession(OpenSession { boot: env.config.boot });
+            env.send(link.0, lane_in(link.1, true), None, open);
         }
-        self.renew_after(interval.max(REFRESH_MIN), node, env);
     }
 
     /// Allocates a sequence number for a request, or queues the request until a session is open. The deadline
@@ -292,23 +307,28 @@ impl OutboundSessions {
             return vec![];
         }
         let renewed = self.renewals.get(&link.0).copied();
+        let refreshed = match self.links.get(&link) {
+            Some(Outbound::Open { reading, .. }) => reading.refreshed,
+            Some(Outbound::Requested { .. }) | None => None,
+        };
         // From level 5, batches measure the distance. In the lane of pings, this may answer an earlier request.
         if let Some(sent) = self.requested_at(link).into_iter().chain(renewed).min()
             && !cx.env.supports(Capability::BatchedSessions)
+            && refreshed.is_none()
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {
             cx.rpc.peers.on_round_trip(link.0, sent, now);
         }
         // A late reading of the peer's clock would shorten every deadline by its delay.
         let is_timely = |sent| now.micros_since(sent) < config.tuning.replica_timeout;
-        if self.requested_at(link).is_none() && !renewed.is_some_and(is_timely) {
+        if self.requested_at(link).is_none() && !renewed.max(refreshed).is_some_and(is_timely) {
             return vec![];
         }
         // Each sequence number is used by one call, so none exceeds the number of calls.
         let last_sequence = cx.rpc.calls_made();
         let Session { nonce, now: issued, .. } = session;
         let waiting = self.close(link);
-        let reading = Reading { issued, received: now };
+        let reading = Reading { issued, received: now, refreshed: None };
         self.links.insert(link, Outbound::Open { nonce, reading, last_sequence });
         waiting
     }
