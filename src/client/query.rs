@@ -9,10 +9,15 @@ use super::batch::{self, SetEntry};
 use super::error::Error;
 use super::group::Group;
 use super::options::BatchOptions;
+use super::throttle::Overload as _;
 use super::transport::Effect;
 use crate::consistency::Consistency;
 use crate::proto;
 use crate::proto::groups_client::GroupsClient;
+
+/// A range delete's pages shrink by this factor if nodes refuse them. `limits.in_flight` may be too low for
+/// a full batch beside other requests.
+const OVERLOAD_DIVISOR: u64 = 16;
 
 /// An item that a query has found.
 pub type Item = proto::Item;
@@ -157,10 +162,11 @@ impl Group {
         let Query { consistency, timeout, .. } = query;
         let options =
             BatchOptions { consistency, timeout, strict: Some(false), all_siblings: false };
+        let mut query = query.keys_only().all_siblings().contexts();
         // One batch at a time leaves room for other requests.
-        let mut query = query.keys_only().all_siblings().contexts().limit(batch::KEYS as u64);
+        let mut limit = batch::KEYS as u64;
         loop {
-            let mut page = self.query(query.clone());
+            let mut page = self.query(query.clone().limit(limit));
             page.read_page().await?;
             let next = page.page_token();
             let delete =
@@ -170,7 +176,11 @@ impl Group {
             // An unknown outcome matters most, and `false` sorts first.
             let errors = results.into_iter().filter_map(Result::err);
             if let Some(error) = errors.min_by_key(Error::outcome_is_known) {
-                return Err(error);
+                if limit == 1 || !error.is_overload() || !error.outcome_is_known() {
+                    return Err(error);
+                }
+                limit = limit.div_ceil(OVERLOAD_DIVISOR);
+                continue;
             }
             let Some(token) = next else { return Ok(()) };
             query = query.page_token(token);

@@ -150,6 +150,26 @@ async fn the_delete_range_rpc_deletes_a_page_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_range_delete_fits_a_low_request_limit_beside_other_writes() {
+    let cluster = Cluster::start_with(1, &format!("{SMALL}[limits]\nin_flight = 64\n")).await;
+    let client = cluster.client(Options { timeout: LONG, ..Options::default() });
+    let group = client.group("inbox");
+    for sorts in numbered(0..100).chunks(25) {
+        fill(&group, sorts).await;
+    }
+    let mut writers = tokio::task::JoinSet::<()>::new();
+    for key in numbered(0..8) {
+        let client = client.clone();
+        writers.spawn(async move {
+            loop {
+                let _ = client.set(key.clone(), "v").await;
+            }
+        });
+    }
+    assert_eq!(group.delete_range(Query::all()).await.unwrap(), 100);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_page_is_bounded_in_a_run_of_tombstones_and_among_large_values() {
     let cluster = Cluster::start_with(1, SMALL).await;
     let client = cluster.client_of(0);

@@ -188,3 +188,17 @@ def test_a_failed_range_delete_tells_whether_it_may_have_deleted(connect, fake):
         with pytest.raises(error) as caught:
             connect(fake(*script).address).group("g").delete_range()
         assert caught.value.request_id is None
+
+
+def test_a_range_delete_shrinks_its_pages_when_nodes_are_overloaded(connect, fake):
+    # The pause that it asks for exceeds the timeout, which ends the batch.
+    busy = fail(StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED", delay_seconds=3600)
+    page, deleted = response("a", b""), proto.BatchSetResponse(results=[{"ok": {}}])
+    node = fake(page, busy, page, deleted)
+    assert connect(node.address).group("g").delete_range() == 1
+    assert [it.limit for it in node.requests[::2]] == [256, 16]
+
+    node = fake(*[page, busy] * 3)
+    with pytest.raises(UnavailableError, match="OVERLOADED"):
+        connect(node.address).group("g").delete_range()
+    assert [it.limit for it in node.requests[::2]] == [256, 16, 1]

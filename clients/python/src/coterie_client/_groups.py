@@ -14,6 +14,9 @@ from ._types import Data, Delete, Item, Options, Page, QueryOptions, RangeOption
 BOUNDS = ("prefix", "gte", "gt", "lte", "lt")
 # The limit in a request has 32 bits.
 REQUEST_LIMIT_MAX = 2**32 - 1
+# A range delete's pages shrink by this factor if nodes refuse them. `limits.in_flight` may be too
+# low for a full batch beside other requests.
+OVERLOAD_DIVISOR = 16
 
 
 class GroupOperations(KeyOperations):
@@ -88,6 +91,14 @@ class GroupOperations(KeyOperations):
                 page = yield from call.one(methods.QUERY, request)
                 deletes = [Delete(it.sort, context=it.context) for it in page.items]
                 yield from self._set_many(deletes, {**rest, "strict": False})
+            except BatchError as batch:
+                deleted += len(batch.results) - len(batch.errors)
+                # An unknown outcome matters most, and False sorts first.
+                worst = min(batch.errors.values(), key=lambda it: it.outcome_known)
+                if request.limit == 1 or worst.reason != "OVERLOADED" or not worst.outcome_known:
+                    raise _range_error(worst, deleted) from None
+                request.limit = max(request.limit // OVERLOAD_DIVISOR, 1)
+                continue
             except CoterieError as error:
                 raise _range_error(error, deleted) from None
             deleted += len(deletes)
@@ -105,11 +116,7 @@ class GroupOperations(KeyOperations):
 
 
 def _range_error(error: CoterieError, deleted: int) -> CoterieError:
-    """The error of a range delete whose earlier pages have deleted so many items."""
-    if isinstance(error, BatchError):
-        deleted += len(error.results) - len(error.errors)
-        # An unknown outcome matters most, and False sorts first.
-        error = min(error.errors.values(), key=lambda it: it.outcome_known)
+    """The error of a range delete that has deleted so many items."""
     error.request_id = None  # It belongs to one item.
     if not deleted:
         return error
