@@ -97,6 +97,7 @@ fn a_replacement_that_needs_an_operator_is_the_summary_whichever_node_is_asked()
         status.members.push(new.clone());
     }
     cluster[2].node_id = new.node_id;
+    cluster[2].cluster_id = "known".to_owned();
     (cluster[2].ready, cluster[2].placement_number) = (false, 0);
     cluster[2].not_ready_because = why.to_owned();
     for _ in 0..cluster.len() {

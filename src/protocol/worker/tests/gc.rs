@@ -211,10 +211,15 @@ fn a_state_that_cannot_be_read_vouches_for_nothing() {
 fn a_copy_that_missed_what_nobody_knows_any_more_is_moved_and_marked_and_not_deleted() {
     let record = |key: &[u8]| (Space::Records, Bytes::from([&[0, 1], key].concat()));
     let hint = (Space::Hints, Bytes::from([&[6][..], b"node-2", &[0, 1], b"h"].concat()));
-    let value = Bytes::from_static(b"ghost");
     let elsewhere = (Space::Records, Bytes::from_static(&[0, 2, b'x']));
     let disk = [record(b"a"), record(b"b"), hint, elsewhere.clone()];
-    let disk = disk.into_iter().map(|place| (place, value.clone())).collect();
+    let ghost = |(space, stored): (Space, Bytes)| {
+        let [.., partition, key] = stored[..] else { unreachable!() };
+        let key = Key::new(vec![key]).unwrap();
+        let sealed = super::sync::record("ghost").seal(Partition(partition.into()), &key);
+        ((space, stored), sealed.stored().clone())
+    };
+    let disk = disk.into_iter().map(ghost).collect();
     let mut lone = Lone::start(disk);
     lone.hears(1, RoundMessage::Close(RoundNumber(7), cut(1).id()));
     lone.learns_nothing();

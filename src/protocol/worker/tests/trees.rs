@@ -142,9 +142,8 @@ fn after_a_start_only_partitions_that_were_written_since_are_read() {
         come_one(&mut cluster);
     }
     assert_eq!(known(&cluster), 0);
-    // The saved trees and the change log are a page each. Partitions are read after them.
-    come_one(&mut cluster);
-    come_one(&mut cluster);
+    // The saved trees, the quarantine and the change log are a page each. Partitions are read after them.
+    (0..3).for_each(|_| come_one(&mut cluster));
     assert_eq!(known(&cluster), 63);
     cluster.answer_scans(0);
     cluster.assert_trees_are_true(0);

@@ -42,6 +42,8 @@ use crate::types::{Mono, NodeId, Partition, RoundNumber};
 
 /// How many times members that do not reply are asked.
 const ATTEMPTS_MAX: u32 = 30;
+/// The last replies may have overtaken the reports that were sent with them.
+const REPORTS_WAIT_MS: u64 = 100;
 
 /// The catch-up of one partition, which counts as late from [`Self::start`] to [`Self::finish`].
 #[derive(Debug)]
@@ -58,6 +60,8 @@ pub struct CatchUp {
     reported: BTreeMap<NodeId, Option<RoundNumber>>,
     /// The round that the data of each replica that is being rebuilt dates from. Overrides `reported`.
     rebuilding: BTreeMap<NodeId, RoundNumber>,
+    /// Replicas that have reported a copy that is no newer. Their later state is only what they learned.
+    not_newer: BTreeSet<NodeId>,
     /// Requests sent since the last reply.
     attempts: u32,
     /// When to take the next step. A timer that fires earlier is stale.
@@ -105,6 +109,7 @@ impl CatchUp {
             unaware,
             reported,
             rebuilding,
+            not_newer: BTreeSet::new(),
             attempts: 0,
             due,
         };
@@ -167,7 +172,9 @@ impl CatchUp {
             Missed::Unknown => {
                 self.unaware.insert(from);
                 // Now there are more members to ask, or none.
-                if self.unaware.len() == 1 || self.may_know(&route).is_empty() {
+                if self.may_know(&route).is_empty() {
+                    self.schedule(cx.env.now.mono.after_millis(REPORTS_WAIT_MS), cx);
+                } else if self.unaware.len() == 1 {
                     self.schedule(cx.env.now.mono, cx);
                 }
             }
@@ -182,6 +189,7 @@ impl CatchUp {
     /// A replica that is being rebuilt, and does not know the cuts, reports how new its data is.
     pub fn on_age_of_copy(&mut self, from: NodeId, closed: RoundNumber) {
         self.rebuilding.insert(from, closed);
+        self.not_newer.extend((closed <= self.after).then_some(from));
     }
 
     /// The ghosts of one record or hint were dropped durably, or that failed.
@@ -258,7 +266,9 @@ impl CatchUp {
             self.stage = Stage::Quarantining;
             cx.env.event(WorkerEvent::SetAside(self.partition));
             cx.env.signal(Signal::Quarantined(self.partition));
-            let is_newer = |id: &NodeId| self.age_of(*id).flatten() > Some(self.after);
+            let is_newer = |id: &NodeId| {
+                self.age_of(*id).flatten() > Some(self.after) && !self.not_newer.contains(id)
+            };
             let newer = route.others().flatten().filter(is_newer).collect();
             quarantine.add(Sift::new(self.partition, self.closed, newer, data, cx), cx);
         } else if cx.env.conditions.confirmed && (has_learned || self.have_all_reported(&route)) {
