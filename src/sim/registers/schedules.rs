@@ -547,6 +547,8 @@ fn a_settled_write_does_not_start_on_a_slow_clock(s: &mut Script) {
     s.timeout = 4 * SECOND;
     s.hold(|from, to, kind| (from, to, kind) == (B, A, Kind::Data));
     assert_eq!(s.ask(B, add()), Err(RegisterError::Unknown));
+    // A read that begins at the instant of the reply would count as concurrent.
+    s.run(1);
     s.answer(A, get());
     s.release();
     s.answer(A, get());

@@ -39,6 +39,8 @@ fn a_failed_write_never_starts_after_a_read_whatever_its_deadline_and_the_age_of
                 let call = s.send(B, add());
                 s.result(call);
                 assert!(duration(&s, call) < timeout * 9 / 8, "the reply is late");
+                // A read that begins at the instant of the reply would count as concurrent.
+                s.run(1);
                 s.answer(A, get());
                 s.release();
                 s.answer(A, get());
