@@ -263,11 +263,11 @@ fn only_the_upgrade_protocol_names_a_feature_level() {
         "src/protocol/control/upgrade.rs",
         "src/protocol/control/wire/features.rs",
     ];
-    /// Uses that compare nothing: two initial values, and the newest directory format.
+    /// Uses that compare nothing: an initial value, and the newest directory format.
     const VALUES: &[&str] = &[
-        "(ExpiryClock::Unverified, FeatureLevel::BASE);",
         "feature_level: FeatureLevel::WITHOUT_REGISTERS,",
         "format_of(FeatureLevel::NEWEST);",
+        "raise_format(path, FeatureLevel::NEWEST)?;",
     ];
     let is_followed_by = |line: &str, text: &str, is_next: fn(char) -> bool| {
         line.split(text).skip(1).any(|rest| rest.starts_with(is_next))
