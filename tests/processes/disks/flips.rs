@@ -82,7 +82,8 @@ fn kind(inside: &Path) -> Option<(&'static str, Expected)> {
         "IDENTITY" => ("IDENTITY", Refuses("IDENTITY is damaged: restore it")),
         "GENERATION" => ("GENERATION", Refuses("GENERATION is damaged: restore it")),
         "MARK" => ("MARK", Either("the commit marker is damaged")),
-        "engine/version" => ("engine/version", Refuses("cannot open the storage engine")),
+        "engine/version" => ("engine/version", Serves),
+        "engine.corrupt" | "engine.suspect" => ("left behind", Serves),
         _ if Path::new(name).extension().is_some_and(|end| end == "jnl") => {
             ("engine/N.jnl", Either("folder as it is"))
         }
