@@ -58,6 +58,8 @@ impl<'a> Listing<'a> {
         for item in &content.items {
             if let Item::Macro(call) = item
                 && call.ident.is_none()
+                // It defines a crate-private enum.
+                && !call.mac.path.is_ident("seeded_defects")
             {
                 self.lines.insert(format!("{at} | {}", text(&call.mac)));
             }

@@ -5,7 +5,9 @@ use crate::node::host::hosted::HostedWorker;
 use crate::protocol::compat::{Effect, Envelope, Input, step_released};
 use crate::protocol::message::Packet;
 use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::worker::{RegisterStats, ReplicaLag, Worker, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{
+    RegisterStats, ReplicaLag as RegisterLag, Worker, WorkerEffect, WorkerInput,
+};
 use crate::types::{Mono, NodeName, Now, Partition};
 
 /// What the host needs of a worker.
@@ -44,7 +46,7 @@ pub trait DataCore: Send + 'static {
 
     /// Its register partitions that are not known to be in sync with a peer.
     #[doc(hidden)]
-    fn replica_lag(&self) -> Vec<ReplicaLag> {
+    fn register_lag(&self) -> Vec<RegisterLag> {
         Vec::new()
     }
 
@@ -89,7 +91,7 @@ impl DataCore for Worker {
         Worker::repair_report(self)
     }
 
-    fn replica_lag(&self) -> Vec<ReplicaLag> {
+    fn register_lag(&self) -> Vec<RegisterLag> {
         Worker::replica_lag(self)
     }
 
@@ -127,8 +129,8 @@ impl<C: DataCore> HostedWorker for C {
         DataCore::stats(self)
     }
 
-    fn replica_lag(&self) -> Vec<ReplicaLag> {
-        DataCore::replica_lag(self)
+    fn replica_lag(&self) -> Vec<RegisterLag> {
+        DataCore::register_lag(self)
     }
 
     fn register_stats(&self) -> RegisterStats {
