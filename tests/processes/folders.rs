@@ -101,11 +101,7 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
     let parts = ["has format 99", "run the version that wrote it, or a newer one"];
     refuses_and_leaves_alone(&place, &parts).await;
     std::fs::write(&format, "holiday plans\n").unwrap();
-    refuses_and_leaves_alone(
-        &place,
-        &["files that are not Coterie's", "specify an empty directory"],
-    )
-    .await;
+    refuses_and_leaves_alone(&place, &["FORMAT is damaged", "recovery.accept_rollback=true"]).await;
     std::fs::write(&format, ours).unwrap();
 
     let identity = place.data.join("IDENTITY");

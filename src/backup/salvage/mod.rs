@@ -27,4 +27,3 @@ mod source;
 mod tests;
 
 pub(crate) use self::job::{DirectoryReport, Salvage};
-pub(crate) use self::source::belongs_to;

@@ -9,7 +9,7 @@ use crate::protocol::feature::Capability;
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::Sealed;
-use crate::protocol::register::{Ballot, RegisterKey};
+use crate::protocol::register::{Ballot, RegisterKey, belongs_to};
 use crate::protocol::rounds::{PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
 use crate::store::offline::{Entries, OfflineStore};
@@ -206,15 +206,6 @@ impl Iterator for Records<'_> {
                 _ => self.corrupt += 1,
             }
         }
-    }
-}
-
-/// Whether a ring with this many `partitions` stores the key in `partition`.
-pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
-    if partition.holds_registers() {
-        RegisterKey::belongs_to(key, partition, partitions)
-    } else {
-        key.partition(partitions) == partition
     }
 }
 

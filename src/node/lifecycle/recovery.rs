@@ -6,17 +6,16 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 
-use crate::backup::ranges;
-use crate::backup::salvage::belongs_to;
 use crate::config::Config;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{
     self, Control, ControlError, Identity, META_PREFIX, Recovered, StoredCluster,
 };
 use crate::protocol::meta::partition_key;
+use crate::protocol::register::belongs_to;
 use crate::store::offline::OfflineStore;
 use crate::store::{self, Opened, Recovery, Resources, Space, Store as _, StoreOptions};
-use crate::text::count;
+use crate::text::{count, some_of};
 use crate::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
 
 const LOG_TARGET: &str = "coterie::node::start";
@@ -179,7 +178,7 @@ fn problems(
         let partitions =
             unreadable_partitions(store, cluster.map_or(configured, |it| it.partitions));
         problems
-            .push(format!("these partitions have corrupt blocks: {}", ranges(&partitions, None)));
+            .push(format!("these partitions have corrupt blocks: {}", some_of(&partitions, ", ")));
     }
     for (space, name) in [(Space::Hints, "hints"), (Space::Meta, "metadata")] {
         let mut entries = store.scan(space, b"");
@@ -209,7 +208,7 @@ fn report(store: &OfflineStore, survey: &Survey, problems: &[String]) {
 }
 
 /// The partitions whose keys or registers are in a corrupt block.
-fn unreadable_partitions(store: &OfflineStore, partitions: u16) -> Vec<u16> {
+fn unreadable_partitions(store: &OfflineStore, partitions: u16) -> Vec<String> {
     let is_unreadable = |partition: Partition| {
         let mut entries = store.scan(Space::Records, &partition_key(b"", partition));
         entries.by_ref().for_each(drop);
@@ -218,5 +217,5 @@ fn unreadable_partitions(store: &OfflineStore, partitions: u16) -> Vec<u16> {
     let all = (0..partitions).map(Partition).flat_map(|it| [it, it.registers()]);
     let unreadable: BTreeSet<u16> =
         all.filter(|it| is_unreadable(*it)).map(|it| it.ordinary().0).collect();
-    unreadable.into_iter().collect()
+    unreadable.iter().map(u16::to_string).collect()
 }

@@ -185,10 +185,8 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         });
         let tasks = CancellationToken::new();
         let data_beat = spawn_tasks(&tasks, &switchboard, &completions, news_of_control);
-        let note = note_cluster(switchboard.host.clone(), settings.clone());
-        spawn(&tasks, &switchboard.ending, "the cluster's name", note);
-        let note = note_sharding(switchboard.host.clone(), settings.node.data.clone());
-        spawn(&tasks, &switchboard.ending, "the cluster's size", note);
+        let notes = note_cluster(switchboard.host.clone(), settings.clone());
+        spawn(&tasks, &switchboard.ending, "the cluster's name and size", notes);
 
         let inbox = Arc::downgrade(&switchboard);
         let listener = tokio::net::TcpListener::from_std(internal)?;
@@ -317,10 +315,12 @@ async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
     while host.view().is_none() {
         tokio::time::sleep(BEAT_EVERY).await;
     }
+    let directory = settings.node.data.clone();
     let note = move || DataFolder::note_cluster(&settings.node.data, &settings.cluster.name);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(note).await {
         tracing::warn!(target: LOG_TARGET, %error, "failed to record the cluster name in the data directory");
     }
+    note_sharding(host, directory).await;
 }
 
 /// Keeps [`Flag::Sharded`] up to date. A node that loses its membership needs it.

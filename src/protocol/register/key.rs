@@ -99,6 +99,15 @@ fn partition_of(name: &[u8], partitions: u16) -> Partition {
     Partition(u16::try_from(index).expect("it is below `partitions`")).registers()
 }
 
+/// Whether a ring with this many `partitions` stores a key, of either key space, in `partition`.
+pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
+    if partition.holds_registers() {
+        RegisterKey::belongs_to(key, partition, partitions)
+    } else {
+        key.partition(partitions) == partition
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,7 +14,7 @@ pub(crate) mod window;
 
 pub(crate) use self::collection::{Kind, element_bytes, encode_elements};
 pub(crate) use self::evaluation::{Evaluation, Job, Queued, Stamps};
-pub(crate) use self::key::RegisterKey;
+pub(crate) use self::key::{RegisterKey, belongs_to};
 pub(crate) use self::operation::{
     Answer, Condition, Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult,
     Request, Status, Write, integer,

@@ -39,6 +39,7 @@ mod schedule;
 mod search;
 mod serve;
 mod session;
+mod timeout;
 mod trees;
 mod walk;
 mod width;
@@ -61,6 +62,7 @@ use self::schedule::Schedule;
 pub use self::serve::Request;
 use self::serve::{Responder, SERVED_MAX};
 use self::session::{End, Session, Step};
+pub use self::timeout::CALL_TIMEOUT;
 pub use self::trees::MerkleTrees;
 use self::width::{SESSIONS_MAX, SESSIONS_MIN, Width};
 use super::continuation::{
@@ -71,10 +73,6 @@ use crate::protocol::message::{CallId, PeerMessage, SearchAnswer, SearchAsk, Syn
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{NodeId, Partition};
-
-/// The timeout of one request, in microseconds: enough to read or commit a page on a slow disk. It
-/// doubles with each attempt at a page, so that the largest record gets through a slow link.
-pub const CALL_TIMEOUT: u64 = 5_000_000;
 
 /// The exchanges that one worker leads or serves.
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::CALL_TIMEOUT;
+use super::timeout::CALL_TIMEOUT;
 use crate::protocol::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Env};

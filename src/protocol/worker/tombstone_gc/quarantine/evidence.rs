@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Outcome;
+use super::job::Outcome;
 use crate::protocol::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::worker::continuation::{Purpose, QuarantineJob};
 use crate::protocol::worker::services::{Context, RecordId};

@@ -12,6 +12,7 @@
 //! ```
 
 mod evidence;
+mod job;
 mod keys;
 mod release;
 mod sift;
@@ -19,13 +20,13 @@ mod sift;
 use std::collections::{BTreeMap, VecDeque};
 
 use self::evidence::Witnesses;
+pub use self::job::Outcome;
+use self::job::pause;
 pub use self::keys::QUARANTINE_PREFIX;
 use self::release::Release;
 use self::sift::Progress;
 pub use self::sift::Sift;
-use crate::protocol::message::{ScanAnswer, SyncAnswer};
-use crate::protocol::step::{Page, ReadFailed};
-use crate::protocol::worker::continuation::{QuarantineJob, Sender, Timer};
+use crate::protocol::worker::continuation::{QuarantineJob, Timer};
 use crate::protocol::worker::services::{Context, Env};
 use crate::types::{Mono, Partition};
 
@@ -43,21 +44,6 @@ pub struct Quarantine {
     paid_at: Mono,
     release: Release,
     witnesses: Witnesses,
-}
-
-/// What resumes a job.
-#[derive(Debug)]
-pub enum Outcome {
-    Timer,
-    Read(Result<Page, ReadFailed>),
-    /// A peer has answered the request to compare a page.
-    Compared(SyncAnswer),
-    /// A peer has answered a scan.
-    Probed(Sender, ScanAnswer),
-    CallFailed,
-    Committed {
-        is_durable: bool,
-    },
 }
 
 impl Quarantine {
@@ -132,9 +118,4 @@ impl Quarantine {
             sift.start_turn(cx);
         }
     }
-}
-
-/// How long some bytes take at the rebuild rate, in microseconds.
-fn pause(bytes: usize, env: &Env) -> u64 {
-    (bytes as u64).saturating_mul(1_000_000) / env.config.tuning.rebuild_bytes_per_second.max(1)
 }

@@ -14,8 +14,8 @@ use std::mem;
 use bytes::Bytes;
 
 use super::evidence::{Evidence, Probe, Witnesses};
+use super::job::{Outcome, pause};
 use super::keys::{self, QUARANTINE_PREFIX};
-use super::{Outcome, pause};
 use crate::protocol::step::{Change, Page, Space};
 use crate::protocol::worker::continuation::{QuarantineJob, Reading, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;

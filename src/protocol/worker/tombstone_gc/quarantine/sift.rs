@@ -13,8 +13,8 @@ use std::mem;
 
 use bytes::Bytes;
 
-use super::Outcome;
 use super::evidence::{Evidence, Probe, Witnesses};
+use super::job::Outcome;
 use super::keys::quarantine_key;
 use crate::protocol::lost::Mark;
 use crate::protocol::message::{PeerMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
