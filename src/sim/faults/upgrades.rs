@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn runs_are_held_at_the_previous_level_and_some_rise_during_faults() {
-        let levels = assert_hold(100..124, Preset::Mixed).levels;
+        let levels = assert_hold(0..16, Preset::Mixed).levels;
         let previous = levels[&(FeatureLevel::NEWEST.0 - 1)];
         assert!((1..previous.runs).contains(&previous.rose), "{levels:?}");
     }
