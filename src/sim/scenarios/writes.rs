@@ -43,7 +43,12 @@ fn with_stale_node(nodes: usize) -> (Scenario, String) {
     s.run(100);
     s.wall_clock(1, 30_000);
     written(&mut s, 1, request(&key, 1, Some("old"), None));
-    s.intercept(|_, to, message| if to == 0 && is_write(message) { Tap::Drop } else { Tap::Pass });
+    s.intercept(|_, to, message| match message {
+        PeerMessage::Write(_) if to == 0 => Tap::Drop,
+        // The replicas would compare their data at once.
+        PeerMessage::Sync(..) => Tap::Drop,
+        _ => Tap::Pass,
+    });
     s.start(0);
     s.run(3_000);
     assert_eq!(s.stored(0, &key), None);
@@ -82,6 +87,7 @@ fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
     s.intercept(|_, to, message| match message {
         PeerMessage::ReadReply(..) if to == 0 => Tap::Park,
         PeerMessage::Write(_) if to == 0 => Tap::Drop,
+        PeerMessage::Sync(..) => Tap::Drop,
         _ => Tap::Pass,
     });
     let delete = s.begin(0, request(&key, 2, DELETE, None));
