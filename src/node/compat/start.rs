@@ -134,7 +134,7 @@ impl Cores for RealCores {
     type Control = Control;
 
     fn worker(&self, start: &Start<'_>, index: usize) -> Worker {
-        worker(&start.settings.to_config(), index, start.workers, start.identity.boot, start.clock)
+        worker(&start.settings.to_config(), index, start.workers, &start.identity, start.clock)
     }
 
     fn control(&self, start: Start<'_>) -> anyhow::Result<Control> {

@@ -22,7 +22,7 @@ use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::worker::{Worker, WorkerOptions};
 use crate::store::{DataFolder, Flag};
-use crate::types::{Boot, Mono, NodeId, Now, Stamp, Wall};
+use crate::types::{Mono, NodeId, Now, Stamp, Wall};
 use crate::{api, http, redis};
 
 /// Runs one node as the configuration says, until `shutdown` or until it fails: see [`run_node`].
@@ -50,7 +50,7 @@ pub(crate) fn run_server(
     };
     let cores = |start: Startup| {
         let Startup { identity, workers, clock, meta, now } = start;
-        let make = |index| worker(settings, index, workers, identity.boot, clock);
+        let make = |index| worker(settings, index, workers, &identity, clock);
         Ok(((0..workers).map(make).collect(), control(settings, identity, meta, now)?))
     };
     run_node(settings, cores, servers, shutdown)
@@ -60,7 +60,7 @@ pub(crate) fn worker(
     settings: &Config,
     index: usize,
     workers: usize,
-    boot: Boot,
+    identity: &Identity,
     clock: Stamp,
 ) -> Worker {
     Worker::with_options(WorkerOptions {
@@ -68,8 +68,9 @@ pub(crate) fn worker(
         workers,
         tuning: settings.tuning(workers),
         recent_keys_bytes_max: settings.recent_keys_bytes() / workers,
-        boot,
+        boot: identity.boot,
         clock,
+        is_restart: identity.recovered.0 > 0,
         seed: rand::random(),
         defects: seeded_defect().into(),
     })

@@ -141,9 +141,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let (mailbox, letters) = Mailbox::new();
 
         let (me, workers, now) = (identity.id, budget.threads.workers, clock.now());
-        // Workers tell a restart by their clock, which only their own commits advance.
-        let last = recovered.clock.max(Stamp(u64::from(recovered.number.0 > 0)));
-        let (made, core) = cores(Startup { identity, workers, clock: last, meta, now })?;
+        let (made, core) = cores(Startup { identity, workers, clock: recovered.clock, meta, now })?;
         let core = Arc::new(Mutex::new(core));
 
         let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));

@@ -145,6 +145,8 @@ impl Worker {
             recent_keys_bytes_max,
             boot,
             clock,
+            // The released configuration shows an earlier process only by its clock.
+            is_restart: clock != crate::types::Stamp::default(),
             seed,
             defects,
         })

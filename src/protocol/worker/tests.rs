@@ -174,6 +174,7 @@ impl Cluster {
             recent_keys_bytes_max: 1 << 20,
             boot,
             clock: self.nodes[node].clock,
+            is_restart: self.nodes[node].clock != Stamp::default(),
             seed: boot.0,
             defects: self.defect.into(),
         })

@@ -60,7 +60,7 @@ impl World {
         self.trace.set_lane(at, Lane::Runs);
         let workers = (0..self.config.workers).map(|index| {
             let seed = seed.wrapping_add(index as u64);
-            Worker::with_options(self.worker_config(index, Boot(boot), clock, seed))
+            Worker::with_options(self.worker_config(at, index, Boot(boot), seed))
                 .with_interpreter(program::INTERPRETER)
                 .with_min_zones(self.min_zones.get(at).copied().unwrap_or_default())
         });
@@ -94,14 +94,16 @@ impl World {
         }
     }
 
-    fn worker_config(&self, index: usize, boot: Boot, clock: Stamp, seed: u64) -> WorkerOptions {
+    fn worker_config(&self, at: usize, index: usize, boot: Boot, seed: u64) -> WorkerOptions {
+        let disk = &self.nodes[at].disk;
         WorkerOptions {
             index,
             workers: self.config.workers,
             tuning: self.config.tuning.clone(),
             recent_keys_bytes_max: self.config.tuning.recent_bytes_max,
             boot,
-            clock,
+            clock: disk.clock(),
+            is_restart: disk.number().0 > 0,
             seed,
             defects: self.config.defect.into(),
         }

@@ -17,7 +17,7 @@ use crate::protocol::feature::Capability;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Goal, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{Mono, NodeId, Partition, Stamp};
+use crate::types::{Mono, NodeId, Partition};
 
 /// The interval at which passes over the marked lanes start, in milliseconds.
 const PASS_EVERY_MS: u64 = 250;
@@ -47,10 +47,17 @@ pub struct CatchUp {
     /// Each key space has its own passes, so that a long repair of one does not delay the other.
     peers: BTreeMap<(NodeId, KeySpace), Peer>,
     is_armed: bool,
-    /// Whether this process has lost a peer or a write.
-    has_had_fault: bool,
+    scope: Scope,
     /// Until when hints count as arriving.
     replay_ends: Mono,
+}
+
+/// Which partitions a worker verifies. An empty copy leaves the comparison to the peers that hold data, so
+/// a new cluster sends nothing. It cannot if they may run a build that would not start the comparison.
+#[derive(Debug, Default)]
+struct Scope {
+    /// Whether this process has lost a peer or a write.
+    has_had_fault: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,8 +94,7 @@ impl CatchUp {
     pub fn on_missed(&mut self, partition: Partition, node: NodeId, env: &mut Env) {
         let Some(view) = env.view() else { return };
         if view.me == node {
-            self.has_had_fault = true;
-            self.mark_all(partition, env);
+            self.on_lost_write(partition, env);
         } else if partition.holds_registers() || view.reads().is_home(partition) {
             self.mark(node, partition, true);
         } else {
@@ -100,9 +106,7 @@ impl CatchUp {
     /// The store has refused a record. A coordinator of an older build would not report a lost hint.
     pub fn on_refused(&mut self, partition: Partition, env: &mut Env) {
         if !partition.holds_registers() && verifies_ordinary_keys(env) {
-            self.has_had_fault = true;
-            self.mark_all(partition, env);
-            self.arm(env);
+            self.on_lost_write(partition, env);
         }
     }
 
@@ -118,9 +122,7 @@ impl CatchUp {
     /// From a node that is not a replica, a loss notice is a [referral](Referrals).
     pub fn on_loss_notice(&mut self, from: NodeId, partition: Partition, env: &mut Env) {
         if !partition.holds_registers() && other_replicas(partition, env).all(|it| it != from) {
-            self.has_had_fault = true;
-            self.mark_all(partition, env);
-            self.arm(env);
+            self.on_lost_write(partition, env);
         }
     }
 
@@ -142,7 +144,7 @@ impl CatchUp {
             self.verify_in(KeySpace::Registers, Some(node), trees, &mut cx.env);
         }
         if (before == Reach::Away) != (now == Reach::Away) {
-            self.has_had_fault |= now == Reach::Away;
+            self.scope.has_had_fault |= now == Reach::Away;
             self.verify_in(KeySpace::Ordinary, Some(node), trees, &mut cx.env);
         }
     }
@@ -161,13 +163,20 @@ impl CatchUp {
     ) {
         if space == KeySpace::Registers || verifies_ordinary_keys(env) {
             for &partition in trees.partitions().iter().filter(|it| KeySpace::of(**it) == space) {
-                if needs_verifying(partition, self.has_had_fault, trees, env)
+                if self.scope.includes(partition, trees, env)
                     && node.is_none_or(|node| other_replicas(partition, env).any(|it| it == node))
                 {
                     self.mark_all(partition, env);
                 }
             }
         }
+        self.arm(env);
+    }
+
+    /// This replica may lack a write.
+    fn on_lost_write(&mut self, partition: Partition, env: &mut Env) {
+        self.scope.has_had_fault = true;
+        self.mark_all(partition, env);
         self.arm(env);
     }
 
@@ -198,7 +207,7 @@ impl CatchUp {
         let referred = self.referrals.missed();
         let referred =
             referred.map(|(peer, partition)| ReplicaLag { peer, partition, is_missed: true });
-        marked.filter(|lag| lag.applies(self.has_had_fault, trees, env)).chain(referred).collect()
+        marked.filter(|lag| self.scope.keeps(*lag, trees, env)).chain(referred).collect()
     }
 
     /// Starts a pass with each peer that has none. The timer stops if all marked peers are away.
@@ -214,9 +223,7 @@ impl CatchUp {
             if !cx.rpc.peers.should_send(node) {
                 (peer.renewed, peer.backoff_ms) = (None, 0);
             } else if peer.is_pass_due(cx.env.now.mono) {
-                let has_had_fault = self.has_had_fault;
-                peer.marks
-                    .retain(|&it, mark| mark.lag(node, it).applies(has_had_fault, trees, &cx.env));
+                peer.marks.retain(|&it, mark| self.scope.keeps(mark.lag(node, it), trees, &cx.env));
                 peer.plan_pass(&mut cx.env);
             }
             // Hints close most gaps, and cost less than a comparison.
@@ -323,10 +330,19 @@ impl Mark {
     }
 }
 
-impl ReplicaLag {
-    fn applies(self, has_had_fault: bool, trees: &MerkleTrees, env: &Env) -> bool {
-        other_replicas(self.partition, env).any(|peer| peer == self.peer)
-            && (self.is_missed || needs_verifying(self.partition, has_had_fault, trees, env))
+impl Scope {
+    fn includes(&self, partition: Partition, trees: &MerkleTrees, env: &Env) -> bool {
+        let must_lead = match KeySpace::of(partition) {
+            KeySpace::Registers => !env.supports(Capability::SettledPartitions),
+            KeySpace::Ordinary => self.has_had_fault || env.config.is_restart,
+        };
+        must_lead || trees.may_have_records(partition)
+    }
+
+    /// Whether a mark still calls for a comparison.
+    fn keeps(&self, lag: ReplicaLag, trees: &MerkleTrees, env: &Env) -> bool {
+        other_replicas(lag.partition, env).any(|peer| peer == lag.peer)
+            && (lag.is_missed || self.includes(lag.partition, trees, env))
     }
 }
 
@@ -339,22 +355,6 @@ fn lane_of(partition: Partition) -> u16 {
 /// Without the change log, a restarted node would first have to read all of its data.
 fn verifies_ordinary_keys(env: &Env) -> bool {
     env.supports(Capability::ChangeLog)
-}
-
-/// An empty copy leaves the comparison to the peers that hold data, so a new cluster sends nothing. It
-/// cannot if they may run a build that would not start it.
-fn needs_verifying(
-    partition: Partition,
-    has_had_fault: bool,
-    trees: &MerkleTrees,
-    env: &Env,
-) -> bool {
-    let must_lead = match KeySpace::of(partition) {
-        KeySpace::Registers => !env.supports(Capability::SettledPartitions),
-        // Only the first process on a disk starts without a clock.
-        KeySpace::Ordinary => has_had_fault || env.config.clock != Stamp::default(),
-    };
-    must_lead || trees.may_have_records(partition)
 }
 
 /// The peers that serve reads of a partition together with this node. Transfers fill any others, which

@@ -42,6 +42,8 @@ pub(crate) struct WorkerOptions {
     pub boot: Boot,
     /// The clock's last value in the newest commit that was recovered.
     pub clock: Stamp,
+    /// Whether an earlier process has committed anything to this disk.
+    pub is_restart: bool,
     pub seed: u64,
     pub defects: Defects,
 }

@@ -27,6 +27,7 @@ impl Context {
             recent_keys_bytes_max: 1 << 20,
             boot,
             clock,
+            is_restart: false,
             seed: 1,
             defects: None.into(),
         };
