@@ -42,6 +42,7 @@ use super::flush_note::FlushNotes;
 use super::folder::sync_folder_of;
 use super::layout::{KEYSPACES, index};
 use super::lookup::Reach;
+use super::paths::KEYSPACES_DIRECTORY;
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
@@ -49,8 +50,6 @@ use super::{admission, layout, space};
 use crate::protocol::scan::RangeScan;
 use crate::sync::lock;
 
-/// Where the engine keeps its keyspaces.
-const KEYSPACES_FOLDER: &str = "keyspaces";
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
 /// what a start has to replay: well under a second.
 const JOURNAL_BYTES_MAX: u64 = 128 << 20;
@@ -210,7 +209,7 @@ impl FjallStore {
         let note = path_beside(engine);
         // The note must not be the only file in a data directory that was emptied.
         if !note.exists()
-            && engine.join(KEYSPACES_FOLDER).exists()
+            && engine.join(KEYSPACES_DIRECTORY).exists()
             && let Err(error) = std::fs::write(note, b"")
         {
             tracing::warn!(%error, "failed to record that the tables need to be verified");
@@ -337,7 +336,7 @@ fn open_engine(
     let keyspaces = [keyspace(records)?, keyspace(hints)?, keyspace(meta)?];
     // The engine syncs what is in a keyspace's folder, but not that the folder is there: a power
     // cut could take the name of it, and all that was ever stored in it.
-    for names in [folder.join(KEYSPACES_FOLDER), folder.to_path_buf()] {
+    for names in [folder.join(KEYSPACES_DIRECTORY), folder.to_path_buf()] {
         std::fs::File::open(names)?.sync_all()?;
     }
     Ok((database, keyspaces))

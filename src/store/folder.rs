@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
 
+use super::paths::{NAMES_ID, keyspace_directory};
 use super::point::{Secret, seal, unseal};
 use super::space;
 use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
@@ -501,7 +502,7 @@ fn recognise(path: &Path) -> Result<Recognised, FolderError> {
 
 /// Whether a directory has files that only a node writes, whatever its `FORMAT` says.
 fn holds_an_engine(path: &Path) -> bool {
-    stored_identity(path).is_some() || path.join(ENGINE).join("keyspaces/0").is_dir()
+    stored_identity(path).is_some() || keyspace_directory(&path.join(ENGINE), NAMES_ID).is_dir()
 }
 
 /// The format version that a format file names; none if it is not one of ours.

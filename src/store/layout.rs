@@ -17,6 +17,7 @@ use lsm_tree::coding::Encode as _;
 use lsm_tree::{AbstractTree as _, Config, Guard as _, SeqNo, SequenceNumberCounter};
 
 use super::engine::Space;
+use super::paths::{NAMES_ID, keyspace_directory};
 
 /// With these options the engine never merges tables by itself: no level reaches its size, and the
 /// store stops flushing before level 0 has so many tables. At 30 the engine would block commits, so
@@ -84,7 +85,8 @@ pub(super) fn is_current(keyspaces: &[Keyspace; 3]) -> bool {
 /// The entries go into one new table, and take effect when the table list is replaced atomically.
 /// After a crash before that, the engine deletes the table.
 pub(super) fn upgrade(engine: &Path) -> lsm_tree::Result<()> {
-    let (directory, lock) = (engine.join("keyspaces/0"), File::open(engine.join("lock")));
+    let directory = keyspace_directory(engine, NAMES_ID);
+    let lock = File::open(engine.join("lock"));
     if !directory.join("current").exists() || !lock.as_ref().is_ok_and(|it| it.try_lock().is_ok()) {
         return Ok(());
     }

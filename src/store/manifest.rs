@@ -22,11 +22,11 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::journal::{JournalError, entries};
 use super::loss::Loss;
+use super::paths::KEYSPACES_DIRECTORY;
 use crate::protocol::codec::Reader;
 
 /// How many there are: the engine's own and ours.
 const KEYSPACES: usize = 4;
-const FOLDER: &str = "keyspaces";
 const CURRENT: &str = "current";
 /// The version, the checksum, and how that was made.
 const CURRENT_BYTES: usize = 8 + 16 + 1;
@@ -38,7 +38,7 @@ const CURRENT_BYTES: usize = 8 + 16 + 1;
 /// If a file cannot be read.
 pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, JournalError> {
     let damaged = |path: &Path, how| Loss::DamagedManifest { path: path.into(), how };
-    let keyspaces = engine.join(FOLDER);
+    let keyspaces = engine.join(KEYSPACES_DIRECTORY);
     let mut folders = entries(&keyspaces).map_err(|source| unreadable(&keyspaces, source))?;
     folders.sort_unstable();
     if is_marked && folders.len() < KEYSPACES {

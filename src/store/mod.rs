@@ -45,6 +45,7 @@ mod memory;
 mod memtables;
 pub(crate) mod offline;
 mod open;
+mod paths;
 pub(crate) mod point;
 mod quarantine;
 mod queue;

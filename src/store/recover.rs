@@ -17,10 +17,11 @@ use super::layout::index;
 use super::manifest;
 use super::offline::OfflineStore;
 use super::open::{Opened, recovery_directory};
+use super::paths::keyspace_directory;
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint};
 use super::quarantine::has_met_corruption;
 use super::space::change_bytes;
-use super::tables::{Tables, USUAL_IDS};
+use super::tables::USUAL_IDS;
 use crate::protocol::control::META_PREFIX;
 use crate::types::CommitNumber;
 
@@ -169,7 +170,7 @@ fn share_records(from: &Path, engine: &Path) -> io::Result<bool> {
     for directory in [linked.join("tables"), linked.clone()] {
         std::fs::File::open(directory)?.sync_all()?;
     }
-    let records = Tables::new(engine).directory(USUAL_IDS[index(Space::Records)]);
+    let records = keyspace_directory(engine, USUAL_IDS[index(Space::Records)]);
     std::fs::remove_dir_all(&records)?;
     std::fs::rename(&linked, &records)?;
     Ok(true)

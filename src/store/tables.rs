@@ -13,13 +13,12 @@ use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, SeqNo, Slice, Ta
 
 use super::layout::KEYSPACES;
 use super::manifest;
+use super::paths::{NAMES_ID, keyspace_directory};
 
 /// Scans read each data block once, so the cache only has to hold the indexes in use.
 const CACHE_BYTES: u64 = 4 << 20;
 /// Open table files per engine. A dozen directories stay under the usual limit of 1,024.
 const OPEN_FILES_MAX: usize = 64;
-/// The engine's own keyspace, which maps `n ‖ ID` to the name of each other one.
-pub(super) const NAMES_ID: u64 = 0;
 /// The IDs that a new engine gives to records, hints and metadata.
 pub(super) const USUAL_IDS: [u64; 3] = [1, 2, 3];
 
@@ -48,7 +47,7 @@ impl Tables {
     }
 
     pub fn directory(&self, keyspace: u64) -> PathBuf {
-        self.engine.join(format!("keyspaces/{keyspace}"))
+        keyspace_directory(&self.engine, keyspace)
     }
 
     /// The tables that a keyspace lists, newest first. Empty if the list is unreadable.

@@ -13,6 +13,7 @@ use crate::store::engine::Space;
 use crate::store::folder::{self, FolderError};
 use crate::store::journal::{self, Journal};
 use crate::store::layout::index;
+use crate::store::paths::KEYSPACES_DIRECTORY;
 use crate::store::point::{BatchPoint, COMMIT_KEY, Secret};
 use crate::store::quarantine::is_quarantined_engine;
 use crate::store::tables::{Tables, USUAL_IDS};
@@ -242,12 +243,12 @@ fn needed_journals(
 }
 
 fn is_engine(path: &Path) -> bool {
-    path.join("keyspaces").is_dir() || is_quarantined_engine(path)
+    path.join(KEYSPACES_DIRECTORY).is_dir() || is_quarantined_engine(path)
 }
 
 fn is_data_directory(path: &Path) -> bool {
     let has = |name| path.join(name).is_file();
-    path.join(folder::ENGINE).join("keyspaces").is_dir()
+    path.join(folder::ENGINE).join(KEYSPACES_DIRECTORY).is_dir()
         || has(folder::FORMAT) && has(folder::IDENTITY)
 }
 

@@ -1,0 +1,12 @@
+//! Where the engine keeps its keyspaces.
+
+use std::path::{Path, PathBuf};
+
+/// The directory of an engine that holds one directory for each keyspace.
+pub(super) const KEYSPACES_DIRECTORY: &str = "keyspaces";
+/// The engine's own keyspace, which maps `n ‖ ID` to the name of each other one.
+pub(super) const NAMES_ID: u64 = 0;
+
+pub(super) fn keyspace_directory(engine: &Path, id: u64) -> PathBuf {
+    engine.join(KEYSPACES_DIRECTORY).join(id.to_string())
+}
