@@ -20,6 +20,8 @@
 //! Invariants: nothing is written into a folder that is not ours, nor before the lock is held;
 //! an id that anyone may have heard of is on the disk; no two openings have one generation.
 
+pub(super) mod repair;
+
 use std::fs::{File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
@@ -80,40 +82,6 @@ pub struct DataFolder {
     generation: Generation,
     /// Holds the lock until it is closed.
     _lock: File,
-}
-
-/// A fact that is known without the engine, because an empty file stands for it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Flag {
-    /// The node last ran with security.
-    Secured,
-    /// The node does not replicate every partition of its cluster.
-    Sharded,
-    /// The node last ran with `recovery.accept_rollback`.
-    Consent,
-}
-
-impl Flag {
-    pub(crate) fn is_set(self, directory: &Path) -> bool {
-        directory.join(self.name()).exists()
-    }
-
-    pub(crate) fn set(self, directory: &Path, is_true: bool) -> io::Result<()> {
-        let file = directory.join(self.name());
-        match (self.is_set(directory), is_true) {
-            (false, true) => replace(&file, b""),
-            (true, false) => std::fs::remove_file(file),
-            (false, false) | (true, true) => Ok(()),
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Secured => "SECURED",
-            Self::Sharded => "SHARDED",
-            Self::Consent => "CONSENT",
-        }
-    }
 }
 
 /// Why a data folder cannot be used. None of these has changed what is stored.
@@ -242,33 +210,6 @@ impl DataFolder {
         let (id, secret) = identity(path, name)?;
         let generation = raise_generation(path)?;
         Ok(Self { path: path.into(), id, name: name.clone(), secret, generation, _lock: lock })
-    }
-
-    /// Locks a directory that [`Self::open`] has refused as damaged, and calls `prepare`. Then it
-    /// writes new files in place of the unusable ones. The node must not keep its ID afterwards.
-    pub(super) fn repair(
-        path: &Path,
-        name: &NodeName,
-        prepare: impl FnOnce() -> io::Result<()>,
-    ) -> Result<(), FolderError> {
-        check_not_newer(path)?;
-        let _lock = lock_in_time(path)?;
-        let identity = match known_identity(path, name) {
-            Err(FolderError::Missing { .. } | FolderError::Damaged { .. }) => None,
-            known => known?,
-        };
-        prepare().map_err(|error| failure("quarantine the engine in", path, error))?;
-        if read(&path.join(FORMAT))?.and_then(|it| parse_format(&it)).is_none() {
-            raise_format(path, FeatureLevel::NEWEST)?;
-        }
-        if identity.is_none() {
-            let identity = encode_identity(NodeId(rand::random()), name, Secret(rand::random()));
-            write(&path.join(IDENTITY), &identity)?;
-        }
-        if read(&path.join(GENERATION))?.is_none_or(|it| decode_generation(&it).is_err()) {
-            write(&path.join(GENERATION), &encode_generation(Generation(0)))?;
-        }
-        Ok(())
     }
 
     /// Whether the files beside the engine show that the directory has belonged to a cluster, or has

@@ -1,6 +1,7 @@
 //! Folders in every state that an operator or an interrupted start may leave them in.
 
 use super::*;
+use crate::store::Flag;
 use proptest::prelude::*;
 
 fn name(text: &str) -> NodeName {

@@ -32,6 +32,7 @@ mod engine;
 mod fjall;
 #[cfg(test)]
 mod fjall_tests;
+mod flag;
 mod flush_note;
 mod folder;
 mod format;
@@ -69,8 +70,9 @@ pub use self::engine::{
 };
 pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
+pub(crate) use self::flag::Flag;
 pub use self::folder::{DataFolder, FolderError};
-pub(crate) use self::folder::{Flag, IF_NOT_RESTORED, replace as replace_file};
+pub(crate) use self::folder::{IF_NOT_RESTORED, replace as replace_file};
 pub(crate) use self::format::FormatGuard;
 pub use self::journal::JournalError;
 pub use self::loss::Loss;

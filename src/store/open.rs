@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::fjall::{FjallStore, Resources, StoreOptions, corrupt, is_damage, suspect};
+use super::folder::repair::repair_files;
 use super::folder::{DataFolder, ENGINE, FolderError, IF_NOT_RESTORED};
 use super::journal::JournalError;
 use super::loss::Loss;
@@ -214,7 +215,7 @@ pub(crate) fn open_for_recovery(
         }
     }
     let quarantine = || if engine.exists() { quarantine(path, 0).map(drop) } else { Ok(()) };
-    DataFolder::repair(path, name, quarantine)?;
+    repair_files(path, name, quarantine)?;
     open_anew_with(path, name, options, resources, begin)
 }
 

@@ -30,10 +30,10 @@ struct Source {
     control: Entries,
 }
 
-/// What can be read of a source's records.
+/// What can be read of a range of a source's entries.
 #[derive(Default)]
 struct Survey {
-    records: u64,
+    entries: u64,
     has_unreadable_blocks: bool,
 }
 
@@ -53,7 +53,8 @@ pub(super) fn recover(
         }
     }
     let source = choose_source(settings, current)?;
-    let survey = source.as_ref().map(|source| Survey::of(&source.store)).unwrap_or_default();
+    let survey = source.as_ref().map(|source| Survey::of(&source.store, Space::Records, b""));
+    let survey = survey.unwrap_or_default();
     let node = Recovered {
         name: &settings.node.name,
         waiting: opened.folder.id(),
@@ -159,10 +160,10 @@ fn is_usable(settings: &Config, entries: &[(Bytes, Bytes)], id: NodeId) -> anyho
 }
 
 impl Survey {
-    fn of(store: &OfflineStore) -> Self {
-        let mut entries = store.scan(Space::Records, b"");
-        let records = entries.by_ref().count() as u64;
-        Self { records, has_unreadable_blocks: entries.has_skipped_blocks() }
+    fn of(store: &OfflineStore, space: Space, prefix: &[u8]) -> Self {
+        let mut scan = store.scan(space, prefix);
+        let entries = scan.by_ref().count() as u64;
+        Self { entries, has_unreadable_blocks: scan.has_skipped_blocks() }
     }
 }
 
@@ -181,9 +182,7 @@ fn problems(
             .push(format!("these partitions have corrupt blocks: {}", some_of(&partitions, ", ")));
     }
     for (space, name) in [(Space::Hints, "hints"), (Space::Meta, "metadata")] {
-        let mut entries = store.scan(space, b"");
-        entries.by_ref().for_each(drop);
-        if entries.has_skipped_blocks() {
+        if Survey::of(store, space, b"").has_unreadable_blocks {
             problems.push(format!("a table of its {name} has corrupt blocks"));
         }
     }
@@ -203,16 +202,14 @@ fn report(store: &OfflineStore, survey: &Survey, problems: &[String]) {
             problems.join("; ")
         )
     };
-    let records = count(survey.records, "record");
+    let records = count(survey.entries, "record");
     tracing::warn!(target: LOG_TARGET, "recovered {records} from {}. {missing}", store.path.display());
 }
 
 /// The partitions whose keys or registers are in a corrupt block.
 fn unreadable_partitions(store: &OfflineStore, partitions: u16) -> Vec<String> {
     let is_unreadable = |partition: Partition| {
-        let mut entries = store.scan(Space::Records, &partition_key(b"", partition));
-        entries.by_ref().for_each(drop);
-        entries.has_skipped_blocks()
+        Survey::of(store, Space::Records, &partition_key(b"", partition)).has_unreadable_blocks
     };
     let all = (0..partitions).map(Partition).flat_map(|it| [it, it.registers()]);
     let unreadable: BTreeSet<u16> =

@@ -1,0 +1,40 @@
+//! Empty files of a data directory, each of which stands for one fact.
+
+use std::io;
+use std::path::Path;
+
+use super::folder::replace;
+
+/// A fact that is known without the engine, because an empty file stands for it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Flag {
+    /// The node last ran with security.
+    Secured,
+    /// The node does not replicate every partition of its cluster.
+    Sharded,
+    /// The node last ran with `recovery.accept_rollback`.
+    Consent,
+}
+
+impl Flag {
+    pub(crate) fn is_set(self, directory: &Path) -> bool {
+        directory.join(self.name()).exists()
+    }
+
+    pub(crate) fn set(self, directory: &Path, is_true: bool) -> io::Result<()> {
+        let file = directory.join(self.name());
+        match (self.is_set(directory), is_true) {
+            (false, true) => replace(&file, b""),
+            (true, false) => std::fs::remove_file(file),
+            (false, false) | (true, true) => Ok(()),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Secured => "SECURED",
+            Self::Sharded => "SHARDED",
+            Self::Consent => "CONSENT",
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Replaces the missing or damaged files beside the engine, when the operator asks for a recovery.
+
+use std::io;
+use std::path::Path;
+
+use super::{
+    FORMAT, FolderError, GENERATION, IDENTITY, check_not_newer, decode_generation,
+    encode_generation, encode_identity, failure, known_identity, lock_in_time, parse_format,
+    raise_format, read, write,
+};
+use crate::protocol::feature::FeatureLevel;
+use crate::store::point::Secret;
+use crate::types::{Generation, NodeId, NodeName};
+
+/// Locks a directory that was refused as damaged, and calls `prepare`. Then it writes new files in
+/// place of the unusable ones. The node must not keep its ID afterwards.
+pub(in crate::store) fn repair_files(
+    path: &Path,
+    name: &NodeName,
+    prepare: impl FnOnce() -> io::Result<()>,
+) -> Result<(), FolderError> {
+    check_not_newer(path)?;
+    let _lock = lock_in_time(path)?;
+    let identity = match known_identity(path, name) {
+        Err(FolderError::Missing { .. } | FolderError::Damaged { .. }) => None,
+        known => known?,
+    };
+    prepare().map_err(|error| failure("quarantine the engine in", path, error))?;
+    if read(&path.join(FORMAT))?.and_then(|it| parse_format(&it)).is_none() {
+        raise_format(path, FeatureLevel::NEWEST)?;
+    }
+    if identity.is_none() {
+        let identity = encode_identity(NodeId(rand::random()), name, Secret(rand::random()));
+        write(&path.join(IDENTITY), &identity)?;
+    }
+    if read(&path.join(GENERATION))?.is_none_or(|it| decode_generation(&it).is_err()) {
+        write(&path.join(GENERATION), &encode_generation(Generation(0)))?;
+    }
+    Ok(())
+}
