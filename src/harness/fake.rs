@@ -23,6 +23,7 @@ pub struct FakeCluster {
     addresses: Vec<SocketAddr>,
     map: Arc<Mutex<Map>>,
     refusals: Arc<AtomicUsize>,
+    calls: Arc<AtomicUsize>,
 }
 
 struct Server {
@@ -36,6 +37,7 @@ impl FakeCluster {
     pub async fn start(nodes: usize) -> Self {
         let map = Arc::new(Mutex::new(Map::new()));
         let (mut addresses, refusals) = (Vec::new(), Arc::<AtomicUsize>::default());
+        let calls = Arc::<AtomicUsize>::default();
         for index in 0..nodes {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             addresses.push(listener.local_addr().unwrap());
@@ -44,12 +46,25 @@ impl FakeCluster {
                 map: map.clone(),
                 refusals: refusals.clone(),
             };
+            let calls = calls.clone();
+            let count = move |request: Request<()>| -> Result<Request<()>, Status> {
+                calls.fetch_add(1, Relaxed);
+                Ok(request)
+            };
             let serving = tonic::transport::Server::builder()
-                .add_service(KvServer::new(server))
+                .add_service(KvServer::with_interceptor(server, count))
                 .serve_with_incoming(TcpListenerStream::new(listener));
             tokio::spawn(serving);
         }
-        Self { addresses, map, refusals }
+        Self { addresses, map, refusals, calls }
+    }
+
+    /// Waits until this many more calls have arrived.
+    pub async fn wait_for_calls(&self, count: usize) {
+        let goal = self.calls.load(Relaxed) + count;
+        while self.calls.load(Relaxed) < goal {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
     }
 
     /// Where the servers listen.

@@ -360,6 +360,8 @@ pub mod tests {
     const QUORUM: proto::Consistency = proto::Consistency::Quorum;
     const WORKLOADS: [Workload; 4] =
         [Workload::Get, Workload::Set, Workload::Mixed, Workload::ReadMostly];
+    /// The calls of one measurement: enough to draw each of the ten most popular keys.
+    const CALLS: usize = 1_000;
 
     pub fn shape() -> Shape {
         Shape {
@@ -382,17 +384,27 @@ pub mod tests {
         Target::connect(&fake.addresses(), own, shape, &Dialer::default()).await.unwrap()
     }
 
+    /// Measures a number of calls, because a busy machine may make none in a fixed time.
+    async fn drive(
+        target: &Target,
+        fake: &FakeCluster,
+        shape: &Shape,
+        workload: Workload,
+    ) -> anyhow::Result<Measured> {
+        Ok(target.drive_while(shape, workload, QUORUM, fake.wait_for_calls(CALLS)).await?.0)
+    }
+
     #[tokio::test]
     async fn a_closed_loop_measures_what_succeeds() {
         let (fake, shape) = (FakeCluster::start(3).await, shape());
         let target = target(&fake, &shape).await;
-        let get = target.drive(&shape, Workload::Get, QUORUM).await;
+        let get = drive(&target, &fake, &shape, Workload::Get).await;
         assert!(get.unwrap_err().to_string().contains("not found"));
         target.preload(&shape).await.unwrap();
         for workload in WORKLOADS {
-            let measured = target.drive(&shape, workload, proto::Consistency::One).await.unwrap();
+            let measured = drive(&target, &fake, &shape, workload).await.unwrap();
             assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
-            assert!(measured.rate() > 100.0);
+            assert!(measured.keys >= (CALLS - shape.clients) as u64, "{measured:?}");
         }
         assert_eq!(target.read_back().await, None);
     }
@@ -402,16 +414,16 @@ pub mod tests {
         let (fake, shape) = (FakeCluster::start(3).await, Shape { batch: 10, ..shape() });
         let target = target(&fake, &shape).await;
         target.preload(&shape).await.unwrap();
-        let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
+        let measured = drive(&target, &fake, &shape, Workload::Get).await.unwrap();
         assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
         assert_eq!(measured.keys, 10 * measured.latencies().count());
-        let measured = target.drive(&shape, Workload::Set, QUORUM).await.unwrap();
+        let measured = drive(&target, &fake, &shape, Workload::Set).await.unwrap();
         assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
         // A key that was drawn twice is written once.
         assert!(measured.keys < 10 * measured.latencies().count(), "{measured:?}");
         fake.lose(b"bench-0000000000").unwrap();
         // Most batches have that key, so a short run may have no success at all.
-        let outcome = target.drive(&shape, Workload::Get, QUORUM).await;
+        let outcome = drive(&target, &fake, &shape, Workload::Get).await;
         let error = outcome.map_or_else(|error| error.to_string(), |it| it.first_error.unwrap());
         assert!(error.contains("did not return every key"), "{error}");
     }
@@ -434,15 +446,13 @@ pub mod tests {
     #[tokio::test]
     async fn an_open_loop_begins_as_many_requests_as_it_was_told_to() {
         let fake = FakeCluster::start(3).await;
-        let measure = Duration::from_millis(500);
-        let shape = Shape { rate: Some(400.0), measure, ..shape() };
+        let shape = Shape { rate: Some(400.0), ..shape() };
         let target = target(&fake, &shape).await;
         target.preload(&shape).await.unwrap();
-        let measured = target.drive(&shape, Workload::Mixed, QUORUM).await.unwrap();
+        let measured = drive(&target, &fake, &shape, Workload::Mixed).await.unwrap();
         assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
-        // 200 are expected, with a deviation of 14.
-        let count = measured.latencies().count();
-        assert!((130..=270).contains(&count), "{count}");
+        let rate = measured.latencies().count() as f64 / measured.span.as_secs_f64();
+        assert!((260.0..=540.0).contains(&rate), "{rate}");
     }
 
     #[tokio::test]
@@ -450,7 +460,7 @@ pub mod tests {
         let (fake, shape) = (FakeCluster::start(3).await, Shape { verify: true, ..shape() });
         let target = target(&fake, &shape).await;
         target.preload(&shape).await.unwrap();
-        let measured = target.drive(&shape, Workload::Mixed, QUORUM).await.unwrap();
+        let measured = drive(&target, &fake, &shape, Workload::Mixed).await.unwrap();
         assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
         let sound = target.read_back().await.unwrap();
         assert!(sound.holds() && sound.keys == 100 && sound.acknowledged > 100, "{sound:?}");
@@ -462,7 +472,7 @@ pub mod tests {
         fake.put(b"bench-0000000007", other);
         let after = target.read_back().await.unwrap();
         assert_eq!((after.lost, after.wrong), (0, 1), "{after:?}");
-        let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
+        let measured = drive(&target, &fake, &shape, Workload::Get).await.unwrap();
         assert!(measured.errors > 0);
         assert!(measured.first_error.unwrap().contains("another key"));
     }
