@@ -92,7 +92,8 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
             target: LOG_TARGET,
             %partition,
             "this replica missed tombstone GC rounds that no other replica remembers; its \
-             records that a newer replica lacks are quarantined"
+             records that a newer replica lacks are deleted if every other replica is newer and \
+             fully rebuilt, and otherwise quarantined"
         ),
         WorkerEvent::QuarantineChecked { freed, kept } => tracing::info!(
             target: LOG_TARGET,
