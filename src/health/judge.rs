@@ -63,7 +63,7 @@ pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHe
             let because = &asked.not_ready_because;
             let summary =
                 format!("NOT BOOTSTRAPPED: the cluster does not serve requests yet ({because})");
-            ((summary, false), ("Nothing is stored yet.".to_owned(), false))
+            ((summary, false), (format!("No: {} knows no cluster yet.", asked.name), false))
         }
     };
     ClusterHealth { healthy, can_lose_another, summary, tolerance, nodes, view: Some(view) }

@@ -66,8 +66,8 @@ pub use self::persistence::META_PREFIX;
 pub(crate) use self::recovery::consent::{Consent, expired_consent};
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};
 pub(crate) use self::recovery::past::{
-    Recovered, has_consent_expired, is_consent_stale, knows_cluster, may_recover, needs_recovery,
-    predecessor, recovered_entries,
+    Recovered, Traces, has_consent_expired, is_consent_stale, knows_cluster, may_recover,
+    needs_recovery, own_fingerprint, predecessor, recovered_entries,
 };
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};

@@ -10,8 +10,8 @@ use super::folder::replace;
 pub(crate) enum Flag {
     /// The node last ran with security.
     Secured,
-    /// The node does not replicate every partition of its cluster.
-    Sharded,
+    /// The cluster has other members than the initial ones, or more members than replicas.
+    Resized,
     /// The node last ran with `recovery.accept_rollback`.
     Consent,
 }
@@ -33,7 +33,7 @@ impl Flag {
     fn name(self) -> &'static str {
         match self {
             Self::Secured => "SECURED",
-            Self::Sharded => "SHARDED",
+            Self::Resized => "RESIZED",
             Self::Consent => "CONSENT",
         }
     }

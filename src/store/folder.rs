@@ -11,7 +11,7 @@
 //!  CLUSTER     the name of the cluster, once founded: for who looks without opening the engine,
 //!              which holds the truth
 //!  SECURED     empty; exists if the node last ran with security, so that a salvage is private too
-//!  SHARDED     empty; exists if the cluster has more members than replicas
+//!  RESIZED     empty; exists if a member is not an initial one, or there are more members than replicas
 //!  CONSENT     empty; exists if the node last ran with `recovery.accept_rollback`
 //!  engine/     the engine's own
 //!  forgotten-N a quarantined engine: see `quarantine`

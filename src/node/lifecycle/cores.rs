@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::recovery::traces_of_past;
 use super::run::{Servers, run_node};
 use super::start::Startup;
 use crate::api::backend::MemberStatus;
@@ -21,7 +22,6 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::worker::{Worker, WorkerOptions};
-use crate::store::{DataFolder, Flag};
 use crate::types::{Mono, NodeId, Now, Stamp, Wall};
 use crate::{api, http, redis};
 
@@ -84,6 +84,7 @@ pub(crate) fn control(
     meta: Vec<(Bytes, Bytes)>,
     now: Now,
 ) -> anyhow::Result<Control> {
+    let traces = traces_of_past(&settings.node.data, &meta);
     let mut control = Control::new(settings.control(), identity, meta, rand::random(), now)?;
     if let Some(limit) = settings.max_feature_level {
         control.limit_feature_level(FeatureLevel(limit));
@@ -92,8 +93,8 @@ pub(crate) fn control(
         control.use_detected_zones();
     }
     control.configure_recovery(settings.recovery.clone());
-    if DataFolder::has_past(&settings.node.data) {
-        control.note_past(Flag::Sharded.is_set(&settings.node.data));
+    if let Some(traces) = traces {
+        control.note_past(traces);
     }
     // A volume snapshot keeps inode numbers, so the path and the listener count as well.
     let path = settings.node.data.canonicalize()?;

@@ -2,6 +2,7 @@
 //! what is missing.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -9,12 +10,14 @@ use bytes::Bytes;
 use crate::config::Config;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{
-    self, Control, ControlError, Identity, META_PREFIX, Recovered, StoredCluster,
+    self, Control, ControlError, Identity, META_PREFIX, Recovered, StoredCluster, Traces,
 };
 use crate::protocol::meta::partition_key;
 use crate::protocol::register::belongs_to;
 use crate::store::offline::OfflineStore;
-use crate::store::{self, Opened, Recovery, Resources, Space, Store as _, StoreOptions};
+use crate::store::{
+    self, DataFolder, Flag, Opened, Recovery, Resources, Space, Store as _, StoreOptions,
+};
 use crate::text::{count, some_of};
 use crate::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
 
@@ -117,6 +120,22 @@ pub(super) fn check_partitions(
         );
     }
     Ok(())
+}
+
+/// What a data directory with the control entries `current` shows of its past, if it has one.
+pub(super) fn traces_of_past(directory: &Path, current: &[(Bytes, Bytes)]) -> Option<Traces> {
+    DataFolder::has_past(directory).then(|| Traces {
+        was_resized: Flag::Resized.is_set(directory),
+        fingerprint: if control::knows_cluster(current) { None } else { former_cluster(directory) },
+    })
+}
+
+/// The fingerprint in the newest quarantined engine whose membership is readable.
+fn former_cluster(directory: &Path) -> Option<u128> {
+    let engines = store::quarantined_engines(directory).unwrap_or_default();
+    let stores = engines.iter().filter_map(|engine| OfflineStore::open_quarantined(engine).ok());
+    let mut entries = stores.map(|it| it.scan(Space::Meta, META_PREFIX).collect::<Entries>());
+    control::own_fingerprint(&entries.find(|it| control::knows_cluster(it))?)
 }
 
 /// The newest quarantined engine that has data, or else the newest that knows the cluster.

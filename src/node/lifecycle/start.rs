@@ -31,7 +31,7 @@ use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Committer, DataFolder, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
-use crate::types::{Boot, NodeId, Now, Stamp};
+use crate::types::{Boot, NodeId, NodeName, Now, Stamp};
 
 const LOG_TARGET: &str = "coterie::node::start";
 /// The data path's loop turns at least this often, so that one can see that it does.
@@ -313,28 +313,30 @@ async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
     while host.view().is_none() {
         tokio::time::sleep(BEAT_EVERY).await;
     }
-    let directory = settings.node.data.clone();
+    let (directory, initial) = (settings.node.data.clone(), settings.control().founders);
     let note = move || DataFolder::note_cluster(&settings.node.data, &settings.cluster.name);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(note).await {
         tracing::warn!(target: LOG_TARGET, %error, "failed to record the cluster name in the data directory");
     }
-    note_sharding(host, directory).await;
+    note_resizing(host, directory, &initial).await;
 }
 
-/// Keeps [`Flag::Sharded`] up to date. A node that loses its membership needs it.
-async fn note_sharding<W: HostedWorker>(host: Host<W>, directory: PathBuf) {
+/// Keeps [`Flag::Resized`] up to date. A node that loses its membership needs it.
+async fn note_resizing<W: HostedWorker>(host: Host<W>, directory: PathBuf, initial: &[NodeName]) {
     let mut noted = None;
     loop {
-        let is_sharded = host.view().map(|view| {
-            let newest = &view.newest().placement;
-            newest.members.len() > usize::from(newest.replicas)
+        let is_resized = host.view().map(|view| {
+            view.live().iter().map(|version| &version.placement).any(|placement| {
+                placement.members.len() > usize::from(placement.replicas)
+                    || placement.members.iter().any(|member| !initial.contains(&member.name))
+            })
         });
-        if let Some(is_sharded) = is_sharded.filter(|it| noted != Some(*it)) {
+        if let Some(is_resized) = is_resized.filter(|it| noted != Some(*it)) {
             let directory = directory.clone();
-            let note = move || Flag::Sharded.set(&directory, is_sharded);
+            let note = move || Flag::Resized.set(&directory, is_resized);
             // On a full disk, it is tried again.
             if let Ok(Ok(())) = tokio::task::spawn_blocking(note).await {
-                noted = Some(is_sharded);
+                noted = Some(is_resized);
             }
         }
         tokio::time::sleep(BEAT_EVERY).await;

@@ -44,7 +44,9 @@ impl Control {
 
     pub(super) fn advance_bootstrap(&mut self) {
         let Self { env, peers, bootstrap, recovery, .. } = self;
-        if env.cluster_id.is_some() || !recovery.past.allows_bootstrap(env, &recovery.consent) {
+        if env.cluster_id.is_some()
+            || !recovery.past.allows_bootstrap(env, peers, &recovery.consent)
+        {
             return;
         }
         let must_wait =

@@ -10,7 +10,7 @@ use crate::protocol::control::recovery::consent::Consent;
 use crate::protocol::control::recovery::fencing::Origin;
 use crate::protocol::control::recovery::last_copy::needs_reports;
 use crate::protocol::control::recovery::lost_majority::LostMajority;
-use crate::protocol::control::recovery::past::{HOW_TO_RECOVER, Past};
+use crate::protocol::control::recovery::past::{HOW_TO_RECOVER, Past, Traces};
 use crate::types::NodeId;
 
 impl Control {
@@ -21,10 +21,10 @@ impl Control {
         self.recovery.last_copy.on_reports(BTreeSet::new());
     }
 
-    /// Says that the data directory has belonged to a cluster, or has lost writes. `was_sharded` says
-    /// that the cluster had more members than replicas. Call it before the first step.
-    pub(crate) fn note_past(&mut self, was_sharded: bool) {
-        self.recovery.past = Past::found_at(self.env.now.mono, was_sharded);
+    /// Says that the data directory has belonged to a cluster, or has lost writes. Call it before the
+    /// first step.
+    pub(crate) fn note_past(&mut self, traces: Traces) {
+        self.recovery.past = Past::found_at(self.env.now.mono, traces);
     }
 
     /// Whether the driver should keep calling [`Self::on_rebuild_reports`].
@@ -99,10 +99,10 @@ impl Control {
 
     /// Why this node cannot replace its predecessor without an operator.
     fn why_recovery_waits(&self) -> Option<NotReady> {
-        let Self { env, topology, recovery, .. } = self;
+        let Self { env, peers, topology, recovery, .. } = self;
         let Some(Standing::Claimant(old)) = topology.standing() else {
             let old = recovery.fencing.replaces().map_or(env.identity.id, |(_, old)| old);
-            return recovery.past.explain(env, &recovery.consent, old);
+            return recovery.past.explain(env, peers, &recovery.consent, &self.bootstrap, old);
         };
         let origin = recovery.origin(topology);
         let can_resume = !recovery.consent.rollback && origin != Origin::Empty;

@@ -201,6 +201,12 @@ impl Control {
         let Some(peer) = self.peers.get(from) else { return };
         let (name, address) = (peer.record.descriptor.name.clone(), peer.record.internal);
         if let Some(record) = push.founded.take() {
+            let Self { env, peers, recovery, .. } = self;
+            if let Err(rejection) = recovery.past.check_cluster(env, &recovery.consent, &record) {
+                // A peer that stayed connected would be admitted, and would stall that cluster's ring.
+                env.refuse(name.as_str(), &rejection.sentence);
+                return peers.evict(env, from, &rejection);
+            }
             match self.bootstrap.on_record(&mut self.env, self.topology.cluster(), record, &name) {
                 Adoption::Ignore => {}
                 Adoption::Store(cluster) => self.store_cluster(cluster),

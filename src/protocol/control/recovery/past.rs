@@ -2,7 +2,8 @@
 //!
 //! A node that has quarantined its engine knows no cluster, like a node on its first start. If all
 //! initial members were in that state, they would bootstrap an empty cluster, and report every key
-//! as missing. So a directory with any trace of a past joins only a cluster that a peer knows.
+//! as missing. So a directory with any trace of a past joins only a cluster that a peer knows,
+//! and only that of its quarantined engine. Any other may have been bootstrapped on emptied disks.
 //!
 //! If too few intact members are left for that, `recovery.accept_rollback` ends the wait:
 //!
@@ -15,10 +16,14 @@ use bytes::Bytes;
 
 use super::consent::{Consent, EXPIRED_KEY};
 use super::fencing::{ANEW_KEY, REMOVED_KEY, forget, stored_replacement};
-use crate::protocol::control::cluster::FOUNDED_KEY;
+use crate::protocol::control::bootstrap::Bootstrap;
+use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY};
+use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::not_ready::{Cause, NotReady};
+use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::stored::StoredCluster;
+use crate::protocol::control::wire::messages::Founded;
 use crate::protocol::step::{Change, Space};
 use crate::types::{Mono, NodeId, NodeName, Wall};
 
@@ -33,18 +38,27 @@ pub(crate) const HOW_TO_RECOVER: &str = "keep the data directories as they are, 
 /// The control entries of a disk, sorted by key.
 type Entries = [(Bytes, Bytes)];
 
-/// What a data directory shows of its past, apart from its control entries.
+/// What a data directory that has belonged to a cluster shows of it, apart from its control entries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traces {
+    /// The cluster had other members than the initial ones, or more members than replicas.
+    pub was_resized: bool,
+    /// The cluster's fingerprint, if a quarantined engine has it.
+    pub fingerprint: Option<u128>,
+}
+
+/// What the past of a data directory keeps its node from doing.
 #[derive(Default)]
 pub(crate) struct Past {
     /// When the node started, if its directory has belonged to a cluster or has lost writes.
     started: Option<Mono>,
-    /// Its cluster had more members than replicas, so the initial members may lack partitions.
-    was_sharded: bool,
+    traces: Traces,
+    has_refused_cluster: bool,
 }
 
 impl Past {
-    pub(crate) fn found_at(now: Mono, was_sharded: bool) -> Self {
-        Self { started: Some(now), was_sharded }
+    pub(crate) fn found_at(now: Mono, traces: Traces) -> Self {
+        Self { started: Some(now), traces, has_refused_cluster: false }
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -52,40 +66,91 @@ impl Past {
     }
 
     /// Whether this node may take part in a bootstrap.
-    pub(crate) fn allows_bootstrap(&self, env: &Env, consent: &Consent) -> bool {
+    pub(crate) fn allows_bootstrap(&self, env: &Env, peers: &Peers, consent: &Consent) -> bool {
         self.started.is_none_or(|started| {
             consent.rollback
-                && !self.was_sharded
-                && all_replicate_everything(env)
+                && self.can_bootstrap(env, peers)
                 && !env.is_within(started, SEARCH_MICROS)
         })
     }
 
+    /// Rejects a peer whose bootstrap record is not that of the quarantined engine. With consent, the
+    /// engine has been recovered, so a node that still knows no cluster may join any.
+    pub(crate) fn check_cluster(
+        &mut self,
+        env: &Env,
+        consent: &Consent,
+        record: &Founded,
+    ) -> Result<(), Rejection> {
+        let must_match = env.cluster_id.is_none() && !consent.rollback;
+        let Some(ours) = self.traces.fingerprint.filter(|_| must_match) else { return Ok(()) };
+        let theirs = Cluster::read(record.clone(), &env.config.cluster_name);
+        if theirs.is_none_or(|theirs| theirs.fingerprint() == ours) {
+            return Ok(());
+        }
+        self.has_refused_cluster = true;
+        Err(RejectionCode::Stranger.with(format!(
+            "{} has a quarantined engine of an earlier cluster, so this one may have started empty",
+            env.identity.name
+        )))
+    }
+
     /// Why a node that knows no cluster waits. `old` is the node ID that it has had.
-    pub(crate) fn explain(&self, env: &Env, consent: &Consent, old: NodeId) -> Option<NotReady> {
-        if env.cluster_id.is_some() || self.allows_bootstrap(env, consent) {
+    pub(crate) fn explain(
+        &self,
+        env: &Env,
+        peers: &Peers,
+        consent: &Consent,
+        bootstrap: &Bootstrap,
+        old: NodeId,
+    ) -> Option<NotReady> {
+        if !self.exists() || env.cluster_id.is_some() {
             return None;
         }
-        let state = "its data directory is damaged or incomplete, and no reachable node knows its \
-                     cluster. It does not start an empty one";
-        let why = if consent.rollback {
+        let damaged = "its data directory is damaged or incomplete";
+        let alone = "no reachable node knows its cluster. It does not start an empty one";
+        let why = if consent.rollback && self.can_bootstrap(env, peers) {
             Cause::Replacing.with(format!(
-                "{state}. Start the other members. If no directory remembers the cluster, stop the \
-                 nodes and save their data with `coterie salvage`"
+                "it has recovered what is readable, but not the cluster's membership, and is {}",
+                bootstrap.not_ready(env)?
+            ))
+        } else if consent.rollback {
+            Cause::Replacing.with(format!(
+                "{damaged}, and {alone}. Start the other members. If no directory remembers the \
+                 cluster, stop the nodes and save their data with `coterie salvage`"
+            ))
+        } else if self.has_refused_cluster {
+            Cause::NeedsRollbackConsent.with(format!(
+                "{damaged}, and its quarantined engine is from another cluster than the one that \
+                 it reaches, which may have started empty. To join that one, move forgotten-N \
+                 away, restart the node, and get its data back with `coterie salvage`. To resume \
+                 the earlier cluster, stop the nodes that started empty, and restart the others \
+                 with `--set recovery.accept_rollback=true`"
             ))
         } else {
             Cause::NeedsRollbackConsent.with(format!(
-                "{state}. Start the other members, or mount the original volume. Otherwise \
-                 {HOW_TO_RECOVER}"
+                "{damaged}, and {alone}. Start the other members, or mount the original volume. \
+                 Otherwise {HOW_TO_RECOVER}"
             ))
         };
         Some(why.while_replacing(&env.identity.name, old))
     }
+
+    /// Whether the initial members are the whole cluster, and each replicates every partition. Otherwise
+    /// a new first placement could leave out data. Earlier releases did not record a resizing, so any
+    /// other node counts as one.
+    fn can_bootstrap(&self, env: &Env, peers: &Peers) -> bool {
+        let names = peers.iter().map(|(_, peer)| &peer.record.descriptor.name);
+        !self.traces.was_resized
+            && env.config.founders.len() <= usize::from(env.config.replicas)
+            && names.chain([&env.identity.name]).all(|name| env.is_initial_member(name))
+    }
 }
 
-/// Otherwise the first placement could assign a partition to nodes that do not have its data.
-fn all_replicate_everything(env: &Env) -> bool {
-    env.config.founders.len() <= usize::from(env.config.replicas)
+/// The fingerprint of the cluster in these entries, unless the node was removed from it.
+pub(crate) fn own_fingerprint(entries: &Entries) -> Option<u128> {
+    let cluster = StoredCluster::read(entries, None).filter(|_| !has(entries, REMOVED_KEY))?;
+    Some(cluster.fingerprint)
 }
 
 /// Whether a directory with a past waits for a cluster or for its admission, without the data that

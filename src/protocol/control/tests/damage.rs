@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::net::{Index, World};
+use super::net::{Index, World, address};
 use super::recovery::{
     ADMITTED_MS, accept_rollback, all_serve, assert_waits, cluster, is_admitted,
 };
 use crate::protocol::control::{
     META_PREFIX, Recovered, expired_consent, forget, is_consent_stale, may_recover, needs_recovery,
-    recovered_entries,
+    own_fingerprint, recovered_entries,
 };
 use crate::protocol::step::Change;
 use crate::types::{NodeId, Wall};
@@ -34,13 +34,15 @@ fn restart_on(world: &mut World, index: Index, changes: Vec<Change>) {
 /// Restarts nodes on new engines, and returns the control entries of the quarantined ones.
 fn quarantine(world: &mut World, nodes: usize) -> Vec<Entries> {
     (0..nodes).for_each(|index| world.kill(index));
-    let quarantine = |index| {
-        let old = control_entries(world, index);
-        let before = world.nodes[index].id;
-        restart_on(world, index, forget(&[], false, before, NodeId(before.0 / 2), 64, Wall(1)));
-        old
-    };
-    (0..nodes).map(quarantine).collect()
+    (0..nodes).map(|index| quarantine_one(world, index)).collect()
+}
+
+fn quarantine_one(world: &mut World, index: Index) -> Entries {
+    let old = control_entries(world, index);
+    let before = world.nodes[index].id;
+    world.nodes[index].traces.fingerprint = own_fingerprint(&old);
+    restart_on(world, index, forget(&[], false, before, NodeId(before.0 / 2), 64, Wall(1)));
+    old
 }
 
 /// Restarts a node with consent, as the driver does.
@@ -106,7 +108,7 @@ fn without_any_membership_nodes_bootstrap_only_if_each_replicates_everything() {
     for (nodes, has_grown, may_bootstrap) in [(3, false, true), (3, true, false), (5, false, false)]
     {
         let mut world = cluster(1, nodes, 3);
-        world.nodes[0].was_sharded = has_grown;
+        world.nodes[0].traces.was_resized = has_grown;
         quarantine(&mut world, nodes);
         (0..nodes).for_each(|index| recover(&mut world, index, &Vec::new()));
         world.run_ms(20_000);
@@ -115,6 +117,72 @@ fn without_any_membership_nodes_bootstrap_only_if_each_replicates_everything() {
             assert_waits(&world, 0, &["coterie salvage"]);
         }
     }
+}
+
+/// One initial member, and two that have joined later.
+fn grown_cluster() -> World {
+    let mut world = cluster(1, 1, 3);
+    for name in ["node-1", "node-2"] {
+        let index = world.add_node(name, &[address(0)]);
+        world.start(index);
+        world.reach(ADMITTED_MS, all_serve);
+    }
+    world.run_ms(10_000);
+    world
+}
+
+#[test]
+fn a_quarantined_node_that_had_joined_later_is_rebuilt_without_an_operator() {
+    let mut world = grown_cluster();
+    quarantine_one(&mut world, 2);
+    world.reach(ADMITTED_MS, all_serve);
+}
+
+#[test]
+fn quarantined_nodes_do_not_join_a_cluster_that_an_empty_initial_member_has_bootstrapped() {
+    let mut world = grown_cluster();
+    let before = fingerprint(&world);
+    (0..3).for_each(|index| world.kill(index));
+    let engines = [1, 2].map(|index| quarantine_one(&mut world, index));
+    world.replace_disk(0);
+    world.run_ms(30_000);
+    assert_ne!(fingerprint(&world), before);
+    for index in [1, 2] {
+        assert!(world.control(index).cluster().is_none(), "node-{index} has joined");
+        assert_waits(&world, index, &["may have started empty", "coterie salvage", ADVICE]);
+    }
+
+    assert_eq!(world.view(0).ids.len(), 1, "the empty cluster has admitted them");
+    assert!(world.has_logged(0, "may have started empty"));
+
+    world.kill(0);
+    for (index, old) in [1, 2].into_iter().zip(&engines) {
+        recover(&mut world, index, old);
+        assert_eq!(world.control(index).topology.cluster().unwrap().fingerprint(), before);
+    }
+    world.reach(ADMITTED_MS, |world| is_admitted(world, 1) || is_admitted(world, 2));
+}
+
+#[test]
+fn an_initial_member_without_its_membership_waits_for_those_that_joined_later() {
+    let mut world = grown_cluster();
+    let before = fingerprint(&world);
+    let engines = quarantine(&mut world, 3);
+    recover(&mut world, 0, &Vec::new());
+    world.run_ms(30_000);
+    assert!(world.control(0).cluster().is_none(), "it has bootstrapped alone");
+    recover(&mut world, 1, &engines[1]);
+    world.reach(ADMITTED_MS, |world| world.control(0).cluster().is_some());
+    assert_eq!(fingerprint(&world), before);
+}
+
+#[test]
+fn a_recovered_node_that_waits_for_an_initial_member_says_that_it_has_data() {
+    let mut world = cluster(1, 3, 3);
+    quarantine(&mut world, 3);
+    recover(&mut world, 0, &Vec::new());
+    world.run_ms(30_000);
+    assert_waits(&world, 0, &["has recovered what is readable", "waiting for initial members"]);
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub struct Node {
     pub consent: Consent,
     /// Its directory has traces of a cluster besides `disk`.
     pub has_past: bool,
-    pub was_sharded: bool,
+    pub traces: Traces,
     pub id: NodeId,
     pub generation: u64,
     pub boot: Boot,
@@ -193,7 +193,7 @@ impl World {
             build: Build::Current,
             consent: Consent::default(),
             has_past: false,
-            was_sharded: false,
+            traces: Traces::default(),
             id: NodeId(self.rng.random()),
             generation: 0,
             boot: Boot(0),
@@ -302,7 +302,7 @@ impl World {
                     control.configure_recovery(node.consent.clone());
                 }
                 if node.has_past {
-                    control.note_past(node.was_sharded);
+                    control.note_past(node.traces);
                 }
                 node.control = Some(control);
             }
