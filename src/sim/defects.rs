@@ -88,21 +88,21 @@ fn every_defect_is_hunted_or_has_a_schedule() {
 /// fail the test. Run the test with `--nocapture` to see the current ones.
 const KNOWN_SEEDS: [(SeededDefect, u64); 16] = [
     (SeededDefect::AcceptOverRound, 76),
-    (SeededDefect::BareTrackers, 49),
+    (SeededDefect::BareTrackers, 29),
     (SeededDefect::ConfirmWithoutBarrier, 75),
-    (SeededDefect::CountHomeAndHint, 28),
+    (SeededDefect::CountHomeAndHint, 48),
     (SeededDefect::CountRebuilding, 213),
     (SeededDefect::IgnorePeerTime, 177),
-    (SeededDefect::KeepActorAfterLoss, 218),
+    (SeededDefect::KeepActorAfterLoss, 1003),
     (SeededDefect::KeepActorAfterRefusal, 170),
     (SeededDefect::KeepActorAfterRestart, 126),
     (SeededDefect::KeepLateRead, 451),
     (SeededDefect::MinorityConfirmsTime, 173),
-    (SeededDefect::RunPassedTwice, 82),
+    (SeededDefect::RunPassedTwice, 149),
     (SeededDefect::ScanFirstHome, 61),
     (SeededDefect::ShortReadBackward, 92),
-    (SeededDefect::ShortReadForward, 46),
-    (SeededDefect::TakeUntold, 233),
+    (SeededDefect::ShortReadForward, 88),
+    (SeededDefect::TakeUntold, 978),
 ];
 
 /// Runs seeds until a checker that is meant for the mistake catches it: the seed, and every
