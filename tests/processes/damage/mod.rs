@@ -4,6 +4,7 @@
 //! `cargo test` runs a seeded sample of the cases. `DAMAGE_CASES` selects those whose names contain
 //! its text instead, and `.ci/run damage` runs them all.
 
+mod grown;
 mod history;
 mod table;
 
@@ -18,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use self::history::{Age, History, Key, SETTINGS};
 use self::table::{EVERYTHING, HARMS, Harm, KINDS, Kind, Survivors, files};
+use crate::cluster::Cluster;
 use crate::common::PATIENCE;
 use crate::process::coterie;
 
@@ -89,7 +91,7 @@ impl Case {
             return Ok("healthy");
         }
         ensure!(!self.must_heal(), "it needs an operator");
-        kill_all(history);
+        kill_running(&mut history.cluster);
         history.cluster.tell_all(&format!("{SETTINGS}[recovery]\naccept_rollback = true\n"));
         (0..self.nodes).for_each(|node| history.cluster.spawn(node));
         self.check_recovery(history).await?;
@@ -187,9 +189,9 @@ async fn status(history: &History) -> Value {
     serde_json::from_str(&said.out).unwrap_or_default()
 }
 
-fn kill_all(history: &mut History) {
-    let running: Vec<usize> = history.cluster.running().collect();
-    running.into_iter().for_each(|node| history.cluster.kill(node));
+fn kill_running(cluster: &mut Cluster) {
+    let running: Vec<usize> = cluster.running().collect();
+    running.into_iter().for_each(|node| cluster.kill(node));
 }
 
 /// The cases to run, among those that change something.
@@ -241,7 +243,7 @@ async fn run_cases(nodes: u16) {
                 failed.push(case.name());
             }
         }
-        kill_all(&mut history);
+        kill_running(&mut history.cluster);
     }
     assert!(failed.is_empty(), "failed: {failed:#?}");
 }

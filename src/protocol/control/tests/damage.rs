@@ -152,7 +152,8 @@ fn quarantined_nodes_do_not_join_a_cluster_that_an_empty_initial_member_has_boot
         assert_waits(&world, index, &["may have started empty", "coterie salvage", ADVICE]);
     }
 
-    assert_eq!(world.view(0).ids.len(), 1, "the empty cluster has admitted them");
+    let members = world.control(0).topology.cluster().unwrap().ids.len();
+    assert_eq!(members, 1, "the empty cluster has admitted them");
     assert!(world.has_logged(0, "may have started empty"));
 
     world.kill(0);
