@@ -50,6 +50,7 @@ impl Control {
             self.discovery.on_answer(address, &hello.record);
         }
         check_cluster(env, hello)?;
+        self.recovery.past.check_peer(env, hello.record.descriptor.id)?;
         if dialled.is_none() {
             self.discovery.check_caller(env, peers, hello)?;
         }
@@ -202,7 +203,9 @@ impl Control {
         let (name, address) = (peer.record.descriptor.name.clone(), peer.record.internal);
         if let Some(record) = push.founded.take() {
             let Self { env, peers, recovery, .. } = self;
-            if let Err(rejection) = recovery.past.check_cluster(env, &recovery.consent, &record) {
+            if let Err(rejection) =
+                recovery.past.check_cluster(env, &recovery.consent, from, &record)
+            {
                 // A peer that stayed connected would be admitted, and would stall that cluster's ring.
                 env.refuse(name.as_str(), &rejection.sentence);
                 return peers.evict(env, from, &rejection);

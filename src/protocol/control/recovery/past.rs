@@ -12,6 +12,8 @@
 //! 3. The cluster resumes as it does from snapshots: see [`super::lost_majority`].
 //! 4. If no directory remembers the membership, the initial members bootstrap with their data.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::consent::{Consent, EXPIRED_KEY};
@@ -53,12 +55,13 @@ pub(crate) struct Past {
     /// When the node started, if its directory has belonged to a cluster or has lost writes.
     started: Option<Mono>,
     traces: Traces,
-    has_refused_cluster: bool,
+    /// The peers whose bootstrap record is that of another cluster.
+    foreign: BTreeSet<NodeId>,
 }
 
 impl Past {
     pub(crate) fn found_at(now: Mono, traces: Traces) -> Self {
-        Self { started: Some(now), traces, has_refused_cluster: false }
+        Self { started: Some(now), traces, foreign: BTreeSet::new() }
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -80,15 +83,24 @@ impl Past {
         &mut self,
         env: &Env,
         consent: &Consent,
+        peer: NodeId,
         record: &Founded,
     ) -> Result<(), Rejection> {
         let must_match = env.cluster_id.is_none() && !consent.rollback;
         let Some(ours) = self.traces.fingerprint.filter(|_| must_match) else { return Ok(()) };
         let theirs = Cluster::read(record.clone(), &env.config.cluster_name);
-        if theirs.is_none_or(|theirs| theirs.fingerprint() == ours) {
+        if theirs.is_some_and(|theirs| theirs.fingerprint() != ours) {
+            self.foreign.insert(peer);
+        }
+        self.check_peer(env, peer)
+    }
+
+    /// Rejects a peer that [`Self::check_cluster`] has rejected. In a handshake, that tells the peer
+    /// why, and slows its reconnects.
+    pub(crate) fn check_peer(&self, env: &Env, peer: NodeId) -> Result<(), Rejection> {
+        if !self.foreign.contains(&peer) {
             return Ok(());
         }
-        self.has_refused_cluster = true;
         Err(RejectionCode::Stranger.with(format!(
             "{} has a quarantined engine of an earlier cluster, so this one may have started empty",
             env.identity.name
@@ -119,7 +131,7 @@ impl Past {
                 "{damaged}, and {alone}. Start the other members. If no directory remembers the \
                  cluster, stop the nodes and save their data with `coterie salvage`"
             ))
-        } else if self.has_refused_cluster {
+        } else if !self.foreign.is_empty() {
             Cause::NeedsRollbackConsent.with(format!(
                 "{damaged}, and its quarantined engine is from another cluster than the one that \
                  it reaches, which may have started empty. To join that one, move forgotten-N \
