@@ -402,7 +402,8 @@ pub mod tests {
         assert!(get.unwrap_err().to_string().contains("not found"));
         target.preload(&shape).await.unwrap();
         for workload in WORKLOADS {
-            let measured = drive(&target, &fake, &shape, workload).await.unwrap();
+            let (one, calls) = (proto::Consistency::One, fake.wait_for_calls(CALLS));
+            let measured = target.drive_while(&shape, workload, one, calls).await.unwrap().0;
             assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
             assert!(measured.keys >= (CALLS - shape.clients) as u64, "{measured:?}");
         }
