@@ -6,6 +6,7 @@
 //!
 //! ```text
 //!   dispatch                         routes inputs, timers and durable writes
+//!   healing                          replaces dead members
 //!   membership                       automatic joins, admin commands, state exchange
 //!   admission, recovery              handshake, Paxos; rollback detection, fencing, last-copy check
 //!   topology                         membership log, placement versions, the workers' view
@@ -15,8 +16,9 @@
 //! ```
 //!
 //! The core is deterministic: the same seed and inputs give the same effects. Due timers run before
-//! an input, unless the process was paused. Failure detection never changes placement.
+//! an input, unless the process was paused. Failure detection changes placement only through healing.
 
+mod absences;
 mod admission;
 mod bootstrap;
 mod clock_probes;
@@ -29,9 +31,11 @@ mod connections;
 mod dispatch;
 mod env;
 mod failure_detection;
+mod healing;
 mod interface;
 mod log_usage;
 mod membership;
+mod node_reports;
 mod not_ready;
 mod persistence;
 mod recovery;
@@ -52,15 +56,19 @@ use self::wire::messages::ControlMessage;
 use super::codec::DecodeError;
 use crate::types::{Boot, NodeName, Wall};
 
+pub(crate) use self::absences::Departure;
 pub use self::command::{Agreed, Order, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
 pub use self::env::Traffic;
 pub use self::failure_detection::views::{Difference, Says};
+pub(crate) use self::healing::policy::PolicyChange;
+pub(crate) use self::healing::status::{Activity, HealingStatus};
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };
 pub(crate) use self::log_usage::LogUsage;
+pub(crate) use self::node_reports::NodeReport;
 pub(crate) use self::not_ready::{Cause, NotReady};
 pub use self::persistence::META_PREFIX;
 pub(crate) use self::recovery::consent::{Consent, expired_consent};
@@ -71,12 +79,13 @@ pub(crate) use self::recovery::past::{
 };
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};
-pub(crate) use self::stored::StoredCluster;
+pub(crate) use self::stored::{HealingStep, StoredCluster, healing_step};
 pub use self::topology::report::{ChangeReport, GaveWay, Waits};
 pub use self::upgrade::FeatureReport;
 pub(crate) use self::upgrade::level_to_store;
 pub(crate) use self::wire::messages::{Hello, Said};
 pub use self::wire::messages::{MemberState, Trackers};
+pub(crate) use self::wire::note::Policy;
 
 /// Asks whether a peer answers calls for its report. The driver of a build that does intercepts
 /// it. Older builds drop it without a warning, as a message from a process that they do not know.

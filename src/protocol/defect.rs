@@ -202,6 +202,16 @@ seeded_defects! {
     DeleteOnePage,
     /// A range delete ignores the end of its range.
     DeletePastRange,
+    /// A transfer skips every node that was a member before, even a new replica of the partition.
+    SkipTooManyReplicas,
+    /// A transfer waits for every replica, and for every recipient of a hint, even if it is full.
+    WaitForFullDisks,
+    /// A member is healed although another one is down.
+    HealWithTwoDown,
+    /// A dead member is removed before the others have copied its partitions.
+    FenceBeforeCopy,
+    /// A returning node offers its old hints and records as if they were current.
+    RelabelLateWrites,
 }
 
 impl SeededDefect {
@@ -218,7 +228,14 @@ impl SeededDefect {
                 | Self::RetireEarly
                 | Self::TakeUntold
                 | Self::BareTrackers
+                | Self::SkipTooManyReplicas
+                | Self::WaitForFullDisks
         )
+    }
+
+    /// Whether it shows only when a member dies for good.
+    pub(crate) fn is_of_healing(self) -> bool {
+        matches!(self, Self::HealWithTwoDown | Self::FenceBeforeCopy | Self::RelabelLateWrites)
     }
 
     /// Whether it is a mistake of the simulator's clients that delete ranges.

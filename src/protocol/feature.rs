@@ -114,6 +114,16 @@ capabilities! {
         /// Nodes ask each other for hot keys, large keys and slow requests.
         Top,
     }
+    6 => {
+        /// A full replica marks a partition that it cannot receive as lost, and tells the sender.
+        DeferredCopies,
+        /// Membership log entries carry notes, with which the cluster replaces dead members.
+        Healing,
+        /// Replicas accept the unsent writes of a removed node before it joins again.
+        LateDelivery,
+        /// The membership log travels in pages, and has no limit.
+        LogPages,
+    }
 }
 
 impl FeatureLevel {

@@ -8,9 +8,10 @@
 //!                 op         a client's request and its outcome
 //!                 register   the keys, states and operations of registers
 //!                 scan       requests for pages and prefix probes
+//!                 late       the unsent writes of a node that returns after its removal
 //!                 message    what nodes say to each other
 //!                 compat     released inputs, effects and messages, and their conversions
-//!   arithmetic    clock · expiry · record · quorum · zones · tree · rounds · placement · progress · context · timers
+//!   arithmetic    clock · expiry · record · quorum · zones · tree · rounds · placement · capacity · demand · progress · context · timers
 //!   bytes         codec · change_log · lost (marks of lost partitions) · meta (names of what is no record)
 //! ```
 //!
@@ -18,6 +19,7 @@
 
 pub(crate) mod allowance;
 pub(crate) mod broadcast;
+pub(crate) mod capacity;
 pub(crate) mod change_log;
 pub mod clock;
 pub mod codec;
@@ -27,8 +29,10 @@ pub(crate) mod compat_tests;
 pub mod context;
 pub mod control;
 pub mod defect;
+pub(crate) mod demand;
 pub(crate) mod expiry;
 pub(crate) mod feature;
+pub(crate) mod late;
 pub mod lost;
 pub mod message;
 #[cfg(test)]

@@ -24,9 +24,12 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         | SeededDefect::KeepActorAfterLoss
         | SeededDefect::LoneSibling
         | SeededDefect::AnswerOnlyMissing => &[C1, C2, C3],
-        SeededDefect::FoundWithoutAll | SeededDefect::RetireEarly | SeededDefect::BareTrackers => {
-            &[M]
-        }
+        SeededDefect::FoundWithoutAll
+        | SeededDefect::RetireEarly
+        | SeededDefect::BareTrackers
+        | SeededDefect::WaitForFullDisks
+        | SeededDefect::HealWithTwoDown
+        | SeededDefect::FenceBeforeCopy => &[M],
         SeededDefect::MinorityConfirmsTime
         | SeededDefect::IgnorePeerTime
         | SeededDefect::RepeatDeleteRange
@@ -49,10 +52,12 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::CountRebuilding => &[C1, C2, C3, C4, C8, R],
         SeededDefect::CollectEarly
         | SeededDefect::AcceptOverRound
+        | SeededDefect::RelabelLateWrites
         | SeededDefect::ConfirmWithoutBarrier => &[C7],
         SeededDefect::CutChangedRecord => &[D1],
         SeededDefect::RefuseFarStamps => &[C1, C2, C3, C6],
         SeededDefect::TakeUntold => &[C1, C2, C3, C7, D1],
+        SeededDefect::SkipTooManyReplicas => &[C1, C2, C3, C4, C8, D1, R, S],
         SeededDefect::SkipOlderVersion | SeededDefect::SyncEarly => {
             &[C1, C2, C3, C4, C8, R, S, Z, M]
         }

@@ -3,6 +3,7 @@
 use super::message::DataMessage;
 use super::step::{Effect, Event, Input};
 use crate::protocol::allowance::Allowance;
+use crate::protocol::late::LateOutcome;
 use crate::protocol::message::{Disk, PeerMessage, RegisterMessage, Vote};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::register::{Refusal, RegisterError};
@@ -104,9 +105,14 @@ fn released_input(input: WorkerInput, refusals: &mut Vec<WorkerEffect>) -> Optio
             refusals.push(WorkerEffect::Reserved(ticket, Vec::new()));
             return None;
         }
+        WorkerInput::Late(ticket, _) => {
+            refusals.push(WorkerEffect::LateReply(ticket, LateOutcome::Retry));
+            return None;
+        }
         // These expect no answer.
         WorkerInput::Connected(_)
         | WorkerInput::DiskFull(_)
+        | WorkerInput::DiskLow(_)
         | WorkerInput::Ran(..)
         | WorkerInput::Release(_)
         | WorkerInput::Published(_)
@@ -164,6 +170,7 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
         | WorkerEffect::Publish(_)
         | WorkerEffect::ScanRange(..)
         | WorkerEffect::Oversized(..)
+        | WorkerEffect::LateReply(..)
         | WorkerEffect::Activity(_)
         | WorkerEffect::RegistersInUse
         | WorkerEffect::SlowNodes(_) => return,

@@ -133,7 +133,7 @@ impl DataMessage {
             PeerMessage::Offer(_) | PeerMessage::OfferReply(..) | PeerMessage::Range(_) |
             PeerMessage::OpenSessions(_) | PeerMessage::Sessions(_) |
             PeerMessage::TwoZonePass(_) | PeerMessage::ZoneFailure(..) |
-            PeerMessage::Register(_) | PeerMessage::Heartbeat(_) | PeerMessage::Oversized(..) => return None,
+            PeerMessage::Register(_) | PeerMessage::Heartbeat(_) | PeerMessage::Oversized(..) | PeerMessage::Deferred(_) => return None,
         ))
     }
 }

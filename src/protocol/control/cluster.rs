@@ -1,17 +1,20 @@
 //! The membership log: the initial members, and every admission since.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use super::absences::Absences;
+use super::env::Env;
 use super::interface::{ControlError, Identity};
 use super::log_usage::LogUsage;
-use super::wire::admission::{ADMISSIONS_MAX, Admission, NOBODY};
+use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Founded, Push};
 use crate::protocol::codec::Write;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
 use crate::protocol::step::Change;
@@ -19,6 +22,8 @@ use crate::types::{ClusterId, NodeId, NodeName};
 
 /// Where the cluster's name and bootstrap record are stored.
 pub(crate) const FOUNDED_KEY: &[u8] = b"control/founded";
+/// The entries of a long log that a push carries. A peer that is further behind asks for pages.
+const PUSHED_ENTRIES: usize = 16;
 
 /// A bootstrapped cluster.
 #[derive(Clone, Debug)]
@@ -35,6 +40,9 @@ pub(crate) struct Cluster {
     pub(crate) admissions: Vec<Admission>,
     /// Node IDs that were replaced or removed, and by which admission.
     pub(crate) fenced: BTreeMap<NodeId, Admission>,
+    pub(crate) absences: Absences,
+    /// Computed when it is first needed after an admission, because that reads the whole log.
+    digest: OnceLock<u64>,
 }
 
 /// A node ID's role in the cluster.
@@ -62,9 +70,17 @@ impl Cluster {
             return None;
         }
         let id = placement.cluster_id(cluster_name);
-        let ids = record.ids.iter().cloned().collect();
-        let (admissions, fenced, removed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        Some(Self { id, first: Arc::new(placement), ids, removed, record, admissions, fenced })
+        Some(Self {
+            id,
+            first: Arc::new(placement),
+            ids: record.ids.iter().cloned().collect(),
+            removed: BTreeSet::new(),
+            admissions: Vec::new(),
+            fenced: BTreeMap::new(),
+            absences: Absences::new(record.ids.len()),
+            digest: OnceLock::new(),
+            record,
+        })
     }
 
     pub(crate) fn to_stored(&self, cluster_name: &str) -> Change {
@@ -79,10 +95,31 @@ impl Cluster {
         whole(value, |r| Ok((r.text()?, Founded::decode(r)?)))
     }
 
-    /// The message that carries the whole log.
-    pub(crate) fn to_push(&self) -> Push {
-        let (founded, admissions) = (Some(self.record.clone()), Some(self.admissions.clone()));
-        Push { founded, admissions, ..Push::default() }
+    /// The message that carries the bootstrap record and the log.
+    pub(crate) fn to_push(&self, level: FeatureLevel) -> Push {
+        Push { founded: Some(self.record.clone()), ..self.log_to_push(level) }
+    }
+
+    /// The message that carries the log, or the end of a long one.
+    pub(crate) fn log_to_push(&self, level: FeatureLevel) -> Push {
+        let length = self.admissions.len();
+        let is_paged = level.supports(Capability::LogPages) && length > ADMISSIONS_PAGE;
+        let first = if is_paged { length - PUSHED_ENTRIES } else { 0 };
+        Push { admissions: Some(self.admissions[first..].to_vec()), ..Push::default() }
+    }
+
+    /// A hash of the members and of the log, which nodes compare.
+    pub(crate) fn digest(&self) -> u64 {
+        *self.digest.get_or_init(|| {
+            let mut bytes = self.id.0.to_le_bytes().to_vec();
+            for (name, id) in &self.ids {
+                bytes.extend_from_slice(name.as_str().as_bytes());
+                bytes.extend_from_slice(&id.0.to_le_bytes());
+            }
+            // The current members do not determine the history.
+            self.admissions.iter().for_each(|admission| admission.encode(&mut bytes));
+            xxh3_64(&bytes)
+        })
     }
 
     /// Checks that a data directory was not replaced and does not belong to another name.
@@ -124,8 +161,9 @@ impl Cluster {
         self.admissions.len() as u64 + 1
     }
 
-    pub(crate) fn log_usage(&self) -> LogUsage {
-        LogUsage(self.admissions.len())
+    /// `None` if the log has no limit.
+    pub(crate) fn log_usage(&self, env: &Env) -> Option<LogUsage> {
+        (!env.supports(Capability::LogPages)).then_some(LogUsage(self.admissions.len()))
     }
 
     /// Whether an admission can be appended. It must name the current ID as its predecessor, reuse
@@ -139,7 +177,7 @@ impl Cluster {
             && somebody
             && !nothing
             && admission.number == self.next_number()
-            && self.admissions.len() < ADMISSIONS_MAX
+            && self.absences.allows(admission)
             && present == admission.predecessor
     }
 
@@ -157,6 +195,8 @@ impl Cluster {
             if !admission.enters() && !admission.reaffirms() {
                 self.fenced.insert(admission.predecessor, admission.clone());
             }
+            self.absences.apply(&admission, self.ids.len());
+            self.digest.take();
             self.admissions.push(admission);
         }
         follows
@@ -182,7 +222,7 @@ impl Cluster {
 
 /// The explanation for a node that was replaced or removed.
 pub(crate) fn why_fenced(admission: &Admission) -> String {
-    let Admission { number, name, id, predecessor } = admission;
+    let Admission { number, name, id, predecessor, .. } = admission;
     if admission.removes() {
         return format!(
             "node ID {predecessor} of {name} was removed from the cluster (membership change \

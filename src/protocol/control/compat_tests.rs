@@ -45,7 +45,7 @@ fn peer(internal: &str) -> PeerRecord {
 }
 
 fn admission() -> Admission {
-    Admission { number: 21, name: name(), id: NodeId(22), predecessor: NodeId(23) }
+    Admission { number: 21, name: name(), id: NodeId(22), predecessor: NodeId(23), note: None }
 }
 
 /// A push with every section.

@@ -12,6 +12,7 @@ use super::persistence::{Pending, Persistence};
 use super::rejection::Strangers;
 use super::wire::gossip_id::{GossipId, SwimTimer};
 use super::wire::messages::{Descriptor, PeerRecord};
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::step::{Change, Conditions};
 use crate::protocol::timers::Timers;
 use crate::types::{ClusterId, Mono, NodeName, Now};
@@ -71,6 +72,8 @@ pub(crate) struct Env {
     pub(crate) identity: Identity,
     /// Known once the cluster is bootstrapped. Every message carries it.
     pub(crate) cluster_id: Option<ClusterId>,
+    /// The active feature level, once it is durable.
+    pub(crate) level: FeatureLevel,
     pub(crate) now: Now,
     pub(crate) started_at: Mono,
     pub(crate) rng: ChaCha8Rng,
@@ -91,6 +94,7 @@ impl Env {
             identity,
             zones_are_detected: false,
             cluster_id: None,
+            level: FeatureLevel::BASE,
             now,
             started_at: now.mono,
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -135,6 +139,10 @@ impl Env {
     /// Whether `at` is less than `micros` ago.
     pub(crate) fn is_within(&self, at: Mono, micros: u64) -> bool {
         self.now.mono.micros_since(at) < micros
+    }
+
+    pub(crate) fn supports(&self, capability: Capability) -> bool {
+        self.level.supports(capability)
     }
 
     pub(crate) fn is_initial_member(&self, name: &NodeName) -> bool {

@@ -1,4 +1,4 @@
-//! How much of the membership log is used. The log is never truncated.
+//! How much of the membership log is used, below feature level 6. The log is never truncated.
 
 use super::wire::admission::ADMISSIONS_MAX;
 
@@ -19,7 +19,7 @@ impl LogUsage {
         (used >= max / 2).then(|| {
             format!(
                 "the cluster has used {used} of its {max} membership changes. {when} node can join, \
-                 leave or be replaced. Back it up and restore it into a new cluster (docs/limits.md)"
+                 leave or be replaced. Upgrade all nodes: feature level 6 has no such limit"
             )
         })
     }

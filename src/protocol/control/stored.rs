@@ -11,7 +11,9 @@ use super::recovery::marks::{MARK_PREFIX, Marks};
 use super::topology::state::StoredRing;
 use super::wire::admission::Admission;
 use super::wire::encoding::whole;
+use super::wire::note::Note;
 use crate::protocol::placement::Placement;
+use crate::protocol::step::Change;
 use crate::types::{ClusterId, CommitNumber, NodeId, NodeName};
 
 /// A cluster as one data directory describes it.
@@ -74,5 +76,23 @@ impl StoredCluster {
             commits: cluster.ids.values().map(|&id| (id, marks.of(id).number)).collect(),
             ids: cluster.ids,
         })
+    }
+}
+
+/// An entry of the membership log with which healing replaces a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HealingStep {
+    Out,
+    Removed,
+}
+
+/// The number, member and step of the entry that a change stores, for the simulator's checkers.
+pub(crate) fn healing_step(change: &Change) -> Option<(u64, NodeName, HealingStep)> {
+    let value = change.value.as_ref().filter(|_| change.key.starts_with(ADMISSION_PREFIX))?;
+    let Admission { number, name, note, .. } = whole(value, Admission::decode)?;
+    match note? {
+        Note::Out(_) => Some((number, name, HealingStep::Out)),
+        Note::Healed { .. } => Some((number, name, HealingStep::Removed)),
+        Note::Policy(_) | Note::Forced(_) | Note::HandedOff => None,
     }
 }

@@ -71,6 +71,9 @@ pub enum PeerMessage {
     // Anti-entropy and tombstone GC.
     Sync(CallId, SyncAsk),
     SyncReply(CallId, SyncAnswer),
+    /// Answers a push: the disk is full, and the partition is durably marked as lost. Sent from
+    /// feature level 6.
+    Deferred(CallId),
     /// Sent from feature level 5.
     Search(CallId, SearchAsk),
     SearchReply(CallId, SearchAnswer),

@@ -86,6 +86,7 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         PeerMessage::Oversized(call, size) => encode_oversized(*call, *size, out),
         PeerMessage::Sync(call, ask) => sync::encode_ask(ask, begin_call(11, *call, out)),
         PeerMessage::SyncReply(call, it) => sync::encode_answer(it, begin_call(12, *call, out)),
+        PeerMessage::Deferred(call) => _ = begin_call(55, *call, out),
         PeerMessage::Search(call, ask) => ask.encode(begin_call(51, *call, out)),
         PeerMessage::SearchReply(call, answer) => answer.encode(begin_call(52, *call, out)),
         PeerMessage::Round(round) => {
@@ -151,6 +152,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         48 => PeerMessage::OfferReply(CallId(r.u64()?), decode_offer_answer(r)?),
         51 => PeerMessage::Search(CallId(r.u64()?), SearchAsk::decode(r)?),
         52 => PeerMessage::SearchReply(CallId(r.u64()?), SearchAnswer::decode(r)?),
+        55 => PeerMessage::Deferred(CallId(r.u64()?)),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })

@@ -104,7 +104,13 @@ impl Placement {
     /// # Errors
     /// [`PlanRefused`] if there is no such version.
     pub fn next(&self, change: &Change) -> Result<Self, PlanRefused> {
-        self.successor(change, false)
+        self.successor(self, change, false)
+    }
+
+    /// The same, but with a table that stays close to that of the ancestor `base`. The moves that
+    /// were planned since then are dropped, unless the new members still call for them.
+    pub(crate) fn next_from(&self, base: &Self, change: &Change) -> Result<Self, PlanRefused> {
+        self.successor(base, change, false)
     }
 
     /// The version that follows on this one once members were removed, which nothing can bring back. If too few are left for N,
@@ -113,10 +119,15 @@ impl Placement {
     /// # Errors
     /// [`PlanRefused`] if nobody is left.
     pub fn without(&self, removed: Vec<NodeName>) -> Result<Self, PlanRefused> {
-        self.successor(&Change { leaves: removed, ..Change::default() }, true)
+        self.successor(self, &Change { leaves: removed, ..Change::default() }, true)
     }
 
-    fn successor(&self, change: &Change, may_have_fewer: bool) -> Result<Self, PlanRefused> {
+    fn successor(
+        &self,
+        base: &Self,
+        change: &Change,
+        may_have_fewer: bool,
+    ) -> Result<Self, PlanRefused> {
         let members = self.next_members(change)?;
         let wanted = change.replicas.unwrap_or(self.wanted);
         if !(1..=REPLICAS_MAX.max(self.wanted)).contains(&wanted) {
@@ -132,9 +143,9 @@ impl Placement {
             return Err(PlanRefused::NothingChanges);
         }
         let number = self.tag.number.checked_add(1).ok_or(PlanRefused::NumbersUsedUp)?;
-        let stays: Vec<Option<u16>> = self.members.iter().map(|old| index(&members, old)).collect();
+        let stays: Vec<Option<u16>> = base.members.iter().map(|old| index(&members, old)).collect();
         let kept = |homes: &[u16]| homes.iter().map(|&home| stays[usize::from(home)]).collect();
-        let old: Vec<_> = self.table.chunks(usize::from(self.replicas)).map(kept).collect();
+        let old: Vec<_> = base.table.chunks(usize::from(base.replicas)).map(kept).collect();
         Ok(Self {
             tag: PlacementTag { number, hash: 0 },
             parent: self.tag.hash,

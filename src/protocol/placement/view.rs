@@ -8,6 +8,7 @@
 //! Most of the time one version is live, and all of these are the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::member::Member;
@@ -16,10 +17,10 @@ use super::table::Placement;
 use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::message::PlacementTag;
-use crate::types::{Boot, ClusterId, NodeId, NodeName, Partition};
+use crate::types::{Boot, ClusterId, NodeId, NodeName, Partition, Wall};
 
-/// Placement versions that may be live at a time: one change under way, and removals of members
-/// that died in the midst of it. Each costs a quorum of every write.
+/// Placement versions that may be live at a time: one change under way, removals of members
+/// that died in the midst of it, and changes that relieve its full disks. Each costs a quorum of every write.
 pub const LIVE_MAX: usize = 4;
 
 /// A set of live versions, by their places among them, oldest first.
@@ -70,6 +71,7 @@ pub struct View {
     feature_level: FeatureLevel,
     fingerprint: Option<u128>,
     expiry_clock: ExpiryClock,
+    gc_pause: Range<Wall>,
 }
 
 impl Versions {
@@ -215,6 +217,7 @@ impl View {
             feature_level: FeatureLevel::WITHOUT_REGISTERS,
             fingerprint: None,
             expiry_clock: ExpiryClock::Local,
+            gc_pause: Range::default(),
         };
         view.live.push(Version::new(placement, &view));
         view.with_ids(ids)
@@ -290,6 +293,18 @@ impl View {
     /// The source of time for expiry. The local wall clock must not be used in its place.
     pub(crate) fn expiry_clock(&self) -> &ExpiryClock {
         &self.expiry_clock
+    }
+
+    /// The same view with another [pause](Self::gc_pause).
+    #[must_use]
+    pub(crate) fn with_gc_pause(self, gc_pause: Range<Wall>) -> Self {
+        Self { gc_pause, ..self }
+    }
+
+    /// The time in which tombstone GC starts no search, so that a removed member can still deliver
+    /// its writes. Safety does not depend on it.
+    pub(crate) fn gc_pause(&self) -> &Range<Wall> {
+        &self.gc_pause
     }
 
     /// The same, with these disks fenced.

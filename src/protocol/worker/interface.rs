@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::continuation::OpId;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::broadcast::publish::Message;
+use crate::protocol::late::{LateOutcome, LateWrite};
 use crate::protocol::message::{CallId, PeerMessage, PlacementTag};
 use crate::protocol::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::placement::View;
@@ -90,6 +91,8 @@ pub enum WorkerInput {
     RangePage { ticket: Ticket, query: Box<RangeQuery>, deadline: Mono },
     /// A scan asks which of this worker's partitions it can skip.
     PrefixProbe { ticket: Ticket, query: ProbeQuery, deadline: Mono },
+    /// A write from this node's engine of before its removal. It has no deadline, but is soon answered.
+    Late(Ticket, Box<LateWrite>),
 
     // Peers.
     /// A peer's message about a partition.
@@ -110,6 +113,8 @@ pub enum WorkerInput {
     Refused(CommitId),
     /// Whether the store refuses new values.
     DiskFull(bool),
+    /// Whether the disk is full or nearly so.
+    DiskLow(bool),
 
     // Scripts.
     /// The answer to [`WorkerEffect::Run`].
@@ -144,6 +149,8 @@ pub enum WorkerEffect {
     ZoneFailure(Ticket, ZoneShortage, Failure),
     /// Refuse a [`WorkerInput::Client`] or [`WorkerInput::RangePage`] that exceeds its allowance.
     Oversized(Ticket, Oversized),
+    /// Answer [`WorkerInput::Late`].
+    LateReply(Ticket, LateOutcome),
     /// Answer [`WorkerInput::Register`].
     RegisterReply(Ticket, RegisterResult),
     /// Answer [`WorkerInput::Reserve`], in the order of the claims.

@@ -11,6 +11,7 @@
 //! | `replica::scan` | Pages and prefix probes that other coordinators request |
 //! | `registers` | Linearizable operations on the second key space |
 //! | `hinted_handoff` | Stores writes for unreachable replicas, and replays them |
+//! | `late_delivery` | Offers the unsent writes of a node that returns after its removal |
 //! | `anti_entropy` | Merkle trees, and the sessions that compare them |
 //! | `rebuild` | Restores damaged records and lost partitions from other replicas |
 //! | `rebalance` | Moves data during a ring change |
@@ -29,6 +30,7 @@ mod dispatch;
 mod hinted_handoff;
 pub mod inspect;
 mod interface;
+mod late_delivery;
 mod rebalance;
 mod rebuild;
 mod registers;
@@ -44,7 +46,7 @@ pub use self::dispatch::Worker;
 pub(crate) use self::interface::{JobId, Publication, WorkerEffect, WorkerEvent, WorkerInput};
 pub(crate) use self::registers::RegisterStats;
 pub(crate) use self::services::{
-    LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender, WorkerOptions,
+    GcState, LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender, WorkerOptions,
 };
 pub(crate) use self::tombstone_gc::{CUTS_PREFIX, QUARANTINE_PREFIX};
 pub use super::compat::WorkerConfig;

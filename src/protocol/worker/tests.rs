@@ -325,6 +325,7 @@ impl Cluster {
             | WorkerEffect::ZoneFailure(..) => unreachable!("the simulator tests these"),
             WorkerEffect::Activity(_)
             | WorkerEffect::SlowNodes(_)
+            | WorkerEffect::LateReply(..)
             | WorkerEffect::RegistersInUse => {}
             WorkerEffect::Event(event) => self.events.push((node, event)),
             WorkerEffect::ScanReply(_, page) => self.pages.push(page),

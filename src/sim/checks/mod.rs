@@ -2,6 +2,7 @@
 
 mod bounds;
 mod catch_up;
+pub(super) mod healing;
 mod pipelines;
 mod ranges;
 mod reads;

@@ -71,7 +71,7 @@ impl World {
             let merged = copies.merged();
             found.phantoms(key, &ops, &merged);
             for (home, held) in &copies.homes {
-                let record = &self.observer.collected.known_everywhere(key, held);
+                let record = &self.observer.accounted_for(key, held);
                 found.acknowledged_dots(key, home, &ops, record);
                 found.additions(key, home, &ops, record);
                 found.superseded(key, home, &ops, record);

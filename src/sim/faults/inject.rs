@@ -56,6 +56,9 @@ pub(crate) enum Fault {
     Ring(Move),
     /// A node no longer holds the feature level down.
     Upgrade(usize),
+    /// A node is killed, and stays down until it returns.
+    Die(usize),
+    Return(usize),
 }
 
 /// The shape of a partition.
@@ -146,6 +149,14 @@ impl World {
             Fault::Restore(node) => _ = self.restore(*node),
             Fault::Ring(what) => self.move_ring(*what),
             Fault::Upgrade(node) => self.upgrade(*node),
+            Fault::Die(node) => {
+                self.lifecycle.iter_mut().for_each(|it| _ = it.held.insert(*node));
+                self.kill(*node);
+            }
+            Fault::Return(node) => {
+                self.lifecycle.iter_mut().for_each(|it| _ = it.held.remove(node));
+                self.start(*node);
+            }
         }
     }
 
@@ -220,7 +231,13 @@ impl World {
             self.resume(node);
             self.start(node);
         }
-        // Some things wait for an operator, and say so.
+        if self.lifecycle.is_none() {
+            self.schedule_operator();
+        }
+    }
+
+    /// Some things wait for an operator, and say so.
+    pub(crate) fn schedule_operator(&mut self) {
         let looks = if self.config.control { OPERATOR_LOOKS } else { 0 };
         for look in 1..=looks {
             self.schedule(look * self.paced(OPERATOR_REST), Event::Operator);

@@ -2,6 +2,7 @@
 
 pub(super) mod clocks;
 pub(super) mod inject;
+pub(super) mod lifecycle;
 pub(super) mod plan;
 pub(super) mod sickness;
 pub(super) mod upgrades;

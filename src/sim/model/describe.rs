@@ -139,7 +139,10 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
         }
         PeerMessage::Limited(_, message) => data_message(partition, message),
         PeerMessage::Offer(it) => format!("Offer {}", write(&it.write, partition)),
-        PeerMessage::Oversized(..) | PeerMessage::ZoneFailure(..) | PeerMessage::OfferReply(..) => {
+        PeerMessage::Oversized(..)
+        | PeerMessage::Deferred(_)
+        | PeerMessage::ZoneFailure(..)
+        | PeerMessage::OfferReply(..) => {
             format!("{message:?}")
         }
         PeerMessage::ReadDigest(read) => {

@@ -21,12 +21,16 @@ use rand::{Rng, RngExt};
 use super::clock::Time;
 use super::place::Place;
 use super::tally::{FaultCounts, FaultKind};
+use crate::protocol::capacity::DiskUse;
+use crate::protocol::demand::Demand;
 use crate::protocol::scan::RangeScan;
 use crate::protocol::step::{Change, CommitId, Page, Space};
 use crate::types::{CommitNumber, Partition, Stamp};
 
 /// Commits in one group at most, as a real committer bounds its batches.
 const GROUP_MAX: usize = 512;
+/// The free space below which a disk with a size refuses values: about one record.
+const MIN_FREE: u64 = 64;
 
 /// Who asked for a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +111,10 @@ pub(crate) struct Disk {
     clock: Stamp,
     /// The disk is full: every commit of a worker is refused.
     pub(crate) full: bool,
+    /// It refuses values while its records and hints have this many bytes.
+    pub(crate) capacity: Option<u64>,
+    /// Whether it was full, and whether low, when the workers were last told.
+    pub(crate) reported: (bool, bool),
     /// Whether someone is going to step the committer.
     awake: bool,
     /// Fsyncs do not come back until this is cleared: see [`Disk::unstall`].
@@ -187,6 +195,8 @@ impl Disk {
             announced: CommitNumber(0),
             clock: Stamp::default(),
             full: false,
+            capacity: None,
+            reported: (false, false),
             awake: false,
             stalled: false,
             weather: DiskWeather::calm(),
@@ -203,19 +213,37 @@ impl Disk {
     pub(crate) fn emptied(&self) -> Self {
         let (weather, full, took_effect) = (self.weather.clone(), self.full, self.took_effect);
         let gone = self.gone || self.number > CommitNumber(0);
-        Self { full, weather, gone, took_effect, ..Self::new() }
+        Self { full, capacity: self.capacity, weather, gone, took_effect, ..Self::new() }
     }
 
     /// What an older copy of this disk holds, put back in its place.
     pub(crate) fn set_to(&mut self, older: Self) {
         let (weather, full, took_effect) = (self.weather.clone(), self.full, self.took_effect);
-        *self = Self { full, weather, took_effect, ..older };
+        *self = Self { full, capacity: self.capacity, weather, took_effect, ..older };
     }
 
     /// A copy of what is durable, as copying the folder of a running node leaves it.
     pub(crate) fn copy(&self) -> Self {
         let (spaces, number) = (self.spaces.clone(), self.number);
         Self { spaces, number, announced: self.announced, clock: self.clock, ..Self::new() }
+    }
+
+    /// Only records and hints take space.
+    pub(crate) fn usage(&self) -> DiskUse {
+        let entries =
+            [Space::Records, Space::Hints].into_iter().flat_map(|space| self.entries(space));
+        let data = entries.map(|(key, value)| (key.len() + value.len()) as u64).sum();
+        let size = self.capacity.map_or(u64::from(u32::MAX), |capacity| capacity + MIN_FREE);
+        DiskUse { data, used: data, free: size.saturating_sub(data), min_free: MIN_FREE }
+    }
+
+    /// Whether it is full, and whether it is low on space.
+    pub(crate) fn pressure(&self) -> (bool, bool) {
+        (self.full || self.lacks_room(), self.capacity.is_some() && self.usage().is_low())
+    }
+
+    fn lacks_room(&self) -> bool {
+        self.capacity.is_some_and(|capacity| self.usage().data > capacity)
     }
 
     /// What has become durable since the last call.
@@ -285,13 +313,15 @@ impl Disk {
     fn form_group(&mut self, rng: &mut impl Rng) {
         let count = self.queue.len().min(GROUP_MAX);
         self.group.extend(self.queue.drain(..count));
+        let lacks_room = self.lacks_room();
         for pending in &mut self.group {
             // The control core's commits are tiny and retried by the driver: never refused.
             let refusable = matches!(pending.source, Source::Worker(..));
             let unlucky = rng.random_range(0..10_000) < self.weather.refuse;
-            pending.refused = refusable && (self.full || unlucky);
+            let is_full = self.full || lacks_room && Demand::of(&pending.changes) == Demand::Growth;
+            pending.refused = refusable && (is_full || unlucky);
             if pending.refused {
-                let kind = if self.full { FaultKind::FullDisk } else { FaultKind::RefusedCommit };
+                let kind = if is_full { FaultKind::FullDisk } else { FaultKind::RefusedCommit };
                 self.took_effect.count(kind);
             }
         }

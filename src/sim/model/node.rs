@@ -13,7 +13,7 @@ use super::clock::{NodeClock, Time};
 use super::disk::{Applied, Disk, Source};
 use super::event::Event;
 use super::place::Place;
-use crate::protocol::control::ControlInput;
+use crate::protocol::control::{Control, ControlInput};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::record::Record;
@@ -113,6 +113,15 @@ impl Member {
 }
 
 impl SimNode {
+    /// The control core of its running process.
+    pub(crate) fn control(&self) -> Option<&Control> {
+        Some(&self.process.as_ref()?.brain.mind()?.control)
+    }
+
+    pub(crate) fn control_mut(&mut self) -> Option<&mut Control> {
+        Some(&mut self.process.as_mut()?.brain.mind_mut()?.control)
+    }
+
     pub(crate) fn new(member: Member, pace: u64) -> Self {
         Self {
             name: member.name,

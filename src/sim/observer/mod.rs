@@ -8,7 +8,7 @@
 //! - **C3**, first half: one dot never has two contents, anywhere, ever;
 //! - **D1**: what is durable of a record only grows: a new state contains the old one, or the record was
 //!   dead and is collected (C7: see [`self::collected`]);
-//! - **D2**: a hint is removed only when its target durably holds everything in it;
+//! - **D2**: a hint is removed only when its target, or the heir of a leaving node, durably holds everything in it;
 //! - **D3**: a commit's clock is never below what the process recovered at its start;
 //! - **D4**: what a worker remembers of its disk is what the disk holds (see `remembered`);
 //! - **P**: one attempt of a request makes one write at most (judged at the end);
@@ -82,6 +82,8 @@ pub(crate) struct Observer {
     vanished: BTreeSet<(usize, Partition)>,
     /// Nodes whose whole disk was lost: what they had acknowledged may be gone with it.
     lost: BTreeSet<usize>,
+    /// The late writes that were refused. A backup keeps them, and `status` reports it.
+    kept: BTreeMap<Key, Record>,
     violations: Vec<Violation>,
     pub(crate) collected: Collected,
     pub(crate) freed: Freed,
@@ -109,6 +111,7 @@ impl Observer {
             set_back: Vec::new(),
             vanished: BTreeSet::new(),
             lost: BTreeSet::new(),
+            kept: BTreeMap::new(),
             violations: Vec::new(),
             collected: Collected::default(),
             freed: Freed::default(),
@@ -345,6 +348,22 @@ impl Observer {
         self.lost.contains(&node)
     }
 
+    /// Whether any other node has ever lost its disk, or any node a record.
+    pub(crate) fn has_lost_data_besides(&self, node: usize) -> bool {
+        self.lost.iter().any(|lost| *lost != node) || !self.ever_damaged.is_empty()
+    }
+
+    pub(crate) fn keep_for_operator(&mut self, key: &Key, record: &Record) {
+        let kept = self.kept.entry(key.clone()).or_default();
+        *kept = kept.merge(record);
+    }
+
+    /// A replica's record, with what was collected of its key or kept for an operator.
+    pub(crate) fn accounted_for(&self, key: &Key, held: &Record) -> Record {
+        let known = self.collected.known_everywhere(key, held);
+        self.kept.get(key).map_or(known.clone(), |kept| known.merge(kept))
+    }
+
     /// Something has become durable on a node.
     pub(crate) fn durable(
         &mut self,
@@ -381,6 +400,7 @@ impl Observer {
         }
         if self.is_collected(time, nodes, node, &place, &before, after.as_ref())
             || self.collected.has_superseded(&place.key, &before, after.as_ref())
+            || is_inherited(nodes, node, &place, &before)
         {
             return;
         }
@@ -620,6 +640,15 @@ impl Observer {
             self.violate(Check::M, time, what);
         }
     }
+}
+
+/// Whether a leaving node has passed a hint on, and another node holds it now.
+fn is_inherited(nodes: &[SimNode], node: usize, place: &Place, hint: &Record) -> bool {
+    let view = nodes[node].process.as_ref().and_then(|process| process.view.as_ref());
+    let others = nodes.iter().enumerate().filter(|(at, _)| *at != node);
+    place.hint_for.is_some()
+        && view.is_none_or(|view| view.newest().my_member().is_none())
+        && others.filter_map(|(_, other)| held_at(other, place)).any(|held| held.contains(hint))
 }
 
 /// Whether a node takes the owner of what it holds at a place for a home: itself by the versions that it has

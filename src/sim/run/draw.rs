@@ -6,6 +6,7 @@ use rand::{RngExt, SeedableRng};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::step::Tuning;
+use crate::sim::faults::lifecycle::Ageing;
 use crate::sim::faults::plan::Kind;
 use crate::sim::faults::upgrades::draw_level_limit;
 use crate::sim::model::clock::{PACE, SECOND, Time};
@@ -25,6 +26,8 @@ const NEWCOMERS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Wipe, Kind::Restore, K
 const DAMAGE: &[Kind] = &[Kind::Pause, Kind::Cut, Kind::Damage];
 /// Hints that arrive late, while dead records go.
 const LATE_HINTS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Network];
+/// Nothing that keeps a dead member from being replaced.
+const DEATHS: &[Kind] = &[Kind::Disk];
 /// From one round of comparisons to the next: a tenth of the usual.
 pub(crate) const ROUND: Time = 60 * SECOND;
 /// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
@@ -94,7 +97,14 @@ impl RunConfig {
 
     /// Whether it is about dead records that go: much is deleted, and collected often.
     pub(crate) fn collects(&self, seed: u64) -> bool {
-        [Some(NEWCOMERS), Some(LATE_HINTS)].contains(&self.theme(seed))
+        [Some(NEWCOMERS), Some(LATE_HINTS), Some(DEATHS)].contains(&self.theme(seed))
+    }
+
+    /// The slow events of a run, if it has control cores.
+    pub(crate) fn ageing(&self, seed: u64) -> Ageing {
+        let is_drawn =
+            self.story.is_none() && !matches!(self.preset, Preset::Sick | Preset::Verdict);
+        if is_drawn { Ageing::draw(seed, self.defect) } else { Ageing::default() }
     }
 
     /// Just these kinds of faults, where few seeds have them together by chance: those that bring a mistake out, or
@@ -104,6 +114,7 @@ impl RunConfig {
             Some(SeededDefect::CountRebuilding | SeededDefect::KeepActorAfterLoss) => Some(DAMAGE),
             Some(SeededDefect::TakeUntold) => Some(NEWCOMERS),
             Some(SeededDefect::ConfirmWithoutBarrier) => Some(LATE_HINTS),
+            Some(mistake) if mistake.is_of_healing() => Some(DEATHS),
             Some(mistake) if mistake.is_of_the_ring() => Some(&[Kind::Kill, Kind::Cut, Kind::Ring]),
             Some(_) => None,
             None => {
@@ -158,11 +169,17 @@ pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
     if options.is_small(seed) {
         drawn.partitions = 16;
     }
-    match options.theme(seed) {
+    let ageing = options.ageing(seed);
+    drawn.control |= options.defect.is_some() && ageing != Ageing::default();
+    let mut config = match options.theme(seed) {
         Some(NEWCOMERS) => WorldConfig { nodes: nodes + 2, control: true, ..drawn },
         Some(DAMAGE) => WorldConfig { nodes: 3, founders: 3, replicas: 3, control: false, ..drawn },
         _ => options.story.map_or(drawn.clone(), |story| story.stage(drawn)),
+    };
+    if config.control {
+        config.nodes += ageing.spares();
     }
+    config
 }
 
 /// How long clients and faults are at work, in the world's time: mostly short, for what goes wrong

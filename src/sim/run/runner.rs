@@ -5,6 +5,7 @@
 //!            until everybody is tired      late    bounded        bounded        bounded
 //! ```
 //!
+//! Dead nodes and small disks [outlive](super::lifecycle) the other faults.
 //! Registers must recover before the replicas agree.
 //! All times below are the nodes' own; in most worlds they live at twenty times the world's
 //! pace, so that a run of six hundred of their seconds takes thirty of the world's.
@@ -17,7 +18,7 @@ use super::draw::{Preset, ROUND, RunConfig};
 use super::script::{JUDGE, Script};
 use super::setup::{Clients, Setup};
 use crate::protocol::feature::Capability;
-use crate::protocol::op::Op;
+use crate::protocol::op::{Action, Op};
 use crate::protocol::quorum::Consistency;
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::checks::ttls;
@@ -61,7 +62,7 @@ const EVENTS_MAX: u64 = 3_000_000;
 const FINAL_READS: usize = 8;
 
 pub(crate) struct Runner {
-    world: World,
+    pub(super) world: World,
     workload: Workload,
     clients: Clients,
     plan: Plan,
@@ -92,6 +93,7 @@ impl Script for Runner {
         self.finish_upgrade();
         self.world.heal();
         let has_keys = !std::mem::replace(&mut self.workload.stopped, true);
+        self.outlive();
         let late = self.world.network.last_arrival().max(self.world.time);
         // Each wait gives the next one more time, so the run's main workload goes first.
         let drained = has_keys.then(|| self.drain(late));
@@ -100,6 +102,15 @@ impl Script for Runner {
         self.recover_keys(drained, options);
         if !self.exhausted {
             self.judge(totals);
+        }
+        if let Some(lifecycle) = &self.world.lifecycle {
+            totals.covered.extend([
+                ("runs with small disks", u64::from(lifecycle.spares > 0)),
+                ("members taken out", self.world.healing.taken_out),
+                ("members removed by healing", self.world.healing.removed),
+                ("late writes delivered", lifecycle.delivered),
+                ("late writes refused", lifecycle.refused),
+            ]);
         }
         if options.preset == Preset::Offers {
             let names = ["offers matched", "offers refused", "offers abandoned"];
@@ -285,7 +296,7 @@ impl Runner {
 
     /// Lets the world go on until a time or until `done`, which is asked every tenth of a second.
     /// Limits are looked at every half second.
-    fn until(&mut self, time: Time, done: impl Fn(&Self) -> bool) -> bool {
+    pub(super) fn until(&mut self, time: Time, done: impl Fn(&Self) -> bool) -> bool {
         let (mut look_at, mut bounds_at) = (self.world.time, self.world.time);
         while self.world.counts.events < EVENTS_MAX {
             if self.world.time >= look_at {
@@ -349,6 +360,7 @@ impl Runner {
     fn ended(&mut self, op: usize) {
         let record = &self.world.history.ops[op];
         match (record.client, &mut self.clients.sequential) {
+            (JUDGE, _) if matches!(record.op.action, Action::Put(_)) => return,
             (JUDGE, _) => {}
             (SEQUENTIAL..TTLS, Some(sequential)) => return sequential.ended(&mut self.world, op),
             _ => return self.workload.ended(&mut self.world, op),

@@ -5,6 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::draw::{Preset, RunConfig, SCRUB, draw_length, draw_world};
 use crate::sim::checks::ttls::Slack;
+use crate::sim::faults::lifecycle::Ageing;
 use crate::sim::faults::plan::{Cast, Distances, Kind, Moves, Plan, Span};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::workload::mixed::Workload;
@@ -59,8 +60,9 @@ impl Setup {
             workload.delete_often();
         }
         let span = Span { begin, heal: begin + length, pace, beat: workload.beat() };
+        let ageing = if world.config.control { options.ageing(seed) } else { Ageing::default() };
         let cast = Cast {
-            nodes: world.nodes.len(),
+            nodes: world.nodes.len() - ageing.spares(),
             founders: world.config.founders,
             disks: world.config.control,
             replicas: world.config.replicas,
@@ -87,6 +89,7 @@ impl Setup {
             setup.slew_clocks(seed);
         }
         setup.plan.draw_upgrades(&setup.world);
+        setup.plan.draw_ageing(ageing, &mut setup.world);
         setup.adapt_to_faults();
         setup
     }

@@ -18,6 +18,8 @@ mod hints;
 #[cfg(test)]
 mod hung_reads;
 #[cfg(test)]
+mod lifecycle;
+#[cfg(test)]
 mod losses;
 #[cfg(test)]
 mod missed_writes;

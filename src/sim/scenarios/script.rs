@@ -132,8 +132,11 @@ impl Scenario {
     }
 
     pub(super) fn made(config: WorldConfig) -> Self {
-        let (nodes, control) = (config.nodes, config.control);
-        let mut world = World::new(config);
+        Self::in_made_world(World::new(config))
+    }
+
+    pub(super) fn in_made_world(mut world: World) -> Self {
+        let (nodes, control) = (world.config.nodes, world.config.control);
         (0..nodes).for_each(|node| world.start(node));
         if control {
             world.begin_streams();

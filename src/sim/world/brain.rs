@@ -53,7 +53,9 @@ impl World {
         let founders: Vec<_> = founders.map(|node| node.name.clone()).collect();
         let seeds: Vec<SocketAddr> = members.iter().map(|node| node.address).collect();
         let placement = self.observer.founded();
-        let member = placement.members.iter().find(|m| m.name == self.nodes[at].name);
+        let spare = self.spare_member(at);
+        let member =
+            placement.members.iter().find(|m| m.name == self.nodes[at].name).or(spare.as_ref());
         let (zone, weight) = member.map_or((String::new(), 1), |m| (m.zone.clone(), m.weight));
         let node = &self.nodes[at];
         let config = ControlConfig {
@@ -97,6 +99,10 @@ impl World {
             control.limit_feature_level(limit);
         }
         control.configure_recovery(self.orders.consent.clone());
+        if let Some(lifecycle) = &self.lifecycle {
+            control.configure_healing(lifecycle.heal_after_ms);
+            lifecycle.gc_pause_ms.into_iter().for_each(|pause| control.set_gc_pause(pause));
+        }
         let mind = Mind {
             control,
             connect: BTreeSet::new(),

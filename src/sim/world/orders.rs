@@ -5,9 +5,11 @@
 //! who has left. What is live follows from the views that the cores give their workers.
 
 use rand::RngExt;
+use rand::seq::IndexedRandom;
 
 use super::state::World;
 use crate::protocol::control::{ControlInput, Order, OrderId, Refusal};
+use crate::protocol::placement::Change;
 use crate::protocol::progress::{Progress, Waiting};
 use crate::protocol::step::Space;
 use crate::sim::model::node::{SimNode, held_at};
@@ -40,6 +42,29 @@ impl World {
         if let Move::Remove(at) = what {
             // From here on its disk may count no more.
             self.observer.disk_lost(at);
+        }
+        self.give(taker, Some(what), order);
+    }
+
+    /// Orders any change from a random member that stays.
+    pub(crate) fn order_change(&mut self, change: Change) {
+        let newest = self.observer.placement();
+        let takes = |at: &usize| {
+            let node = &self.nodes[*at];
+            node.is_live()
+                && newest.member(&node.name).is_some()
+                && !change.leaves.contains(&node.name)
+        };
+        let (expected, takers) =
+            (newest.tag, (0..self.config.nodes).filter(takes).collect::<Vec<_>>());
+        if let Some(&taker) = takers.choose(&mut self.rng) {
+            self.give(taker, None, Order::Apply { expected, change });
+        }
+    }
+
+    fn give(&mut self, taker: usize, what: Option<Move>, order: Order) {
+        if self.lifecycle.is_some() {
+            self.collect_reports(taker);
         }
         self.orders.given.push(what);
         let id = OrderId(self.orders.given.len() as u64 - 1);
@@ -100,9 +125,9 @@ impl World {
 
     /// A member has answered an order.
     pub(crate) fn order_answered(&mut self, order: OrderId, refused: Option<&Refusal>) {
-        let given = usize::try_from(order.0).ok().and_then(|at| self.orders.given.get(at));
+        let given = usize::try_from(order.0).ok().and_then(|at| *self.orders.given.get(at)?);
         if let Some(Refusal::Lives(_)) = refused {
-            self.orders.lives = given.and_then(|what| what.node());
+            self.orders.lives = given.and_then(Move::node);
         }
         let Some(what) = given.filter(|_| refused.is_none()) else { return };
         self.count(what.kind());
@@ -149,10 +174,14 @@ impl World {
             view.is_some_and(|view| !view.is_changing() && view.newest().tag() == newest.tag)
         };
         let mut nodes = self.nodes[..self.config.nodes].iter();
+        let is_invited =
+            |name| self.nodes.iter().any(|it| it.control().is_some_and(|it| it.is_invited(name)));
         self.observer.live().len() == 1
+            && !(0..self.config.nodes).any(|at| self.is_delivering(at))
             && nodes.all(|node| {
                 let is_member = newest.member(&node.name).is_some();
-                let will_join = self.config.auto_join && node.process.is_some();
+                let will_join =
+                    (self.config.auto_join || is_invited(&node.name)) && node.process.is_some();
                 if is_member { is_still(node) } else { !will_join }
             })
     }

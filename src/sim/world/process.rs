@@ -39,7 +39,7 @@ const HANG_FACTOR: Time = 64;
 impl World {
     /// Starts a process on a node.
     pub(crate) fn start(&mut self, at: usize) {
-        if self.nodes[at].process.is_some() || self.ring.is_removed(at) {
+        if self.nodes[at].process.is_some() || self.ring.is_removed(at) || self.is_held(at) {
             return;
         }
         let (boot, seed): (u64, u64) = (self.rng.random(), self.rng.random());
@@ -89,8 +89,12 @@ impl World {
 
     /// Tells the workers of a node whether its disk is full.
     pub(crate) fn report_disk(&mut self, at: usize) {
-        for worker in 0..self.config.workers {
-            self.feed(at, worker, WorkerInput::DiskFull(self.nodes[at].disk.full));
+        let disk = &mut self.nodes[at].disk;
+        let (is_full, is_low) = disk.pressure();
+        let (_, was_low) = std::mem::replace(&mut disk.reported, (is_full, is_low));
+        self.feed_all(at, &WorkerInput::DiskFull(is_full));
+        if is_low || was_low {
+            self.feed_all(at, &WorkerInput::DiskLow(is_low));
         }
     }
 
@@ -126,6 +130,7 @@ impl World {
 
     fn end_process(&mut self, at: usize, how: &str, power: bool, kind: Option<FaultKind>) {
         let Some(process) = self.nodes[at].process.take() else { return };
+        self.healing.stopped.insert(at, self.time);
         self.past_offers.extend(process.workers.iter().map(Worker::offers));
         if let Some(kind) = kind {
             self.count(kind);
@@ -279,10 +284,18 @@ impl World {
         let Some(process) = &self.nodes[at].process else { return };
         if process.brain.next_timer().is_some_and(|due| due <= now.mono) {
             self.report_rebuilds(at);
+            self.drive_lifecycle(at);
             self.control(at, ControlInput::Tick);
+        }
+        let disk = &self.nodes[at].disk;
+        if disk.capacity.is_some() && disk.pressure() != disk.reported {
+            self.report_disk(at);
         }
         self.trace.event(self.time, at, b't', &[]);
         self.settle(at);
+        if self.lifecycle.as_ref().is_some_and(|it| it.heal_after_ms > 0) {
+            self.check_guards(at);
+        }
     }
 
     /// Carries out one effect of a worker.
@@ -298,6 +311,7 @@ impl World {
                 self.zone_failures.push(why);
                 self.reply(at, ticket, Outcome::Failed(failure));
             }
+            WorkerEffect::LateReply(ticket, outcome) => self.on_late_reply(at, ticket, outcome),
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
             WorkerEffect::Reserved(ticket, answers) => self.reserved(worker, ticket, answers),
             WorkerEffect::Publish(publication) => self.publish(at, worker, publication),
@@ -496,6 +510,7 @@ impl World {
         for change in &applied {
             let members = &self.nodes[..self.config.nodes];
             self.observer.durable(self.time, members, &self.names, at, change);
+            self.check_healing(change);
         }
         self.counts.collected = self.observer.collected.count();
         applied

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+use super::lifecycle::Lifecycle;
 use crate::protocol::control::{Consent, ControlEffect};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
@@ -29,6 +30,7 @@ use crate::protocol::placement::{Member as Named, Placement};
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::WorkerEffect;
 use crate::protocol::zones::{MinZones, ZoneShortage};
+use crate::sim::checks::healing::HealingChecks;
 use crate::sim::model::agenda::Agenda;
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::{Event, Frame};
@@ -182,6 +184,9 @@ pub(crate) struct World {
     pub(crate) ring: Ring,
     pub(crate) orders: Orders,
     pub(crate) views: Views,
+    /// `None` if its drivers collect no reports, as those of the released interface.
+    pub(crate) lifecycle: Option<Lifecycle>,
+    pub(crate) healing: HealingChecks,
     /// What cores want done is written here: empty between two steps, and not made anew for each.
     pub(crate) scratch: (Vec<WorkerEffect>, Vec<ControlEffect>),
 }
@@ -227,7 +232,8 @@ impl Streams {
 pub(crate) struct Orders {
     /// The `[recovery]` settings of the processes that start from now on.
     pub(crate) consent: Consent,
-    pub(super) given: Vec<Move>,
+    /// `None` for a change that no fault has asked for.
+    pub(super) given: Vec<Option<Move>>,
     /// Who was not removed by the last order, for it lives.
     pub(super) lives: Option<usize>,
     /// Who was stopped to be removed.
@@ -275,6 +281,8 @@ impl World {
             ring: Ring::new(placement.clone(), config.nodes),
             orders: Orders::default(),
             views: Views::default(),
+            lifecycle: None,
+            healing: HealingChecks::default(),
             observer: Observer::new(placement, config.nodes),
             history: History::default(),
             counts: Counts::default(),

@@ -21,11 +21,8 @@ use self::ballast::Ballast;
 pub(super) use self::ballast::{release_for_startup, remove_ballast};
 pub(super) use self::free::free_bytes;
 pub(super) use self::reserve::{Reserve, Usage};
-use super::engine::{Change, Space, StoreError};
-use crate::protocol::meta::DUE_PREFIX;
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::register::{Purpose, is_register};
-use crate::protocol::worker::QUARANTINE_PREFIX;
+use super::engine::{Change, StoreError};
+pub(super) use crate::protocol::demand::Demand;
 use crate::sync::lock;
 
 /// How often a full disk is logged again.
@@ -36,49 +33,6 @@ const OVERHEAD_BYTES: u64 = 256 << 10;
 const CHANGE_BYTES: usize = 32;
 /// The ballast grows in steps of this size, and keeps at least one for deletes and for startup.
 const BALLAST_STEP: u64 = 4 << 20;
-
-/// How much room a set of changes needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Demand {
-    /// Removals and metadata.
-    Nothing,
-    /// Tombstones, small records with a freed value, entries of the due index, and quarantined records.
-    Reserve,
-    /// Values.
-    Growth,
-}
-
-impl Demand {
-    pub fn of(changes: &[Change]) -> Self {
-        let of_one = |change: &Change| match &change.value {
-            Some(value) if change.space != Space::Meta => {
-                let record = Sealed::from_stored(value.clone()).map(|it| it.unverified());
-                Self::of_record(&record.unwrap_or_default())
-            }
-            Some(_) if change.key.starts_with(DUE_PREFIX) => Self::Reserve,
-            Some(_) if change.key.starts_with(QUARANTINE_PREFIX) => Self::Reserve,
-            _ => Self::Nothing,
-        };
-        changes.iter().map(of_one).max().unwrap_or(Self::Nothing)
-    }
-
-    /// Without promises, no proposer could take over, and so no register could be deleted.
-    fn of_record(record: &Record) -> Self {
-        if is_register(record) {
-            return match Purpose::of(record) {
-                Purpose::Promise => Self::Nothing,
-                Purpose::Settle => Self::Reserve,
-                Purpose::NewValue => Self::Growth,
-            };
-        }
-        let is_delete = record.siblings().last().is_some_and(|newest| newest.value().is_none());
-        if is_delete || record.has_freed() && record.fits_reserve(None) {
-            Self::Reserve
-        } else {
-            Self::Growth
-        }
-    }
-}
 
 /// A commit that there is space for.
 #[derive(Clone, Copy, Debug)]
@@ -155,9 +109,14 @@ impl Disk {
         self.reserved.load(Ordering::Relaxed)
     }
 
+    /// The free space below which values are refused. It does not wait for a commit.
+    pub fn needed_bytes(&self) -> u64 {
+        self.needed.load(Ordering::Relaxed)
+    }
+
     /// Whether a value would be refused now. It does not wait for a commit.
     pub fn is_full(&self) -> bool {
-        free_bytes(&self.directory).is_some_and(|free| free < self.needed.load(Ordering::Relaxed))
+        free_bytes(&self.directory).is_some_and(|free| free < self.needed_bytes())
     }
 
     pub fn read(&self, usage: Usage) -> Reading {
@@ -326,6 +285,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::record::{Content, Record, Sibling, VersionVector};
+    use crate::protocol::step::Space;
     use crate::types::{Actor, Dot, Key, Partition, Stamp, Wall};
 
     /// A change that stores concurrent siblings, oldest first.

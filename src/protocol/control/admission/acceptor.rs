@@ -11,6 +11,7 @@ use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{Admission, Claim, Ruling, Verdict};
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::messages::Push;
+use crate::protocol::control::wire::note::Note;
 use crate::types::{NodeId, NodeName};
 
 #[derive(Default)]
@@ -48,7 +49,7 @@ impl Acceptor {
         let (cluster, admission) = (topology.cluster()?, &claim.admission);
         let verdict = |ruling| Verdict { number: admission.number, ballot: claim.ballot, ruling };
         if admission.number < cluster.next_number() {
-            peers.push(env, from, cluster.to_push());
+            peers.push(env, from, cluster.to_push(env.level));
             return None;
         }
         if admission.number > cluster.next_number() {
@@ -102,7 +103,8 @@ impl Acceptor {
         if displaces && peers.may_be_running(env, admission.predecessor) && !must_go {
             return Some(Ruling::Lives(admission.predecessor));
         }
-        (admission.removes() && is_in_ring && !departs && !ordered).then_some(Ruling::IsMember)
+        let is_meant = departs || *ordered || matches!(admission.note, Some(Note::Healed { .. }));
+        (admission.removes() && is_in_ring && !is_meant).then_some(Ruling::IsMember)
     }
 
     /// Whether a replacement node is waiting for the removal of this member to be decided.

@@ -13,8 +13,8 @@
 //! stores its lost-partition markers before it proposes, and serves once its admission is durable.
 //!
 //! *Vetoes.* An acceptor refuses to displace a node that it has heard recently, unless that node asks
-//! to be removed. It removes a ring member only on an admin command, because a membership coordinator
-//! may wrongly consider the member idle. This holds even for completing another proposer's value. A
+//! to be removed. It removes a ring member only on an admin command or to finish healing, because a
+//! membership coordinator may wrongly consider the member idle. This holds even for completing another proposer's value. A
 //! vetoed proposer then collects more than a majority of promises. If the value's voters and the
 //! silent members are too few to have chosen it, the proposer is free. If a majority voted for it in
 //! one ballot, it was chosen. Until either is known, the instance waits and reports why.
@@ -34,5 +34,6 @@
 
 pub(super) mod acceptor;
 pub(super) mod handshake;
+pub(super) mod log_pages;
 pub(super) mod paxos;
 pub(super) mod proposer;

@@ -176,7 +176,7 @@ mod tests {
     fn admission(claimant: u128) -> Admission {
         let name = NodeName::new(&format!("node-{claimant}")).unwrap();
         let (id, predecessor) = (NodeId(100 + claimant), NodeId(claimant));
-        Admission { number: 1, name, id, predecessor }
+        Admission { number: 1, name, id, predecessor, note: None }
     }
 
     /// One thing that happens: a claimant begins anew, or it is heard by a member, or not.

@@ -3,6 +3,7 @@
 //!
 //! Invariant: at most one round and one write of admissions are in progress.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use rand::seq::IndexedRandom;
@@ -20,10 +21,12 @@ use crate::protocol::control::recovery::lost_majority::advice_without_majority;
 use crate::protocol::control::rejection::STOP_ONE;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{
-    Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
+    ADMISSIONS_MAX, Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
 };
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::messages::ControlMessage;
+use crate::protocol::control::wire::note::Note;
+use crate::protocol::feature::Capability;
 use crate::types::{Mono, NodeId, NodeName};
 
 /// The interval between attempts. A random part of the spread keeps proposers from duelling.
@@ -47,8 +50,7 @@ const STAND_IN_ROUND: u64 = 1 << 32;
 #[derive(Default)]
 pub(crate) struct Admissions {
     acceptor: Acceptor,
-    /// The proposed node ID and the predecessor of each name.
-    proposals: BTreeMap<NodeName, (NodeId, NodeId)>,
+    proposals: BTreeMap<NodeName, Proposal>,
     /// The member that an admin command on this node is removing, and its `accept_loss`.
     forced_removal: Option<(NodeName, bool)>,
     round: Option<Bid>,
@@ -67,6 +69,24 @@ pub(crate) struct Admissions {
     /// The last instance that this proposer has decided.
     decided: Option<u64>,
     writing: bool,
+}
+
+/// An entry for a name, without its number.
+struct Proposal {
+    id: NodeId,
+    predecessor: NodeId,
+    note: Option<Note>,
+}
+
+impl Proposal {
+    fn to_admission(&self, number: u64, name: &NodeName) -> Admission {
+        let Self { id, predecessor, ref note } = *self;
+        Admission { number, name: name.clone(), id, predecessor, note: note.clone() }
+    }
+
+    fn is_of_healing(&self) -> bool {
+        matches!(self.note, Some(Note::Policy(_) | Note::Out(_) | Note::Healed { .. }))
+    }
 }
 
 impl Admissions {
@@ -111,8 +131,31 @@ impl Admissions {
         id: NodeId,
         predecessor: NodeId,
     ) {
-        if self.proposals.insert(name, (id, predecessor)).is_none() && self.proposals.len() == 1 {
+        self.propose_noted(env, name, id, predecessor, None);
+    }
+
+    /// Proposes any entry. Below feature level 6, its note is dropped.
+    pub(crate) fn propose_noted(
+        &mut self,
+        env: &mut Env,
+        name: NodeName,
+        id: NodeId,
+        predecessor: NodeId,
+        note: Option<Note>,
+    ) {
+        let note = note.filter(|_| env.supports(Capability::Healing));
+        let is_new = self.proposals.insert(name, Proposal { id, predecessor, note }).is_none();
+        if is_new && self.proposals.len() == 1 {
             self.restart_round(env);
+        }
+    }
+
+    /// Withdraws what healing has proposed, except for the name `kept`.
+    pub(crate) fn withdraw_healing(&mut self, kept: Option<&NodeName>) {
+        let before = self.proposals.len();
+        self.proposals.retain(|name, proposal| !proposal.is_of_healing() || Some(name) == kept);
+        if self.proposals.len() < before {
+            self.round = None;
         }
     }
 
@@ -161,6 +204,7 @@ impl Admissions {
             name: name.clone(),
             id,
             predecessor: id,
+            note: None,
         })
     }
 
@@ -185,30 +229,29 @@ impl Admissions {
     fn next_value(&mut self, env: &Env, topology: &Topology) -> Option<Admission> {
         // An idle name may have joined the ring since. Then only an admin command removes it.
         let (before, forced) = (self.proposals.len(), self.forced_removal.as_ref());
-        self.proposals.retain(|name, (id, _)| {
+        self.proposals.retain(|name, proposal| {
             let is_forced = forced.is_some_and(|(forced, accept_loss)| {
                 forced == name && topology.check_earlier_removals(name, *accept_loss).is_ok()
             });
-            *id != NOBODY || *name == env.identity.name || !topology.is_in_ring(name) || is_forced
+            let is_meant = *name == env.identity.name || is_forced || proposal.is_of_healing();
+            proposal.id != NOBODY || !topology.is_in_ring(name) || is_meant
         });
         if self.proposals.len() < before {
             self.round = None;
         }
         let cluster = topology.cluster()?;
         let number = cluster.next_number();
-        let admission = |name: &NodeName, (id, predecessor)| Admission {
-            number,
-            name: name.clone(),
-            id,
-            predecessor,
-        };
+        if cluster.log_usage(env).is_some_and(|usage| usage.0 >= ADMISSIONS_MAX) {
+            return None;
+        }
         match topology.standing()? {
-            Standing::Claimant(present) => {
-                Some(admission(&env.identity.name, (env.identity.id, present)))
+            Standing::Claimant(predecessor) => {
+                let claim = Proposal { id: env.identity.id, predecessor, note: None };
+                Some(claim.to_admission(number, &env.identity.name))
             }
             Standing::Voter => self.reaffirmation(topology).or_else(|| {
-                self.proposals.retain(|name, ids| cluster.follows(&admission(name, *ids)));
-                self.proposals.iter().next().map(|(name, ids)| admission(name, *ids))
+                self.proposals.retain(|name, it| cluster.follows(&it.to_admission(number, name)));
+                self.proposals.iter().next().map(|(name, it)| it.to_admission(number, name))
             }),
             Standing::Guest | Standing::Fenced(_) => None,
         }
@@ -423,13 +466,13 @@ impl Admissions {
         log: Vec<Admission>,
         by: &NodeName,
     ) {
-        let (mut cluster, mut fresh) = (cluster.clone(), Vec::new());
+        let (mut cluster, mut fresh) = (Cow::Borrowed(cluster), Vec::new());
         for admission in log {
             let at = usize::try_from(admission.number.saturating_sub(1)).unwrap_or(usize::MAX);
             if cluster.admissions.get(at) == Some(&admission) {
                 continue;
             }
-            if !cluster.admit(admission.clone()) {
+            if !cluster.to_mut().admit(admission.clone()) {
                 return env.refuse(by.as_str(), "its membership history differs from this node's");
             }
             fresh.push(admission);
@@ -467,8 +510,10 @@ impl Admissions {
         named
     }
 
+    /// The log has grown, so healing must judge the cluster again before it proposes anything.
     pub(crate) fn on_durable(&mut self) {
         self.writing = false;
+        self.withdraw_healing(None);
     }
 
     /// A member is still checking whether this node's predecessor is alive.

@@ -237,6 +237,13 @@ impl Peers {
             || recent(peer.last_datagram)
     }
 
+    /// When a node was last known to be running. For one that was never heard, this process's start.
+    pub(crate) fn last_heard(&self, env: &Env, id: NodeId, now: Mono) -> Mono {
+        let Some(peer) = self.get(id) else { return env.started_at };
+        let signs = [peer.is_connected().then_some(now), peer.disconnected_at, peer.last_datagram];
+        signs.into_iter().flatten().fold(env.started_at, Mono::max)
+    }
+
     pub(crate) fn mark_liveness_changed(&mut self) {
         self.liveness_changed = true;
     }

@@ -7,9 +7,11 @@ use crate::protocol::control::command::{Order, Refusal};
 use crate::protocol::control::interface::{ControlEffect, Level, OrderId};
 use crate::protocol::control::membership::changes::ChangeContext;
 use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::recovery::fencing::AfterLeaving;
 use crate::protocol::control::topology::state::StoredRing;
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::messages::Push;
+use crate::protocol::control::wire::note::Note;
 
 impl Control {
     pub(super) fn on_durable(&mut self, write: Pending) {
@@ -60,6 +62,7 @@ impl Control {
     pub(super) fn store_cluster(&mut self, cluster: Box<Cluster>) {
         let mut changes = vec![cluster.to_stored(&self.env.config.cluster_name)];
         changes.extend(self.recovery.fencing.on_bootstrap(&self.env, &cluster));
+        changes.extend(self.healer.policy.on_bootstrap(&self.env, &cluster));
         self.env.persist(changes, Pending::Bootstrap(cluster));
     }
 
@@ -96,13 +99,15 @@ impl Control {
         self.admissions.on_durable();
         let recipients = self.admissions.recipients(env, peers, &admitted);
         for admission in admitted {
+            self.healer.policy.on_admitted(&admission);
             if topology.admit(env, &admission) {
                 self.discovery.save_later(admission.name);
             }
         }
+        let log =
+            topology.cluster().map(|cluster| cluster.log_to_push(env.level)).unwrap_or_default();
         for id in recipients {
-            let admissions = topology.cluster().map(|cluster| cluster.admissions.clone());
-            peers.push(env, id, Push { admissions, ..Push::default() });
+            peers.push(env, id, log.clone());
         }
         if !self.recovery.fencing.enforce(env, topology) {
             self.admissions.resume(env, topology);
@@ -114,9 +119,9 @@ impl Control {
         if let Some(why) = self.not_ready() {
             return self.env.emit(ControlEffect::Answer(id, Err(Refusal::NotReady(why))));
         }
-        let Self { env, peers, topology, admissions, planner, .. } = self;
+        let Self { env, peers, topology, admissions, planner, reports, .. } = self;
         self.commands.start(
-            &mut ChangeContext { env, peers, topology, admissions, planner },
+            &mut ChangeContext { env, peers, topology, admissions, planner, reports },
             id,
             command,
         );
@@ -130,11 +135,29 @@ impl Control {
         if self.view.is_stale(&self.topology, self.upgrade.level()) {
             self.refresh_view();
         }
-        let Self { env, peers, topology, admissions, planner, .. } = self;
+        let Self { env, peers, topology, admissions, planner, reports, .. } = self;
         planner.advance(env, topology);
-        self.commands.advance(&mut ChangeContext { env, peers, topology, admissions, planner });
-        if topology.has_handed_off() && topology.is_voter() && self.recovery.fencing.leave(env) {
-            admissions.propose(env, env.identity.name.clone(), NOBODY, env.identity.id);
+        self.commands.advance(&mut ChangeContext {
+            env,
+            peers,
+            topology,
+            admissions,
+            planner,
+            reports,
+        });
+        if topology.has_handed_off() && topology.is_voter() {
+            self.leave();
+        }
+    }
+
+    /// Asks for this node's own removal.
+    fn leave(&mut self) {
+        let (name, id) = (self.env.identity.name.clone(), self.env.identity.id);
+        let absences = self.topology.cluster().map(|cluster| &cluster.absences);
+        let rejoins = absences.is_some_and(|it| it.is_out(&name) && it.is_invited(&name));
+        let then = if rejoins { AfterLeaving::Rejoin } else { AfterLeaving::Exit };
+        if self.recovery.fencing.leave(&mut self.env, then) {
+            self.admissions.propose_noted(&mut self.env, name, NOBODY, id, Some(Note::HandedOff));
         }
     }
 }

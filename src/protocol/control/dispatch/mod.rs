@@ -1,6 +1,7 @@
 //! [`Control`] composes the components. It routes each input to its owner, and passes the results on.
 
 mod changes;
+mod healing;
 mod pacing;
 mod queries;
 mod recovery;
@@ -8,6 +9,7 @@ mod restore;
 mod streams;
 
 use self::pacing::Pacing;
+use super::admission::log_pages::LogPages;
 use super::admission::proposer::Admissions;
 use super::bootstrap::Bootstrap;
 use super::clocks::Clocks;
@@ -15,9 +17,11 @@ use super::connections::discovery::Discovery;
 use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
+use super::healing::healer::Healer;
 use super::interface::{ControlEffect, ControlInput};
 use super::membership::commands::Commands;
 use super::membership::coordinator::Coordinator;
+use super::node_reports::NodeReports;
 use super::recovery::Recovery;
 use super::topology::planner::Planner;
 use super::topology::state::Topology;
@@ -42,6 +46,9 @@ pub struct Control {
     planner: Planner,
     coordinator: Coordinator,
     commands: Commands,
+    healer: Healer,
+    reports: NodeReports,
+    log_pages: LogPages,
     view: ViewPublisher,
     pacing: Pacing,
 }
@@ -196,6 +203,7 @@ impl Control {
             has_old_data: self.recovery.fencing.has_old_data(),
             clock: self.clocks.expiry_clock(),
             level: self.upgrade.level(),
+            gc_pause_ms: self.healer.gc_pause_ms,
         };
         if let Some(nodes) = self.view.refresh(&mut self.env, &self.peers, &self.topology, local) {
             self.detector.set_cluster_size(nodes);

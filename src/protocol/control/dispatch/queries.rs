@@ -128,7 +128,7 @@ impl Control {
 
     /// The length of the membership log.
     pub(crate) fn membership_changes(&self) -> usize {
-        self.topology.cluster().map_or(0, |cluster| cluster.log_usage().0)
+        self.topology.cluster().map_or(0, |cluster| cluster.admissions.len())
     }
 
     /// The cluster feature level, and why it has not risen.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::Control;
 use super::pacing::Pacing;
 use crate::protocol::control::admission::acceptor::Acceptor;
+use crate::protocol::control::admission::log_pages::LogPages;
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::bootstrap::{Bootstrap, PROMISE_KEY};
@@ -16,9 +17,12 @@ use crate::protocol::control::connections::discovery::{
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::failure_detection::detector::FailureDetector;
+use crate::protocol::control::healing::healer::Healer;
+use crate::protocol::control::healing::policy::HEALS_KEY;
 use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
 use crate::protocol::control::membership::commands::Commands;
 use crate::protocol::control::membership::coordinator::Coordinator;
+use crate::protocol::control::node_reports::NodeReports;
 use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::EXPIRED_KEY;
 use crate::protocol::control::recovery::fencing::{ANEW_KEY, Replacement};
@@ -67,6 +71,9 @@ impl Control {
             planner: Planner::default(),
             coordinator: Coordinator::default(),
             commands: Commands::default(),
+            healer: Healer::default(),
+            reports: NodeReports::default(),
+            log_pages: LogPages::default(),
             view: ViewPublisher::default(),
             pacing: Pacing::default(),
             env,
@@ -97,6 +104,7 @@ impl Control {
         self.bootstrap.seed_defect(defect);
         self.topology.seed_defect(defect);
         self.clocks.defects.insert(defect);
+        self.healer.defects.insert(defect);
     }
 
     fn restore(&mut self, durable: Vec<(Bytes, Bytes)>) -> Result<(), ControlError> {
@@ -131,6 +139,9 @@ impl Control {
                 starts = whole(&value, Starts::decode).ok_or_else(damaged)?;
             } else if key == FEATURE_KEY {
                 self.upgrade.restore(whole(&value, Steps::decode).ok_or_else(damaged)?)?;
+                env.level = self.upgrade.level();
+            } else if key == HEALS_KEY {
+                self.healer.policy.restore_new_cluster();
             } else if key == LOCATION_KEY {
                 location = Some(whole(&value, Location::decode).ok_or_else(damaged)?);
             } else if key == PLAN_KEY {

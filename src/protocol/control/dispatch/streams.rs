@@ -9,11 +9,13 @@ use super::Control;
 use crate::protocol::control::admission::handshake::{
     check_cluster, check_identity, evict_fenced, read_hello, reject_foreign,
 };
+use crate::protocol::control::admission::log_pages::{Fetch, page_of};
 use crate::protocol::control::bootstrap::Adoption;
 use crate::protocol::control::clock_probes::sent_at;
 use crate::protocol::control::env::Timer;
 use crate::protocol::control::interface::{ConnId, ControlEffect};
 use crate::protocol::control::membership::changes::ChangeContext;
+use crate::protocol::control::membership::coordinator::Coordinator;
 use crate::protocol::control::membership::exchange::{
     EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Sections,
 };
@@ -144,6 +146,17 @@ impl Control {
             ControlMessage::Verdict(verdict) => {
                 self.admissions.on_verdict(env, peers, topology, from, *verdict);
             }
+            ControlMessage::WantLog(number) => {
+                if let Some(cluster) = topology.cluster() {
+                    peers.send(env, from, page_of(cluster, number));
+                }
+            }
+            ControlMessage::LogPage { entries, length } => {
+                if let Some(cluster) = topology.cluster() {
+                    let fetch = self.log_pages.on_page(cluster, entries, length);
+                    self.fetch_log(from, fetch);
+                }
+            }
             ControlMessage::Features(announcement) => {
                 let (cluster, is_new) = (topology.cluster(), said.cluster.is_none());
                 self.upgrade.on_announcement(env, peers, cluster, from, announcement, is_new);
@@ -169,7 +182,7 @@ impl Control {
 
     /// Runs the periodic work, and starts an exchange with a random peer.
     pub(super) fn on_exchange_timer(&mut self) {
-        let Self { env, peers, topology, admissions, planner, .. } = self;
+        let Self { env, peers, topology, admissions, planner, reports, .. } = self;
         env.arm_jittered(EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Timer::Exchange);
         // SWIM does not report every change.
         peers.mark_liveness_changed();
@@ -178,8 +191,11 @@ impl Control {
             evict_fenced(env, peers, cluster);
         }
         self.recovery.rollback.resend_marks(env, peers);
-        let cx = &mut ChangeContext { env, peers, topology, admissions, planner };
-        self.coordinator.tick(cx, self.commands.is_running());
+        let time = self.clocks.cluster_time(env.now);
+        let cx = &mut ChangeContext { env, peers, topology, admissions, planner, reports };
+        let may_act = Coordinator::is_this_node(cx) && !self.commands.is_running();
+        self.coordinator.tick(cx, may_act);
+        self.healer.tick(cx, may_act, time);
         admissions.resolve_held_version(env, topology);
         let connected = peers.connected();
         if !connected.is_empty() {
@@ -233,11 +249,24 @@ impl Control {
             self.detector.on_digests(from, theirs, env.now.mono);
         }
         if let Some((log, cluster)) = push.admissions.take().zip(topology.cluster()) {
-            self.admissions.on_log(env, cluster, log, &name);
+            let fetch = self.log_pages.on_push(cluster, log);
+            self.fetch_log(from, fetch);
         }
-        let ring = topology.on_push(env, &push, &name);
+        let ring = self.topology.on_push(&mut self.env, &push, &name);
         if let Some(answer) = self.sections().answer_push(&push, ring) {
             self.peers.push(&mut self.env, from, answer);
+        }
+    }
+
+    fn fetch_log(&mut self, from: NodeId, fetch: Fetch) {
+        let Self { env, peers, topology, .. } = self;
+        let Some((peer, cluster)) = peers.get(from).zip(topology.cluster()) else { return };
+        match fetch {
+            Fetch::From(number) => peers.send(env, from, ControlMessage::WantLog(number)),
+            Fetch::Learn(log) => {
+                self.admissions.on_log(env, cluster, log, &peer.record.descriptor.name)
+            }
+            Fetch::Ignore => {}
         }
     }
 
@@ -260,6 +289,13 @@ impl Control {
     fn sections(&self) -> Sections<'_> {
         let (own_record, promises) = (self.env.own_record(), self.bootstrap.promises());
         let Self { peers, topology, detector, .. } = self;
-        Sections { own_record, promises, peers, topology, views: detector.views() }
+        Sections {
+            own_record,
+            promises,
+            peers,
+            topology,
+            views: detector.views(),
+            level: self.env.level,
+        }
     }
 }

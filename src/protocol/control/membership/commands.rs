@@ -12,6 +12,7 @@ use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::interface::{ControlEffect, OrderId};
 use crate::protocol::control::topology::report::describe_stragglers;
 use crate::protocol::control::wire::admission::NOBODY;
+use crate::protocol::control::wire::note::Note;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Change, Member, Placement, PlanRefused};
 use crate::types::{Mono, NodeId, NodeName};
@@ -124,7 +125,10 @@ fn validate_change(
     newest: &Placement,
     change: Change,
 ) -> Result<Task, Refusal> {
-    if cx.topology.is_changing() || cx.planner.has_plan() {
+    let is_leaving = |member: &Member| {
+        newest.member(&member.name).is_none() && cx.topology.is_in_ring(&member.name)
+    };
+    if !cx.may_change_ring() || change.joins.iter().any(is_leaving) {
         let waits = describe_stragglers(cx.peers, cx.topology);
         return Err(Refusal::UnderWay { newest: newest.tag.number, waits });
     }
@@ -223,7 +227,8 @@ fn remove_member(
     if let Some(&node) = cluster.ids.get(name) {
         // Another member may have been removed since the command started.
         cx.topology.check_earlier_removals(name, accept_loss)?;
-        cx.admissions.propose(cx.env, name.clone(), NOBODY, node);
+        let note = cx.seat_of(name).map(Note::Forced);
+        cx.admissions.propose_noted(cx.env, name.clone(), NOBODY, node, note);
         return Ok(Poll::Pending);
     }
     cx.env.emit(ControlEffect::Answer(id, Ok(Agreed { placement: None })));
@@ -235,6 +240,7 @@ fn remove_member(
 mod tests {
     use super::*;
     use crate::protocol::control::admission::proposer::Admissions;
+    use crate::protocol::control::node_reports::NodeReports;
     use crate::protocol::control::tests::fixtures;
     use crate::protocol::control::topology::planner::Planner;
 
@@ -243,7 +249,8 @@ mod tests {
         let (env, peers, topology) =
             (&mut fixtures::env(), &fixtures::peers(), &fixtures::topology());
         let (admissions, planner) = (&mut Admissions::default(), &mut Planner::default());
-        let cx = ChangeContext { env, peers, topology, admissions, planner };
+        let reports = &mut NodeReports::default();
+        let cx = ChangeContext { env, peers, topology, admissions, planner, reports };
         let (commands, name) = (Commands::default(), fixtures::name(3));
         assert!(commands.validate(&cx, Order::Decommission(name.clone())).is_ok());
         let remove = Order::Remove { name: name.clone(), force: true, accept_loss: true };

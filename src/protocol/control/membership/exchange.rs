@@ -11,6 +11,7 @@ use crate::protocol::control::wire::encoding::encode_tag;
 use crate::protocol::control::wire::messages::{
     Digests, PeerRecord, Promise, Push, encode_record, encode_trackers, section_hash,
 };
+use crate::protocol::feature::FeatureLevel;
 use crate::types::{ClusterId, NodeId};
 
 /// The interval between exchanges. A random part of the spread keeps nodes out of step.
@@ -24,20 +25,12 @@ pub(crate) struct Sections<'a> {
     pub(crate) peers: &'a Peers,
     pub(crate) topology: &'a Topology,
     pub(crate) views: &'a Views,
+    pub(crate) level: FeatureLevel,
 }
 
 impl Sections<'_> {
     pub(crate) fn digests(&self) -> Digests {
-        let founded = self.topology.cluster().map_or(0, |cluster| {
-            let mut bytes = cluster.id.0.to_le_bytes().to_vec();
-            for (name, id) in &cluster.ids {
-                bytes.extend_from_slice(name.as_str().as_bytes());
-                bytes.extend_from_slice(&id.0.to_le_bytes());
-            }
-            // The current members do not determine the history.
-            cluster.admissions.iter().for_each(|admission| admission.encode(&mut bytes));
-            xxh3_64(&bytes)
-        });
+        let founded = self.topology.cluster().map_or(0, Cluster::digest);
         let mut tags = Vec::new();
         self.topology.live().iter().for_each(|version| encode_tag(version.tag, &mut tags));
         Digests {
@@ -58,7 +51,7 @@ impl Sections<'_> {
                 Push { placements, ..Push::default() }
             }
             // A non-member may have an older log or another bootstrap record.
-            Some(cluster) => Push { placements, ..cluster.to_push() },
+            Some(cluster) => Push { placements, ..cluster.to_push(self.level) },
             // Each promise lists all initial members, so the others are left to their own authors.
             None => {
                 let is_own = |it: &Promise| it.id == self.own_record.descriptor.id;
@@ -101,7 +94,7 @@ impl Sections<'_> {
             promises: (mine.promises != theirs.promises).then(|| self.promises.clone()),
             trackers: (mine.trackers != theirs.trackers).then(|| self.topology.trackers()),
             placements: placements.unwrap_or_default(),
-            ..cluster.map(Cluster::to_push).unwrap_or_default()
+            ..cluster.map(|cluster| cluster.to_push(self.level)).unwrap_or_default()
         }
     }
 

@@ -4,3 +4,4 @@ pub(super) mod changes;
 pub(super) mod commands;
 pub(super) mod coordinator;
 pub(super) mod exchange;
+mod joins;

@@ -150,13 +150,20 @@ impl Rejecter {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AfterLeaving {
+    Exit,
+    /// Nobody asked it to leave: it was down for too long.
+    Rejoin,
+}
+
 #[derive(Default)]
 pub(crate) struct Fencing {
     replacement: Option<Replacement>,
     /// The write that precedes a restart with a new ID is in progress.
     restarting: bool,
-    /// This node has left the ring and has asked to be removed.
-    leaving: bool,
+    /// Set once this node has left the ring and has asked to be removed.
+    leaving: Option<AfterLeaving>,
     /// When each address last rejected this node ID, and the member count that it reported.
     rejections: BTreeMap<SocketAddr, (Mono, Option<usize>)>,
 }
@@ -186,8 +193,8 @@ impl Fencing {
     }
 
     /// Starts to leave the cluster. Returns false if it has already started.
-    pub(crate) fn leave(&mut self, env: &mut Env) -> bool {
-        let is_new = !std::mem::replace(&mut self.leaving, true);
+    pub(crate) fn leave(&mut self, env: &mut Env, then: AfterLeaving) -> bool {
+        let is_new = self.leaving.replace(then).is_none();
         if is_new {
             env.drain();
         }
@@ -322,7 +329,7 @@ impl Fencing {
 
     fn quarantine(&mut self, env: &mut Env, why: String) {
         let Identity { name, id, .. } = &env.identity;
-        if self.leaving {
+        if self.leaving == Some(AfterLeaving::Exit) {
             let line = format!("{name} has left the cluster and handed off all its data");
             env.stop(ControlEffect::Decommissioned(line));
         } else if !std::mem::replace(&mut self.restarting, true) {

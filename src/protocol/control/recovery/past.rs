@@ -20,7 +20,7 @@ use super::consent::{Consent, EXPIRED_KEY};
 use super::fencing::{ANEW_KEY, REMOVED_KEY, forget, stored_replacement};
 use crate::protocol::control::bootstrap::Bootstrap;
 use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY};
-use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::connections::peers::{PEERS_MAX, Peers};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
@@ -90,6 +90,9 @@ impl Past {
         let Some(ours) = self.traces.fingerprint.filter(|_| must_match) else { return Ok(()) };
         let theirs = Cluster::read(record.clone(), &env.config.cluster_name);
         if theirs.is_some_and(|theirs| theirs.fingerprint() != ours) {
+            if self.foreign.len() >= PEERS_MAX {
+                self.foreign.pop_first();
+            }
             self.foreign.insert(peer);
         }
         self.check_peer(env, peer)
@@ -176,8 +179,8 @@ pub(crate) fn needs_recovery(entries: &Entries, name: &NodeName, id: NodeId) -> 
 /// Whether a quarantined engine with the control entries `old` may be recovered into a directory
 /// that has `current`. That of a removed node or of another cluster may not.
 pub(crate) fn may_recover(old: &Entries, current: &Entries) -> bool {
-    let fingerprint = |entries| StoredCluster::read(entries, None).map(|it| it.fingerprint);
-    let is_foreign = fingerprint(old).zip(fingerprint(current)).is_some_and(|(a, b)| a != b);
+    let is_foreign =
+        own_fingerprint(old).zip(own_fingerprint(current)).is_some_and(|(a, b)| a != b);
     !is_foreign && !has(old, REMOVED_KEY)
 }
 

@@ -25,7 +25,7 @@ pub fn record(node: u128) -> PeerRecord {
 
 /// The first admission of the cluster, which removes a node.
 pub fn removal(node: u128) -> Admission {
-    Admission { number: 1, name: name(node), id: NOBODY, predecessor: NodeId(node) }
+    Admission { number: 1, name: name(node), id: NOBODY, predecessor: NodeId(node), note: None }
 }
 
 pub fn env() -> Env {

@@ -297,7 +297,7 @@ fn one_has_voted_for_a_removal(seed: u64) -> World {
 fn has_voted_for_the_removal(world: &mut World, voter: Index, of: Index, number: u64) {
     let node = &world.nodes[of];
     let (name, predecessor) = (node.name.clone(), node.id);
-    let removal = Admission { number, name, id: NOBODY, predecessor };
+    let removal = Admission { number, name, id: NOBODY, predecessor, note: None };
     let ballot = Ballot { round: 3, boot: 1 };
     let vote = Vote { number, promised: ballot, accepted: Some((ballot, removal)) };
     let mut value = Vec::new();

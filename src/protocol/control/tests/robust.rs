@@ -149,7 +149,7 @@ prop_compose! {
 
 prop_compose! {
     fn admission()(number: u64, name in node_name(), id: u128, predecessor: u128) -> Admission {
-        Admission { number, name, id: NodeId(id), predecessor: NodeId(predecessor) }
+        Admission { number, name, id: NodeId(id), predecessor: NodeId(predecessor), note: None }
     }
 }
 

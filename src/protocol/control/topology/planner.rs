@@ -116,7 +116,7 @@ impl Planner {
         change: Change,
         command: Option<OrderId>,
     ) -> Result<(), PlanRefused> {
-        let version = topology.newest().ok_or(PlanRefused::NothingChanges)?.next(&change)?;
+        let version = topology.successor(&change)?;
         let plan = self.plan.insert(Plan { tag: version.tag, change, told: version.tag });
         let changes = vec![put(PLAN_KEY, |out| plan.encode(out)), put_version(&version)];
         self.writing = true;
@@ -124,15 +124,16 @@ impl Planner {
         Ok(())
     }
 
-    /// Creates a version without the removed members. It needs no plan, because the membership log
-    /// records them. Returns whether this takes precedence over other changes.
+    /// Creates a version without the members that are removed or out. It needs no plan, because the
+    /// membership log records them. Returns whether this takes precedence over other changes.
     pub(crate) fn drop_removed(&mut self, env: &mut Env, topology: &Topology) -> bool {
         let Some((cluster, newest)) = topology.cluster().zip(topology.newest()) else {
             return false;
         };
         let names = newest.members.iter().map(|member| &member.name);
-        let removed: Vec<_> =
-            names.filter(|name| cluster.removed.contains(*name)).cloned().collect();
+        let is_gone =
+            |name: &&NodeName| cluster.removed.contains(*name) || cluster.absences.is_out(name);
+        let removed: Vec<_> = names.filter(is_gone).cloned().collect();
         if removed.is_empty() || topology.live().len() == LIVE_MAX {
             return !removed.is_empty();
         }

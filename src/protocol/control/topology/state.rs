@@ -14,13 +14,14 @@ use crate::protocol::control::command::Refusal;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
+use crate::protocol::control::log_usage::LogUsage;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
 use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{LIVE_MAX, Placement};
+use crate::protocol::placement::{self, LIVE_MAX, Placement, PlanRefused};
 use crate::protocol::progress::{Progress, Waiting};
 use crate::protocol::quorum::majority;
 use crate::protocol::step::Change;
@@ -123,7 +124,7 @@ impl Topology {
         let mut ring = stored.ring(&cluster, &env.identity.name, env.identity.id)?;
         ring.defects = self.defects;
         env.cluster_id = Some(cluster.id);
-        if let Some(warning) = cluster.log_usage().warning() {
+        if let Some(warning) = cluster.log_usage(env).and_then(LogUsage::warning) {
             env.log(Level::Warn, warning);
         }
         self.state = Some((cluster, ring));
@@ -182,6 +183,14 @@ impl Topology {
         self.ring().map(|(ring, disks)| &ring.chain.live()[ring.reads(disks)])
     }
 
+    /// The version that a change would create. On top of an unfinished one, it takes back the moves
+    /// that it can, because those may lead to a full disk.
+    pub(crate) fn successor(&self, change: &placement::Change) -> Result<Placement, PlanRefused> {
+        let (newest, reads) =
+            self.newest().zip(self.read_version()).ok_or(PlanRefused::NothingChanges)?;
+        newest.next_from(reads, change)
+    }
+
     pub(crate) fn is_changing(&self) -> bool {
         self.live().len() > 1
     }
@@ -219,8 +228,10 @@ impl Topology {
 
     /// Whether this node has left the ring and has nothing more to hand off.
     pub(crate) fn has_handed_off(&self) -> bool {
-        self.ring().is_some_and(|(Ring { own, progress, .. }, _)| {
-            own.left && !self.is_in_ring(&own.name) && progress.waiting == Waiting::default()
+        self.state.as_ref().is_some_and(|(cluster, Ring { own, progress, .. })| {
+            // A member that was taken out while it joined may never have held a live replica.
+            let has_left = own.left || cluster.absences.is_out(&own.name);
+            has_left && !self.is_in_ring(&own.name) && progress.waiting == Waiting::default()
         })
     }
 
@@ -251,9 +262,9 @@ impl Topology {
         }
         env.log(
             if is_loss { Level::Warn } else { Level::Info },
-            describe(admission, env.identity.id),
+            admission.describe(env.identity.id),
         );
-        if let Some(warning) = cluster.log_usage().reminder() {
+        if let Some(warning) = cluster.log_usage(env).and_then(LogUsage::reminder) {
             env.log(Level::Warn, warning);
         }
         if !admission.reaffirms() {
@@ -497,34 +508,11 @@ fn retire(oldest: PlacementTag, gone: Vec<PlacementTag>) -> impl Iterator<Item =
     std::iter::once(put(OLDEST_KEY, |out| encode_tag(oldest, out))).chain(deletions)
 }
 
-fn describe(admission: &Admission, me: NodeId) -> String {
-    let Admission { number, name, id, predecessor } = admission;
-    if admission.removes() {
-        format!(
-            "{name} was removed (membership change {number}); its node ID {predecessor} is \
-                 fenced"
-        )
-    } else if admission.enters() {
-        format!("{name} was admitted with node ID {id} (membership change {number})")
-    } else if admission.reaffirms() {
-        format!("{name} keeps node ID {id} (membership change {number})")
-    } else if *id == me {
-        format!(
-            "this node is now {name} (membership change {number}); the old ID {predecessor} \
-                 is fenced; it accepts writes, and serves reads of each partition once that is \
-                 rebuilt"
-        )
-    } else {
-        format!("{name} now has node ID {id}; the old ID {predecessor} is fenced")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::protocol::control::interface::ControlEffect;
     use crate::protocol::control::tests::fixtures;
-    use crate::protocol::placement;
 
     /// A node that holds the first two of four versions, and its disk.
     struct Sleeper {

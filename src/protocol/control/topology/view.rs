@@ -20,6 +20,7 @@ pub(crate) struct LocalState {
     pub(crate) has_old_data: bool,
     pub(crate) clock: ExpiryClock,
     pub(crate) level: FeatureLevel,
+    pub(crate) gc_pause_ms: u64,
 }
 
 #[derive(Default)]
@@ -73,8 +74,11 @@ impl ViewPublisher {
         }
         let (live, nodes) = (ring.chain.live(), ids.len());
         let (reads, acked) = (live[ring.reads(disks)].tag, Some(live[ring.all_acked(disks)].tag));
+        let gc_pause = cluster.absences.gc_pause(local.gc_pause_ms);
         let is_current = |view: &View| {
-            view.fenced.len() == cluster.fenced.len() && !self.is_stale(topology, local.level)
+            view.fenced.len() == cluster.fenced.len()
+                && *view.gc_pause() == gc_pause
+                && !self.is_stale(topology, local.level)
         };
         let view = match self.view.as_deref() {
             Some(view) if view.ids == ids && is_current(view) => return None,
@@ -92,6 +96,7 @@ impl ViewPublisher {
             .with_past(local.has_old_data)
             .with_fingerprint(cluster.fingerprint())
             .with_expiry_clock(local.clock)
+            .with_gc_pause(gc_pause)
             .at_feature_level(local.level);
         self.publish(env, view);
         Some(nodes)
@@ -112,7 +117,8 @@ mod tests {
         let (env, peers, mut topology) =
             (&mut fixtures::env(), fixtures::peers(), fixtures::topology());
         let (clock, level) = (ExpiryClock::Unverified, FeatureLevel::BASE);
-        let local = LocalState { is_replacement: false, has_old_data: false, clock, level };
+        let local =
+            LocalState { is_replacement: false, has_old_data: false, clock, level, gc_pause_ms: 0 };
         let mut publisher = ViewPublisher::default();
         assert_eq!(publisher.refresh(env, &peers, &topology, local), Some(3));
         assert_eq!(publisher.refresh(env, &peers, &topology, local), None);

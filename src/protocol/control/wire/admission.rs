@@ -1,13 +1,17 @@
 //! Entries of the membership log, and the Paxos messages that decide them.
 
 use super::encoding::{decode_name, decode_option, decode_tag, encode_option, encode_tag, put_u64};
+use super::note::{Note, Policy};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::message::PlacementTag;
 use crate::types::{NodeId, NodeName};
 
-/// Admissions of one cluster, joins, replacements and removals together: one a day for eleven years. Past it
-/// no name gets another disk. Bounds what is told.
+/// The most entries in a message. Below feature level 6, that limits the log, which is sent whole.
 pub(crate) const ADMISSIONS_MAX: usize = 4096;
+/// The entries in a page of a longer log: at most 60 KiB.
+pub(crate) const ADMISSIONS_PAGE: usize = 256;
+/// Set in the encoded number of an entry that ends with a note.
+const HAS_NOTE: u64 = 1 << 63;
 
 /// The disk of a name that has none.
 pub(crate) const NOBODY: NodeId = NodeId(0);
@@ -22,6 +26,7 @@ pub(crate) struct Admission {
     pub(crate) id: NodeId,
     /// The disk that it was, or [`NOBODY`]; it is fenced, unless it is the same.
     pub(crate) predecessor: NodeId,
+    pub(crate) note: Option<Note>,
 }
 
 impl Admission {
@@ -38,6 +43,37 @@ impl Admission {
     /// Whether it says again what disk the name is: it decides its number, and changes nothing.
     pub(crate) fn reaffirms(&self) -> bool {
         self.id == self.predecessor
+    }
+
+    /// The line that the node with ID `me` logs.
+    pub(crate) fn describe(&self, me: NodeId) -> String {
+        let Self { number, name, id, predecessor, note } = self;
+        let change = format!("(membership change {number})");
+        match note {
+            Some(Note::Policy(Policy { after_ms: 0, .. })) => format!("healing is off {change}"),
+            Some(Note::Policy(Policy { after_ms, hold_until })) => {
+                let hold = if hold_until.0 > 0 { ", but not during the hold" } else { "" };
+                format!(
+                    "a member that is down for {} s is replaced{hold} {change}",
+                    after_ms / 1000
+                )
+            }
+            Some(Note::Out(_)) => {
+                format!(
+                    "{name} has been down for too long, so its partitions move to other members {change}"
+                )
+            }
+            _ if self.removes() => {
+                format!("{name} was removed {change}; its node ID {predecessor} is fenced")
+            }
+            _ if self.enters() => format!("{name} was admitted with node ID {id} {change}"),
+            _ if self.reaffirms() => format!("{name} keeps node ID {id} {change}"),
+            _ if *id == me => format!(
+                "this node is now {name} {change}; the old ID {predecessor} is fenced; it accepts \
+                 writes, and serves reads of each partition once that is rebuilt"
+            ),
+            _ => format!("{name} now has node ID {id}; the old ID {predecessor} is fenced"),
+        }
     }
 }
 
@@ -98,18 +134,23 @@ impl Ruling {
 
 impl Admission {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_u64(out, self.number);
+        put_u64(out, if self.note.is_some() { self.number | HAS_NOTE } else { self.number });
         out.bytes(self.name.as_str().as_bytes());
         out.extend_from_slice(&self.id.0.to_le_bytes());
         out.extend_from_slice(&self.predecessor.0.to_le_bytes());
+        if let Some(note) = &self.note {
+            note.encode(out);
+        }
     }
 
     pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let number = r.u64()?;
         Ok(Self {
-            number: r.u64()?,
+            number: number & !HAS_NOTE,
             name: decode_name(r)?,
             id: NodeId(r.u128()?),
             predecessor: NodeId(r.u128()?),
+            note: (number & HAS_NOTE != 0).then(|| Note::decode(r)).transpose()?,
         })
     }
 }

@@ -122,6 +122,10 @@ pub(crate) enum ControlMessage {
     Features(Announcement),
     /// Replaces `Alive` in the answer to a clock probe, and adds the cluster time. Sent from feature level 4.
     ClusterTime(Boot, Wall),
+    /// Asks for the membership log from this number on. Sent from feature level 6.
+    WantLog(u64),
+    /// The answer, and the length of the whole log.
+    LogPage { entries: Vec<Admission>, length: u64 },
 }
 
 /// The highest commit that a node was heard to have synced, and by which of its processes.
@@ -150,7 +154,7 @@ pub(crate) struct Push {
     pub(crate) digests: Option<Digests>,
     pub(crate) records: Option<Vec<PeerRecord>>,
     pub(crate) founded: Option<Founded>,
-    /// All of them, in order of number.
+    /// In order of number. From feature level 6, a long log has only its last entries here.
     pub(crate) admissions: Option<Vec<Admission>>,
     pub(crate) promises: Option<Vec<Promise>>,
     pub(crate) trackers: Option<Vec<Trackers>>,
@@ -329,6 +333,15 @@ impl Said {
                 put_u64(&mut out, nonce.0);
                 put_u64(&mut out, time.0);
             }
+            ControlMessage::WantLog(from) => {
+                out.push(19);
+                put_u64(&mut out, *from);
+            }
+            ControlMessage::LogPage { entries, length } => {
+                out.push(20);
+                encode_list(entries, &mut out, Admission::encode);
+                put_u64(&mut out, *length);
+            }
             ControlMessage::Features(announcement) => {
                 out.push(9);
                 announcement.encode(&mut out);
@@ -354,6 +367,8 @@ impl Said {
             8 => ControlMessage::Verdict(Box::new(Verdict::decode(&mut r)?)),
             9 => ControlMessage::Features(Announcement::decode(&mut r)?),
             18 => ControlMessage::ClusterTime(Boot(r.u64()?), Wall(r.u64()?)),
+            19 => ControlMessage::WantLog(r.u64()?),
+            20 => ControlMessage::LogPage { entries: decode_admissions(&mut r)?, length: r.u64()? },
             _ => return Err(DecodeError::Malformed("control message")),
         };
         r.end()?;
@@ -564,6 +579,10 @@ fn decode_view(r: &mut Reader) -> Result<NodeView, DecodeError> {
     Ok(NodeView { version, entries })
 }
 
+fn decode_admissions(r: &mut Reader) -> Result<Vec<Admission>, DecodeError> {
+    decode_long_list(r, 42, ADMISSIONS_MAX, Admission::decode)
+}
+
 fn encode_push(push: &Push, out: &mut Vec<u8>) {
     encode_option(push.digests.as_ref(), out, encode_digests);
     encode_option(push.records.as_ref(), out, |list, out| encode_list(list, out, encode_record));
@@ -590,9 +609,7 @@ fn decode_push(r: &mut Reader) -> Result<Push, DecodeError> {
         digests: decode_option(r, decode_digests)?,
         records: decode_option(r, |r| decode_list(r, 46, decode_record))?,
         founded: decode_option(r, Founded::decode)?,
-        admissions: decode_option(r, |r| {
-            decode_long_list(r, 42, ADMISSIONS_MAX, Admission::decode)
-        })?,
+        admissions: decode_option(r, decode_admissions)?,
         promises: decode_option(r, |r| decode_list(r, 34, Promise::decode))?,
         trackers: decode_option(r, |r| decode_list(r, 63, decode_trackers))?,
         views: decode_list(r, 26, decode_view)?,

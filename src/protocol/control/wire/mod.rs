@@ -5,3 +5,4 @@ pub(super) mod encoding;
 pub(super) mod features;
 pub(super) mod gossip_id;
 pub(super) mod messages;
+pub(super) mod note;

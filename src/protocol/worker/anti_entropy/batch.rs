@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::page::Received;
+use super::room::{Intake, intake};
 use crate::protocol::message::{CallId, PeerMessage, SyncAnswer};
 use crate::protocol::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
 use crate::protocol::worker::services::Context;
@@ -44,7 +45,7 @@ impl Batches {
         self.open.len()
     }
 
-    /// Merges a batch into the local copies. An empty one ends at once, as in [`Self::on_merged`].
+    /// Merges a batch into the local copies. An empty or refused one ends at once, as in [`Self::on_merged`].
     pub fn merge(
         &mut self,
         batch: Batch,
@@ -52,8 +53,8 @@ impl Batches {
         cx: &mut Context,
     ) -> Option<(SessionId, bool)> {
         let Batch { partition, round, records } = batch;
-        if records.is_empty() {
-            return owner.notify(true, cx);
+        if records.is_empty() || intake(partition, cx) == Intake::Pause {
+            return owner.notify(records.is_empty(), cx);
         }
         self.last_id += 1;
         let id = BatchId(self.last_id);

@@ -94,8 +94,9 @@ impl CatchUp {
     pub fn on_missed(&mut self, partition: Partition, node: NodeId, env: &mut Env) {
         let Some(view) = env.view() else { return };
         if view.me == node {
-            self.on_lost_write(partition, env);
-        } else if partition.holds_registers() || view.reads().is_home(partition) {
+            return self.on_lost_write(partition, env);
+        }
+        if partition.holds_registers() || view.reads().is_home(partition) {
             self.mark(node, partition, true);
         } else {
             self.referrals.add(partition, node, env);

@@ -34,6 +34,7 @@ mod recent;
 mod recovery;
 mod referrals;
 mod rescan;
+mod room;
 mod saved_tree;
 mod schedule;
 mod search;
@@ -184,7 +185,10 @@ impl AntiEntropy {
     pub fn start_sessions(&mut self, trees: &MerkleTrees, cx: &mut Context) {
         while self.has_room() {
             let running: BTreeSet<Goal> = self.sessions.values().map(Session::goal).collect();
-            let next = self.schedule.queue.begin(|goal| running.contains(&goal));
+            // On a full disk, rebuilds fail without end, and only a transfer can make room.
+            let queue = &mut self.schedule.queue;
+            let next = cx.store.is_full.then(|| queue.begin_transfer()).flatten();
+            let next = next.or_else(|| queue.begin(|goal| running.contains(&goal)));
             let Some((goal, node)) = next else { break };
             if !cx.rpc.peers.should_repair(node, &cx.env) {
                 // Thousands of exchanges may wait for this peer, and each would hold a session
@@ -251,6 +255,32 @@ impl AntiEntropy {
         let step = session.on_search_reply(answer, trees, &mut self.limit, cx);
         self.schedule.width.on_answer(cx.env.stats.sync_bytes - before, false);
         self.run(id, step, cx);
+    }
+
+    /// The peer has no room for a push, and will rebuild the partition instead.
+    pub fn on_deferred(&mut self, id: SessionId, cx: &mut Context) {
+        let Some(session) = self.sessions.get(&id) else { return };
+        if let Goal::Transfer(partition) = session.goal() {
+            cx.env.signal(Signal::PushDeferred(partition, session.peer()));
+        }
+        self.finish(id, End::Stopped("its disk is full"), cx);
+    }
+
+    /// Answers a push once the commit that marks its partition as lost has ended.
+    pub fn on_deferral_stored(
+        partition: Partition,
+        to: NodeId,
+        call: CallId,
+        durable: bool,
+        cx: &mut Context,
+    ) {
+        let refusal = PeerMessage::SyncReply(call, SyncAnswer::NotNow);
+        cx.env.send(
+            to,
+            partition,
+            None,
+            if durable { PeerMessage::Deferred(call) } else { refusal },
+        );
     }
 
     pub fn on_call_failed(&mut self, id: SessionId, cx: &mut Context) {

@@ -59,6 +59,12 @@ impl Queue {
         }
     }
 
+    /// Takes the next transfer, ahead of its turn.
+    pub fn begin_transfer(&mut self) -> Option<Exchange> {
+        let at = self.others.iter().position(|(goal, _)| matches!(goal, Goal::Transfer(_)))?;
+        self.others.remove(at)
+    }
+
     fn sweep(&mut self) -> Option<(Partition, Vec<NodeId>)> {
         let ahead = (self.swept.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let (&next, _) = self.lost.range(ahead).chain(&self.lost).next()?;

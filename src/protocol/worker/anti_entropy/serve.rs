@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::batch::{Batch, Batches, Owner};
 use super::overlap::Overlap;
 use super::page::{LocalPage, PAGE_BYTES, open_records, reject};
+use super::room::{Intake, intake};
 use super::trees::MerkleTrees;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{
@@ -14,7 +15,7 @@ use crate::protocol::record::Sealed;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::tree::{LeafSet, fold};
 use crate::protocol::worker::continuation::{
-    Reading, RecordId, Sender, ServedKey, ServedPage, Task,
+    Reading, RecordId, Sender, ServedKey, ServedPage, Task, Waiter,
 };
 use crate::protocol::worker::services::Context;
 use crate::types::{LANES, NodeId, Partition, RoundNumber};
@@ -68,6 +69,10 @@ impl Responder {
                 let after = range.after.clone();
                 let reading = self.begin_page(request, range, None, cx);
                 return cx.store.scan_records(partition, &after, PAGE_BYTES, reading, &mut cx.env);
+            }
+            SyncAsk::Push(..) if intake(partition, cx) == Intake::Defer => {
+                return cx
+                    .defer_partition(partition, Waiter::Deferred(partition, sender.from, call));
             }
             SyncAsk::Push(round, records) => match open_records(partition, &records, cx) {
                 Ok(records) => {

@@ -22,6 +22,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::Ghosts;
+use crate::protocol::step::Ticket;
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext, Wall};
 
@@ -97,6 +98,7 @@ pub enum Purpose {
     Replay { delivery: DeliveryId },
     Sync { session: SessionId },
     Quarantine(QuarantineJob),
+    Late(Ticket),
 }
 
 /// Who waits for a read or a scan of the store.
@@ -215,6 +217,8 @@ pub enum Waiter {
     RecordRebuilt(RebuildId),
     Batch(BatchId),
     PartitionRebuilt(Partition),
+    /// The marker of a partition whose push this node cannot store, and the call to answer.
+    Deferred(Partition, NodeId, CallId),
     Gc(Partition, Box<Durable>),
     /// The steps of several GC rounds.
     GcShared(Vec<(Partition, Durable)>),
@@ -245,10 +249,14 @@ pub enum Signal {
     AcceptMissed(Partition, NodeId),
     RecordLost(Partition, Key),
     PartitionLost(Partition),
+    /// A new replica has no room for the partition, and rebuilds it later.
+    PartitionDeferred(Partition),
     /// Data may be stored of a partition that this node does not replicate.
     Orphaned(Partition),
     SessionWanted,
     Synced(Goal, NodeId),
+    /// A replica has deferred its copy of a partition.
+    PushDeferred(Partition, NodeId),
     /// A GC message from this node to itself.
     GcMessage(Partition, RoundMessage),
     /// A driver has a request for the relay.

@@ -135,6 +135,7 @@ impl Worker {
             | PeerMessage::ScanReply(..)
             | PeerMessage::ProbeReply(..)
             | PeerMessage::SearchReply(..)
+            | PeerMessage::Deferred(_)
             | PeerMessage::SyncReply(..) => self.route_reply(sender, message),
         }
     }
@@ -163,6 +164,8 @@ impl Worker {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
                 } else if let Some(Purpose::TimeCheck { op }) = purpose {
                     coordinator.on_time_checked(op, cx);
+                } else if let Some(Purpose::Late(ticket)) = purpose {
+                    self.late.on_read_reply(ticket, from, answer, cx);
                 }
             }
             PeerMessage::WriteReply(call, answer) => {
@@ -212,6 +215,11 @@ impl Worker {
                     self.anti_entropy.on_search_reply(session, answer, &self.trees, cx);
                 }
             }
+            PeerMessage::Deferred(call) => {
+                if let Some(Purpose::Sync { session }) = answered(call) {
+                    self.anti_entropy.on_deferred(session, cx);
+                }
+            }
             request => unreachable!("not a reply: {request:?}"),
         }
     }
@@ -224,6 +232,7 @@ impl Worker {
             }
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(sender.from, &key),
             Purpose::Replay { delivery } => hints.on_replay_reply(delivery, answer, cx),
+            Purpose::Late(ticket) => self.late.on_write_reply(ticket, sender.from, answer, cx),
             _ => {}
         }
     }
@@ -383,6 +392,7 @@ impl Worker {
             Purpose::DiskProbe { .. } | Purpose::TimeCheck { .. } => {}
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
             Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),
+            Purpose::Late(ticket) => self.late.on_call_failed(ticket, call.to, cx),
             Purpose::Sync { session } => self.anti_entropy.on_call_failed(session, cx),
             Purpose::Quarantine(job) => {
                 self.gc.resume_quarantine(job, QuarantineOutcome::CallFailed, cx);

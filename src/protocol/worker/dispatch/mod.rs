@@ -18,7 +18,8 @@ use super::continuation::{Goal, Reading, Sender, Signal, Timer};
 use super::coordinator::{Coordinator, Forwarder, Origin};
 use super::hinted_handoff::HintedHandoff;
 use super::interface::{WorkerEffect, WorkerInput};
-use super::rebalance::{InFlight, Movers, Rebalance};
+use super::late_delivery::LateDelivery;
+use super::rebalance::{InFlight, Movers, Pushed, Rebalance};
 use super::rebuild::Rebuild;
 use super::registers::Registers;
 use super::replica::{self, Replica};
@@ -26,6 +27,7 @@ use super::services::{Context, WorkerOptions};
 use super::slow_nodes::SlowNodes;
 use super::tombstone_gc::{self, QuarantineOutcome, TombstoneGc};
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::View;
 use crate::protocol::register::Interpreter;
 use crate::protocol::step::{Page, Reach, ReadFailed, Token};
@@ -46,6 +48,7 @@ pub struct Worker {
     pub(super) rebalance: Rebalance,
     pub(super) gc: TombstoneGc,
     pub(super) registers: Registers,
+    late: LateDelivery,
     slow_nodes: SlowNodes,
     clock_gate: ClockGate,
     /// The newest view, until startup has finished.
@@ -67,6 +70,7 @@ impl Worker {
             rebalance: Rebalance::default(),
             gc: TombstoneGc::default(),
             registers: Registers::default(),
+            late: LateDelivery::default(),
             slow_nodes: SlowNodes::default(),
             clock_gate: ClockGate::default(),
             first_view: None,
@@ -143,6 +147,12 @@ impl Worker {
         self.cx.env.timers.next().into_iter().chain(self.clock_gate.next_timer()).min()
     }
 
+    /// The newest placement version, once its replicas have everything that this worker must copy.
+    pub(crate) fn copied_version(&self) -> Option<PlacementTag> {
+        let newest = self.cx.env.view()?.newest().tag();
+        self.rebalance.has_copied(newest).then_some(newest)
+    }
+
     /// Delivers signals, starts tasks and fails hung reads until none is left.
     pub(super) fn settle(&mut self) {
         loop {
@@ -201,6 +211,8 @@ impl Worker {
                 self.on_refused(id);
             }
             WorkerInput::DiskFull(is_full) => cx.store.is_full = is_full,
+            WorkerInput::DiskLow(is_low) => cx.store.is_low = is_low,
+            WorkerInput::Late(ticket, write) => self.late.start(ticket, *write, cx),
             WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
             WorkerInput::View(view) => self.on_view(view),
             WorkerInput::Conditions(conditions) => {
@@ -389,6 +401,7 @@ impl Worker {
                 trees.invalidate(partition, cx);
                 rebuild.partitions.start_all(anti_entropy, trees, cx);
             }
+            Signal::PartitionDeferred(it) => rebuild.partitions.on_deferred(it, anti_entropy, cx),
             Signal::Orphaned(partition) => rebalance.cleanup.add(partition, cx),
             Signal::SessionWanted => anti_entropy.start_sessions(trees, cx),
             Signal::Synced(Goal::Rebuild(partition), node) => {
@@ -396,7 +409,11 @@ impl Worker {
             }
             Signal::Synced(Goal::Transfer(partition), node) => {
                 let movers = Movers { anti_entropy, trees, hints };
-                rebalance.on_transferred(partition, node, movers, cx);
+                rebalance.on_pushed(partition, node, Pushed::Stored, movers, cx);
+            }
+            Signal::PushDeferred(partition, node) => {
+                let movers = Movers { anti_entropy, trees, hints };
+                rebalance.on_pushed(partition, node, Pushed::Deferred, movers, cx);
             }
             Signal::Synced(Goal::Compare(_) | Goal::CatchUp(_), _) => {}
             Signal::GcMessage(partition, message) => {

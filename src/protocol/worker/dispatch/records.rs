@@ -292,11 +292,14 @@ impl Worker {
             (Waiter::PartitionRebuilt(partition), _) => {
                 self.rebuild.partitions.on_unmarked(partition, durable, cx);
             }
+            (Waiter::Deferred(partition, to, call), _) => {
+                AntiEntropy::on_deferral_stored(partition, to, call, durable, cx);
+            }
             (Waiter::Batch(batch), _) => self.anti_entropy.on_merged(batch, durable, cx),
             (Waiter::Cleanup(partition), _) => {
                 self.rebalance.cleanup.on_commit(partition, durable, &mut self.trees, cx);
             }
-            (Waiter::Delivered(delivery), _) => self.hints.on_delivered(delivery, durable, cx),
+            (Waiter::Delivered(delivery), _) => self.hints.on_merged(delivery, durable, cx),
             (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
             (Waiter::GcShared(steps), _) => {
                 steps.into_iter().for_each(|(it, step)| self.gc.on_commit(it, step, durable, cx));

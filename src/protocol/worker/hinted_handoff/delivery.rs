@@ -6,7 +6,7 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::Versions;
 use crate::protocol::record::Sealed;
 use crate::protocol::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
-use crate::protocol::worker::services::{Context, Env, RecordId, Route, write_message};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route, Target, write_message};
 use crate::types::{Mono, NodeId, NodeName, Partition, RecordHash};
 
 /// A hint that has been sent to its recipients.
@@ -17,8 +17,19 @@ pub struct Delivery {
     pub hash: RecordHash,
     /// Whether a recipient did not store the hint or was unreachable.
     pub failed: bool,
+    /// Whether one of them failed for another reason than a refusal of its store.
+    pub was_missed: bool,
     pub sent: Mono,
     unanswered: usize,
+}
+
+/// What has become of a hint at one recipient.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Stored,
+    /// Its store has refused the hint, usually because its disk is full.
+    Refused,
+    Missed,
 }
 
 /// The hints in flight: at most one replay window for each target.
@@ -30,17 +41,22 @@ pub struct Deliveries {
 
 impl Deliveries {
     /// Sends a hint to its reachable recipients, and adds the others to `away`. Returns whether any
-    /// answer is to be expected.
+    /// answer is to be expected. An `heir` is the only recipient, and stores it as a hint again.
     pub fn send(
         &mut self,
         target: &NodeName,
+        heir: Option<NodeId>,
         hint: RecordId,
         sealed: &Sealed,
         away: &mut BTreeSet<NodeId>,
         cx: &mut Context,
     ) -> bool {
         let (partition, hash) = (hint.partition, sealed.hash());
-        let recipients = recipients(partition, target, &mut cx.env);
+        let hint_for = heir.and_then(|heir| inherited_target(partition, target, heir, &mut cx.env));
+        let recipients = match heir {
+            Some(heir) => vec![Some(heir)],
+            None => recipients(partition, target, &mut cx.env),
+        };
         let me = cx.env.view().map(|view| view.me);
         let is_reachable = |node: &NodeId| cx.rpc.peers.should_ask(*node);
         let reachable: Vec<_> = recipients.iter().copied().flatten().filter(is_reachable).collect();
@@ -62,7 +78,8 @@ impl Deliveries {
                 let task = Task::Merge(incoming, Waiter::Delivered(id));
                 cx.store.submit(RecordId::own(partition, &hint.key), task);
             } else {
-                let message = write_message(hint.key.clone(), sealed.clone(), None, round, true);
+                let message =
+                    write_message(hint.key.clone(), sealed.clone(), hint_for.clone(), round, true);
                 let purpose = Purpose::Replay { delivery: id };
                 cx.rpc.call(node, purpose, partition, None, message, &mut cx.env);
             }
@@ -71,7 +88,9 @@ impl Deliveries {
         if unanswered > 0 {
             let (target, failed) = (target.clone(), unanswered < recipients.len());
             let sent = cx.env.now.mono;
-            self.in_flight.insert(id, Delivery { hint, target, hash, failed, sent, unanswered });
+            let delivery =
+                Delivery { hint, target, hash, failed, was_missed: failed, sent, unanswered };
+            self.in_flight.insert(id, delivery);
         }
         unanswered > 0
     }
@@ -81,10 +100,11 @@ impl Deliveries {
     }
 
     /// Records one recipient's answer. Returns the delivery after the last answer.
-    pub fn answer(&mut self, id: DeliveryId, stored: bool) -> Option<Delivery> {
+    pub fn answer(&mut self, id: DeliveryId, answer: Answer) -> Option<Delivery> {
         let delivery = self.in_flight.get_mut(&id)?;
         delivery.unanswered -= 1;
-        delivery.failed |= !stored;
+        delivery.failed |= answer != Answer::Stored;
+        delivery.was_missed |= answer == Answer::Missed;
         if delivery.unanswered > 0 { None } else { self.in_flight.remove(&id) }
     }
 
@@ -102,6 +122,37 @@ pub fn must_transfer(partition: Partition, target: &NodeName, env: &mut Env) -> 
             && route.targets.iter().any(|replica| replica.name == *target)
             && route.view.newest().my_member().is_some()
     })
+}
+
+/// Whether this node is leaving the ring, and so can keep no hint.
+pub fn is_leaving(env: &Env) -> bool {
+    env.view().is_some_and(|view| view.newest().my_member().is_none())
+}
+
+/// A random reachable member that stays, other than `target`.
+pub fn choose_heir(target: &NodeName, cx: &mut Context) -> Option<NodeId> {
+    let view = cx.env.view()?;
+    let names = view.newest().placement.members.iter().map(|member| &member.name);
+    let nodes = names.filter(|name| *name != target).filter_map(|name| view.ids.get(name).copied());
+    let nodes: Vec<NodeId> = nodes.filter(|node| cx.rpc.peers.should_ask(*node)).collect();
+    let at = cx.env.random().checked_rem(nodes.len() as u64)?;
+    nodes.get(usize::try_from(at).ok()?).copied()
+}
+
+/// The target under which an heir stores a hint. It must be a member, so another replica takes the
+/// place of one that is gone. `None` if the heir is the only replica.
+fn inherited_target(
+    partition: Partition,
+    target: &NodeName,
+    heir: NodeId,
+    env: &mut Env,
+) -> Option<NodeName> {
+    let route = env.route(partition)?;
+    if !route.view.versions_of(target).is_empty() {
+        return Some(target.clone());
+    }
+    let is_other = |it: &&Target| it.node != Some(heir) && it.node != Some(route.view.me);
+    route.targets.iter().find(is_other).map(|replica| replica.name.clone())
 }
 
 /// The nodes that must store a hint: its target, or all replicas in all live placement versions.

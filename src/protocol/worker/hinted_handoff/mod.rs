@@ -6,9 +6,9 @@
 //!
 //! A hint normally goes to its target. If its partition is moving, or the target is no longer a
 //! replica of it, the hint goes to every replica in every live placement version, except those that
-//! were force-removed.
+//! were force-removed. A leaving node passes a hint that they refuse to an *heir*: a member that stays.
 //!
-//! Invariant: a hint is deleted only after all its recipients have stored it durably, and only if it
+//! Invariant: a hint is deleted only after all its recipients, or an heir, have stored it durably, and only if it
 //! has not changed since it was sent.
 
 mod delivery;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use self::delivery::{Deliveries, Delivery, must_transfer};
+use self::delivery::{Answer, Deliveries, Delivery, must_transfer};
 use self::ledger::{Ledger, Usage};
 use self::replay::{PAGE_BYTES, Replay};
 use self::transfer::HintTransfer;
@@ -222,11 +222,20 @@ impl HintedHandoff {
 
     pub fn on_replay_reply(&mut self, id: DeliveryId, answer: WriteAnswer, cx: &mut Context) {
         let sent = self.deliveries.get(id).map(|delivery| delivery.hash);
-        let stored = matches!(answer, WriteAnswer::Stored(hash) if Some(hash) == sent);
-        if answer == WriteAnswer::Refused(Refusal::Store) {
+        let answer = match answer {
+            WriteAnswer::Stored(hash) if Some(hash) == sent => Answer::Stored,
+            WriteAnswer::Refused(Refusal::Store) => Answer::Refused,
+            WriteAnswer::Stored(_) | WriteAnswer::Refused(_) => Answer::Missed,
+        };
+        if answer == Answer::Refused {
             self.back_off(id, cx);
         }
-        self.on_delivered(id, stored, cx);
+        self.on_delivered(id, answer, cx);
+    }
+
+    /// This node, as a replica, has merged a hint or failed to.
+    pub fn on_merged(&mut self, id: DeliveryId, durable: bool, cx: &mut Context) {
+        self.on_delivered(id, if durable { Answer::Stored } else { Answer::Refused }, cx);
     }
 
     /// A recipient timed out or became unreachable. The hint stays for a later pass.
@@ -238,17 +247,16 @@ impl HintedHandoff {
             replay.abort_pass();
         }
         self.back_off(id, cx);
-        self.on_delivered(id, false, cx);
+        self.on_delivered(id, Answer::Missed, cx);
     }
 
-    /// One recipient, which may be this node, has stored a hint or failed to.
-    pub fn on_delivered(&mut self, id: DeliveryId, stored: bool, cx: &mut Context) {
-        if let Some(delivery) = self.deliveries.get(id).filter(|_| !stored)
+    fn on_delivered(&mut self, id: DeliveryId, answer: Answer, cx: &mut Context) {
+        if let Some(delivery) = self.deliveries.get(id).filter(|_| answer != Answer::Stored)
             && let Some(replay) = self.replays.get_mut(&delivery.target)
         {
             replay.note_failure();
         }
-        let Some(delivery) = self.deliveries.answer(id, stored) else { return };
+        let Some(delivery) = self.deliveries.answer(id, answer) else { return };
         if let Some(replay) = self.replays.get_mut(&delivery.target) {
             replay.on_delivery_end(&delivery, cx);
         }

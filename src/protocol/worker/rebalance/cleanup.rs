@@ -1,7 +1,7 @@
 //! Deletes the partitions of which this node is no longer a replica.
 //!
-//! Records, and then their entries of the due index, are deleted page by page, at the anti-entropy rate.
-//! Cleanup runs only while a single
+//! Records, and then their entries of the due index, are deleted page by page, at the anti-entropy rate
+//! unless the disk is short of space. Cleanup runs only while a single
 //! placement version is live and this node is a member of it; by then all replicas have merged the
 //! records. A non-member deletes nothing: it is about to stop, or the cluster knows its name under
 //! another node ID.
@@ -156,6 +156,8 @@ impl Cleanup {
             trees.invalidate(partition, cx);
         }
         if durable {
+            // Writes wait for the space of a full disk.
+            let weight = if cx.store.is_low { 0 } else { weight };
             let pause = duration(weight, cx.env.config.tuning.sync_bytes_per_second);
             self.schedule(pause, &mut cx.env);
         } else {

@@ -15,9 +15,10 @@
 //!    the new replicas. It does not count for step 2, which then sends only what differs.
 //! 2. Once every member has (`all_acked`), whatever an older quorum depends on is durable somewhere,
 //!    and later writes reach W in the new version by themselves. Each node then pushes its data to
-//!    every replica of the new version: one new anti-entropy session for each partition and replica,
+//!    the [new replicas](recipients): one new anti-entropy session for each partition and replica,
 //!    and one pass over all hints. After that the worker has *synced*. A transfer neither deletes
-//!    nor fetches: each node answers for its own data, and pushes lost data after rebuilding it.
+//!    nor fetches: each node answers for its own data, and pushes lost data after rebuilding it,
+//!    unless its disk is full.
 //! 3. When all members have synced, the control core moves reads to the new version. The worker
 //!    reports when its reads of older versions have ended.
 //! 4. After the old version has retired, [`Cleanup`] deletes the partitions that have moved away.
@@ -27,15 +28,18 @@
 //!
 //! A hint of a moving partition is deleted only when every replica in every live version has it. Its
 //! target alone is not enough, because the target's own transfer may already have passed the key.
+//! The transfer does not wait for a replica that refuses it.
 
 mod cleanup;
 mod early_copy;
 mod progress;
+mod recipients;
 mod transfer;
 
 pub use self::cleanup::Cleanup;
 use self::early_copy::EarlyCopy;
 use self::progress::ProgressTracker;
+pub use self::recipients::Pushed;
 pub use self::transfer::Movers;
 use self::transfer::{Transfer, live_index};
 use super::anti_entropy::AntiEntropy;
@@ -132,17 +136,24 @@ impl Rebalance {
         }
     }
 
-    /// A session has pushed a partition to `node`.
-    pub fn on_transferred(
+    /// Whether the replicas of the `newest` version have everything that this worker must copy.
+    pub fn has_copied(&self, newest: PlacementTag) -> bool {
+        let mut transfers = self.transfer.iter().chain(self.early.as_ref().map(|it| &it.transfer));
+        self.synced == newest || transfers.any(|it| it.version() == newest && it.has_copied())
+    }
+
+    /// A session that pushed a partition to `node` has ended.
+    pub fn on_pushed(
         &mut self,
         partition: Partition,
         node: NodeId,
+        pushed: Pushed,
         mut movers: Movers<'_>,
         cx: &mut Context,
     ) {
         let synced = self.synced;
         for transfer in self.transfers() {
-            transfer.mark_done(partition, node);
+            transfer.mark_done(partition, node, pushed, cx);
             transfer.push(partition, synced, &mut movers, cx);
         }
     }

@@ -1,20 +1,23 @@
 //! Pushes this worker's records and hints to the replicas of a new placement version.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use super::recipients::{Pushed, awaited};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Version, View};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
 use crate::protocol::worker::continuation::Goal;
 use crate::protocol::worker::hinted_handoff::HintedHandoff;
-use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition};
+use crate::protocol::worker::services::{Context, Target};
+use crate::types::{Mono, NodeId, Partition};
 
 /// The most sessions to keep queued: more than can run until the next poll. The limit bounds the
 /// partitions that one poll visits.
 const QUEUED_MAX: usize = 256;
+/// A replica that has deferred its copy, but is needed, is asked again after this long.
+const DEFERRED_MS: u64 = 5_000;
 
 /// The components that move data for a transfer.
 pub struct Movers<'a> {
@@ -29,12 +32,20 @@ pub struct Transfer {
     to: PlacementTag,
     /// Partitions that are not known to be on all their replicas.
     remaining: BTreeSet<Partition>,
+    /// Those that a replica of version `to` may lack. The others wait only for older versions.
+    uncopied: BTreeSet<Partition>,
     /// Completed sessions, with the node ID that the replica had at the time.
-    done: BTreeSet<(Partition, NodeId)>,
+    done: BTreeMap<(Partition, NodeId), Done>,
     /// The next poll continues after this partition.
     cursor: Option<Partition>,
     /// The unreachable replicas that an early copy has left out. `None` if the transfer waits for them.
     skipped: Option<BTreeSet<NodeId>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Done {
+    pushed: Pushed,
+    at: Mono,
 }
 
 impl Transfer {
@@ -54,7 +65,8 @@ impl Transfer {
     fn new(view: &View, to: usize, movers: &Movers<'_>, cx: &Context) -> Self {
         let remaining = moving_partitions(view, to, movers.trees, cx);
         let (to, cursor) = (view.live()[to].tag(), first_cursor(view));
-        Self { to, remaining, done: BTreeSet::new(), cursor, skipped: None }
+        let uncopied = remaining.clone();
+        Self { to, remaining, uncopied, done: BTreeMap::new(), cursor, skipped: None }
     }
 
     pub fn version(&self) -> PlacementTag {
@@ -69,6 +81,11 @@ impl Transfer {
     /// Whether no partition remains, and no replica was left out.
     pub fn is_complete(&self) -> bool {
         self.remaining.is_empty() && self.skipped.as_ref().is_none_or(BTreeSet::is_empty)
+    }
+
+    /// Whether the replicas of its version need nothing more.
+    pub fn has_copied(&self) -> bool {
+        self.uncopied.is_empty()
     }
 
     /// Changes whenever a session or a partition is completed.
@@ -105,12 +122,12 @@ impl Transfer {
         self.remaining()
     }
 
-    pub fn mark_done(&mut self, partition: Partition, node: NodeId) {
-        self.done.insert((partition, node));
+    pub fn mark_done(&mut self, partition: Partition, node: NodeId, pushed: Pushed, cx: &Context) {
+        self.done.insert((partition, node), Done { pushed, at: cx.env.now.mono });
     }
 
     pub fn forget_done(&mut self, partition: Partition) {
-        self.done.retain(|(done, _)| *done != partition);
+        self.done.retain(|(done, _), _| *done != partition);
     }
 
     /// Requests the sessions that a partition still needs, or marks it as transferred.
@@ -124,38 +141,41 @@ impl Transfer {
         if !self.remaining.contains(&partition) {
             return;
         }
-        // Acknowledged writes may depend on the lost data, so it is pushed after the rebuild.
+        // Acknowledged writes may depend on the lost data, so it is pushed after the rebuild. A full
+        // disk cannot rebuild it before the change has ended, and the other replicas push it too.
+        let awaits_rebuild = cx.is_any_rebuilding(partition) && !cx.store.is_full;
         // Without its Merkle tree, a partition would be read in full here and on every replica,
         // even if most of it was transferred before a restart.
-        if cx.is_any_rebuilding(partition) || movers.trees.is_pending(partition) {
+        if awaits_rebuild || cx.gc.is_late(partition) || movers.trees.is_pending(partition) {
             return;
         }
         if movers.trees.is_empty(partition) {
             self.remaining.remove(&partition);
+            self.uncopied.remove(&partition);
             return;
         }
         let Some(route) = cx.env.route(partition) else { return };
         let Some(last) = live_index(&route.view, self.to) else { return };
         // Having synced a version implies having synced all older ones.
         let first = live_index(&route.view, synced).map_or(0, |synced| synced + 1);
+        let done = |replica: &Target| self.done.get(&(partition, replica.node?)).copied();
+        let awaited = awaited(&route, first..=last, |it| done(it).map(|it| it.pushed), &cx.env);
+        if !awaited.iter().any(|replica| replica.versions.contains(last)) {
+            self.uncopied.remove(&partition);
+        }
         let mut is_complete = true;
-        for (index, replica) in route.targets.iter().enumerate() {
-            let is_recipient = replica.versions.places().any(|at| (first..=last).contains(&at))
-                && !replica.removed
-                && Some(index) != route.own_target;
-            let is_done = replica.node.is_some_and(|node| self.done.contains(&(partition, node)));
-            if !is_recipient || is_done {
-                continue;
-            }
+        for replica in awaited {
+            let is_due =
+                done(replica).is_none_or(|it| cx.env.now.mono >= it.at.after_millis(DEFERRED_MS));
             match (replica.node, &mut self.skipped) {
                 (Some(node), Some(skipped)) if !cx.rpc.peers.should_repair(node, &cx.env) => {
                     skipped.insert(node);
                 }
-                (Some(node), _) => {
+                (Some(node), _) if is_due => {
                     is_complete = false;
                     movers.anti_entropy.request(Goal::Transfer(partition), node, cx);
                 }
-                (None, _) => is_complete = false,
+                _ => is_complete = false,
             }
         }
         if is_complete {

@@ -109,6 +109,12 @@ impl PartitionRebuild {
         self.notices.remove(&partition);
     }
 
+    /// The disk is full, so the rebuild starts over only at the next pass.
+    pub fn on_deferred(&mut self, partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) {
+        self.on_lost(partition, sync);
+        self.retry_later(cx);
+    }
+
     /// Sends the loss notice, or else requests the sessions that remain. Nothing is fetched before
     /// the partition's GC state is known, or while its copy is being quarantined.
     pub fn start(

@@ -16,6 +16,7 @@ use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaOffer, ReplicaRe
 use super::services::{Context, Env, RecordId, Sender};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
     Refusal, WriteAnswer, WriteRequest,
@@ -184,8 +185,14 @@ impl Replica {
         let WriteRequest { key, record, hint_for, round, .. } = write;
         let view = cx.env.view().ok_or(Refusal::NotMine)?;
         let is_member = |name: &NodeName| !view.versions_of(name).is_empty();
-        // A non-member takes no part in tombstone GC, so its writes could outlive a round.
-        let name = view.name_of(from).filter(|name| is_member(name)).ok_or(Refusal::NotMine)?;
+        // No GC round waits for a non-member, so it sends only late writes, which may be refused.
+        let is_late =
+            write.from_hint && hint_for.is_none() && view.supports(Capability::LateDelivery);
+        let name = view.name_of(from).ok_or(Refusal::NotMine)?;
+        let is_from_member = is_member(name);
+        if !is_from_member && !is_late {
+            return Err(Refusal::NotMine);
+        }
         if let Some(target) = hint_for.as_ref().filter(|target| !is_member(target)) {
             self.report_unknown_target(from, name.clone(), target, &mut cx.env);
             return Err(Refusal::NotMine);
@@ -199,8 +206,10 @@ impl Replica {
             return Err(Refusal::NotMine);
         }
         if !cx.accepts(partition, key, hint_for.is_some(), *round) {
-            cx.ask_sender_for_gc_state(from, partition);
-            cx.notify_if_behind(from, partition, *round);
+            if is_from_member {
+                cx.ask_sender_for_gc_state(from, partition);
+                cx.notify_if_behind(from, partition, *round);
+            }
             return Err(Refusal::RoundOver);
         }
         let Ok(record) = record.open(partition, key) else {

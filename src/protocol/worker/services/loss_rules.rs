@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::losses::mark_record_lost;
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::lost::Mark;
 use crate::protocol::record::Record;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
@@ -80,5 +81,14 @@ impl Context {
         self.store.cache.clear();
         self.store.prefetch.clear();
         self.env.signal(Signal::PartitionLost(partition));
+    }
+
+    /// Marks a partition as lost because its records cannot be stored. What is stored stays valid.
+    pub fn defer_partition(&mut self, partition: Partition, waiter: Waiter) {
+        // Start over: a replica that has been merged may have received those records since.
+        self.losses.clear_partition(partition);
+        self.losses.note_lost(partition);
+        self.store.commit(vec![Mark::Lost.set(partition)], waiter, &mut self.env);
+        self.env.signal(Signal::PartitionDeferred(partition));
     }
 }

@@ -33,7 +33,7 @@ pub use self::hashing::*;
 pub use self::losses::*;
 pub use self::offer_epochs::*;
 pub use self::peers::{Peers, Prefer};
-pub use self::route::{Target, *};
+pub use self::route::*;
 pub use self::sessions::*;
 pub use self::storage::*;
 pub use self::transfer::*;

@@ -59,6 +59,8 @@ pub struct Storage {
     pub commit_watch: CommitWatch,
     /// Whether the driver has reported a full disk.
     pub is_full: bool,
+    /// Whether it is full or nearly so.
+    pub is_low: bool,
     /// The newest commit that changes records without loading them.
     last_bypass: CommitId,
     records: HashMap<RecordId, Entry, Seeded>,
@@ -166,6 +168,7 @@ impl Storage {
             prefetch: Prefetch::new(env.hasher()),
             commit_watch: CommitWatch::default(),
             is_full: false,
+            is_low: false,
             last_bypass: CommitId::default(),
             records: HashMap::with_hasher(env.hasher()),
             tasks: VecDeque::new(),

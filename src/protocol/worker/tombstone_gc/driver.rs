@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::members::{all_reachable, is_driver, round_members};
-use super::outage::Outage;
+use super::outage::{Outage, is_paused};
 use super::round::{Ack, Round, Stage};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
@@ -79,7 +79,8 @@ impl Driver {
         }
         if !self.sweep.is_scanning() {
             self.sweep.refill(&cx.env, |partition| is_driver(partition, cx));
-            let must_wait = self.outage.check(cx) || self.rounds.len() >= ROUNDS_MAX;
+            let must_wait =
+                self.outage.check(cx) || is_paused(cx) || self.rounds.len() >= ROUNDS_MAX;
             if must_wait && !cx.env.has(SeededDefect::CollectEarly) {
                 return self.sweep.postpone(&mut cx.env);
             }

@@ -1,4 +1,4 @@
-//! Reports the time for which no round can start because a member is unreachable.
+//! The times in which no round starts: while a member is unreachable, and after it was removed.
 
 use super::members::unreachable_members;
 use crate::protocol::worker::interface::WorkerEvent;
@@ -35,4 +35,9 @@ impl Outage {
     pub fn age_micros(&self, now: Mono) -> u64 {
         self.0.map_or(0, |(since, _)| now.micros_since(since))
     }
+}
+
+/// Whether GC gives a removed member time to return. A disk that is short of space cannot wait.
+pub fn is_paused(cx: &Context) -> bool {
+    !cx.store.is_low && cx.env.view().is_some_and(|view| view.gc_pause().contains(&cx.env.now.wall))
 }

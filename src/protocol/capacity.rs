@@ -1,0 +1,207 @@
+//! Estimates what a ring change does to each node's disk.
+//!
+//! The estimate assumes that partitions are equally large. Where large groups make that wrong, a full
+//! replica defers its copy: see `worker/rebalance/recipients.rs`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::placement::Placement;
+use crate::types::{NodeName, Partition};
+
+/// Received data is also in the journals for a while. They hold about this much under writes.
+const JOURNAL_BYTES_MAX: u64 = 256 << 20;
+/// The ballast and the minimum of free space each grow with the data, by at most this part of it.
+const RESERVE_DIVISOR: u64 = 16;
+
+/// The file system of a node's data directory, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskUse {
+    /// The node's tables and memtables.
+    pub data: u64,
+    pub used: u64,
+    pub free: u64,
+    /// The node refuses values below this much free space.
+    pub min_free: u64,
+}
+
+/// The effect of a ring change on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Forecast {
+    pub name: NodeName,
+    pub now: DiskUse,
+    /// The bytes that it receives.
+    pub gained: u64,
+    /// The bytes that it deletes, but only after the change has ended.
+    pub freed: u64,
+}
+
+/// How many partitions a node gains and loses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Moved {
+    pub gained: u64,
+    pub lost: u64,
+}
+
+impl DiskUse {
+    /// Whether the disk is full, or nearly so.
+    pub(crate) fn is_low(self) -> bool {
+        self.free < self.min_free.saturating_mul(2)
+    }
+}
+
+impl Forecast {
+    /// The free space that the node needs to keep accepting writes. Zero if it gains nothing.
+    pub(crate) fn needed(&self) -> u64 {
+        if self.gained == 0 {
+            return 0;
+        }
+        let overhead = self.gained.min(JOURNAL_BYTES_MAX) + self.gained / RESERVE_DIVISOR;
+        self.gained.saturating_add(overhead).saturating_add(self.now.min_free)
+    }
+
+    pub(crate) fn fits(&self) -> bool {
+        self.needed() <= self.now.free
+    }
+
+    /// The same with a safety margin, for a change that nobody watches: half as much data again,
+    /// and a disk that does not become [low](DiskUse::is_low).
+    pub(crate) fn with_margin(self) -> Self {
+        let now = DiskUse { min_free: self.now.min_free.saturating_mul(2), ..self.now };
+        Self { now, gained: self.gained.saturating_add(self.gained / 2), ..self }
+    }
+
+    /// The used space once the change has ended and moved data is deleted.
+    pub(crate) fn used_after(&self) -> u64 {
+        self.now.used.saturating_add(self.gained).saturating_sub(self.freed)
+    }
+}
+
+impl fmt::Display for Forecast {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [gained, needed, free] = [self.gained, self.needed(), self.now.free].map(size);
+        write!(
+            f,
+            "{} would receive about {gained} and needs {needed} of free space, but has {free}",
+            self.name
+        )
+    }
+}
+
+/// One forecast for each member of either version that has reported its disk, in order of name.
+pub(crate) fn forecast(
+    from: &Placement,
+    to: &Placement,
+    disks: &BTreeMap<NodeName, DiskUse>,
+) -> Vec<Forecast> {
+    let (mut bytes, mut copies) = (0, 0);
+    for (member, load) in from.members.iter().zip(from.loads()) {
+        if let Some(disk) = disks.get(&member.name) {
+            bytes += u128::from(disk.data);
+            copies += u128::from(load.partitions);
+        }
+    }
+    let bytes_of = |partitions: u64| {
+        u64::try_from(bytes * u128::from(partitions) / copies.max(1)).unwrap_or(u64::MAX)
+    };
+    let of_member = |(name, moved): (&NodeName, Moved)| {
+        let now = *disks.get(name)?;
+        let (gained, freed) = (bytes_of(moved.gained), bytes_of(moved.lost).min(now.data));
+        Some(Forecast { name: name.clone(), now, gained, freed })
+    };
+    moved(from, to).into_iter().filter_map(of_member).collect()
+}
+
+/// What each member of either version gains and loses.
+pub(crate) fn moved<'a>(from: &'a Placement, to: &'a Placement) -> BTreeMap<&'a NodeName, Moved> {
+    let members = from.members.iter().chain(&to.members);
+    let mut moved: BTreeMap<_, _> = members.map(|it| (&it.name, Moved::default())).collect();
+    for partition in (0..from.partitions.min(to.partitions)).map(Partition) {
+        let names = |version: &'a Placement| {
+            version.homes(partition).iter().map(|&at| &version.members[usize::from(at)].name)
+        };
+        for name in names(to).filter(|name| names(from).all(|old| old != *name)) {
+            moved.entry(name).or_default().gained += 1;
+        }
+        for name in names(from).filter(|name| names(to).all(|new| new != *name)) {
+            moved.entry(name).or_default().lost += 1;
+        }
+    }
+    moved
+}
+
+/// A member that is low on space, and that must store data for the change from `from` to `to`.
+pub(crate) fn low_receiver<'a>(
+    from: &'a Placement,
+    to: &'a Placement,
+    disks: &BTreeMap<NodeName, DiskUse>,
+) -> Option<&'a NodeName> {
+    // With fewer replicas, those that stay must receive what they have missed.
+    let receives = |name, moved: Moved| {
+        moved.gained > 0 || to.replicas < from.replicas && to.member(name).is_some()
+    };
+    let is_low = |name| disks.get(name).is_some_and(|disk: &DiskUse| disk.is_low());
+    let mut members = moved(from, to).into_iter();
+    members.find(|&(name, moved)| receives(name, moved) && is_low(name)).map(|(name, _)| name)
+}
+
+fn size(bytes: u64) -> String {
+    match bytes >> 20 {
+        0 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        mib @ 1..10_240 => format!("{mib} MiB"),
+        mib => format!("{} GiB", mib >> 10),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::placement::{Change, Member};
+
+    const GIB: u64 = 1 << 30;
+
+    fn member(number: usize) -> Member {
+        let name = NodeName::new(&format!("n{number}")).unwrap();
+        Member { name, zone: String::new(), weight: 1 }
+    }
+
+    /// Disks of 100 GiB, of which the members' hold `data` GiB each.
+    fn cluster(members: usize, data: u64) -> (Placement, BTreeMap<NodeName, DiskUse>) {
+        let disk = |number| {
+            let data = if number < members { data * GIB } else { 0 };
+            (
+                member(number).name,
+                DiskUse { data, used: data, free: 100 * GIB - data, min_free: GIB },
+            )
+        };
+        let placement = Placement::found((0..members).map(member).collect(), 3, 240);
+        (placement, (0..=members).map(disk).collect())
+    }
+
+    #[test]
+    fn the_survivors_of_a_removal_must_have_room_for_a_third_more() {
+        for (data, fits, fits_with_margin) in
+            [(60, true, true), (70, true, false), (75, false, false)]
+        {
+            let (from, disks) = cluster(4, data);
+            let to = from.without(vec![member(3).name]).unwrap();
+            let first = forecast(&from, &to, &disks).remove(0);
+            assert_eq!((first.gained, first.freed), (data * GIB / 3, 0));
+            assert_eq!((first.fits(), first.with_margin().fits()), (fits, fits_with_margin));
+        }
+    }
+
+    #[test]
+    fn a_full_cluster_takes_a_node_of_the_same_size() {
+        let (from, disks) = cluster(9, 99);
+        let to = from.next(&Change { joins: vec![member(9)], ..Change::default() }).unwrap();
+        let forecasts = forecast(&from, &to, &disks);
+        assert!(forecasts.len() == 10 && forecasts.iter().all(Forecast::fits));
+        assert!(forecasts.iter().all(|it| it.used_after() < 90 * GIB));
+        assert_eq!(low_receiver(&from, &to, &disks), None);
+        let fewer = from.without(vec![member(8).name]).unwrap();
+        assert_eq!(low_receiver(&from, &fewer, &disks), Some(&member(0).name));
+    }
+}

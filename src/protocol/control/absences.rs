@@ -1,0 +1,171 @@
+//! What the notes of the membership log add up to: the healing policy, and the members that are away.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::wire::admission::Admission;
+use super::wire::note::{Note, Policy, Seat};
+use crate::types::{NodeName, Wall};
+
+/// How a node ID left the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// It had delivered everything.
+    HandedOff,
+    /// The cluster removed it after restoring all copies.
+    Healed { last_contact: Wall },
+    /// An operator removed it.
+    Forced,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Absences {
+    policy: Option<Policy>,
+    /// The members that new placement versions omit, and that have not been removed yet.
+    out: BTreeSet<NodeName>,
+    seats: BTreeMap<NodeName, Seat>,
+    /// The names that lost their seats to healing. They rejoin without `membership.auto_join`.
+    invited: BTreeSet<NodeName>,
+    /// When healing removed each name that has not returned.
+    healed: BTreeMap<NodeName, Wall>,
+    /// The most members since the last removal or policy change by an operator.
+    baseline: usize,
+}
+
+impl Departure {
+    pub(crate) fn of(removal: &Admission) -> Self {
+        match removal.note {
+            Some(Note::HandedOff) => Self::HandedOff,
+            Some(Note::Healed { last_contact, .. }) => Self::Healed { last_contact },
+            Some(Note::Forced(_) | Note::Policy(_) | Note::Out(_)) | None => Self::Forced,
+        }
+    }
+}
+
+impl Absences {
+    pub(crate) fn new(members: usize) -> Self {
+        Self { baseline: members, ..Self::default() }
+    }
+
+    /// `None` in a cluster that has never had one.
+    pub(crate) fn policy(&self) -> Option<Policy> {
+        self.policy
+    }
+
+    pub(crate) fn is_out(&self, name: &NodeName) -> bool {
+        self.out.contains(name)
+    }
+
+    pub(crate) fn out(&self) -> impl Iterator<Item = &NodeName> {
+        self.out.iter()
+    }
+
+    pub(crate) fn seat(&self, name: &NodeName) -> Option<&Seat> {
+        self.seats.get(name)
+    }
+
+    pub(crate) fn is_invited(&self, name: &NodeName) -> bool {
+        self.invited.contains(name)
+    }
+
+    pub(crate) fn baseline(&self) -> usize {
+        self.baseline
+    }
+
+    /// The latest pause of tombstone GC. A removal during a pause does not extend it.
+    pub(crate) fn gc_pause(&self, length_ms: u64) -> Range<Wall> {
+        let removals: BTreeSet<Wall> = self.healed.values().copied().collect();
+        removals.into_iter().fold(Range::default(), |pause, at| {
+            if at < pause.end { pause } else { at..Wall(at.0.saturating_add(length_ms)) }
+        })
+    }
+
+    /// Whether an entry's note suits its kind.
+    pub(crate) fn allows(&self, admission: &Admission) -> bool {
+        match admission.note {
+            None => true,
+            Some(Note::Policy(_)) => admission.reaffirms(),
+            Some(Note::Out(_)) => admission.reaffirms() && !self.is_out(&admission.name),
+            Some(Note::Forced(_) | Note::HandedOff) => admission.removes(),
+            Some(Note::Healed { .. }) => admission.removes() && self.is_out(&admission.name),
+        }
+    }
+
+    /// Takes the next entry, after which the cluster has this many `members`.
+    pub(crate) fn apply(&mut self, admission: &Admission, members: usize) {
+        let name = &admission.name;
+        let was_out = admission.removes() && self.out.remove(name);
+        match &admission.note {
+            Some(Note::Policy(policy)) => (self.policy, self.baseline) = (Some(*policy), members),
+            Some(Note::Out(seat)) => {
+                self.out.insert(name.clone());
+                self.set_seat(name, seat.as_ref(), true);
+            }
+            Some(Note::Healed { at, .. }) => _ = self.healed.insert(name.clone(), *at),
+            Some(Note::Forced(seat)) => {
+                self.set_seat(name, Some(seat), false);
+                self.baseline = members;
+            }
+            Some(Note::HandedOff) | None if admission.removes() && !was_out => {
+                self.set_seat(name, None, false);
+                self.baseline = members;
+            }
+            None if admission.enters() => {
+                self.healed.remove(name);
+                self.baseline = self.baseline.max(members);
+            }
+            Some(Note::HandedOff) | None => {}
+        }
+    }
+
+    fn set_seat(&mut self, name: &NodeName, seat: Option<&Seat>, is_invited: bool) {
+        self.seats.remove(name);
+        self.invited.remove(name);
+        self.seats.extend(seat.map(|seat| (name.clone(), seat.clone())));
+        self.invited.extend((is_invited && seat.is_some()).then(|| name.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures::{name, removal};
+    use crate::protocol::placement::Member;
+    use crate::types::NodeId;
+
+    fn heal(absences: &mut Absences, node: u128, at: u64, members: usize) {
+        let seat = Seat::new(&Member { name: name(node), zone: String::new(), weight: 2 }, None);
+        let note = Some(Note::Healed { at: Wall(at), last_contact: Wall(0) });
+        let healed = Admission { note, ..removal(node) };
+        assert!(!absences.allows(&healed), "it is not out yet");
+        let out =
+            Admission { id: NodeId(node), note: Some(Note::Out(Some(seat))), ..removal(node) };
+        for (admission, members) in [(out, members + 1), (healed, members)] {
+            assert!(absences.allows(&admission));
+            absences.apply(&admission, members);
+        }
+    }
+
+    #[test]
+    fn further_removals_do_not_extend_the_gc_pause_and_a_return_ends_it() {
+        let mut absences = Absences::new(9);
+        heal(&mut absences, 1, 1000, 8);
+        heal(&mut absences, 2, 1050, 7);
+        assert_eq!((absences.gc_pause(100), absences.baseline()), (Wall(1000)..Wall(1100), 9));
+        for node in [1, 2] {
+            let entry = Admission { id: NodeId(9), predecessor: NodeId(0), ..removal(node) };
+            absences.apply(&entry, 8);
+        }
+        assert!(absences.gc_pause(100).is_empty());
+        assert_eq!(absences.baseline(), 9);
+    }
+
+    #[test]
+    fn a_decommission_ends_the_invitation_of_a_member_that_was_once_healed() {
+        let mut absences = Absences::new(4);
+        heal(&mut absences, 1, 0, 3);
+        assert!(absences.is_invited(&name(1)) && absences.seat(&name(1)).is_some());
+        absences.apply(&Admission { note: Some(Note::HandedOff), ..removal(1) }, 3);
+        assert!(!absences.is_invited(&name(1)) && absences.seat(&name(1)).is_none());
+    }
+}

@@ -1,0 +1,101 @@
+//! What drivers tell and ask the control core about healing and disk space.
+
+use std::collections::BTreeMap;
+
+use super::Control;
+use crate::protocol::control::absences::Departure;
+use crate::protocol::control::healing::healer::silent_members;
+use crate::protocol::control::healing::policy::PolicyChange;
+use crate::protocol::control::healing::status::HealingStatus;
+use crate::protocol::control::node_reports::NodeReport;
+use crate::protocol::control::wire::note::Policy;
+use crate::protocol::feature::Capability;
+use crate::types::{Mono, NodeId, NodeName, Now};
+
+impl Control {
+    /// Takes `membership.heal_after`, where zero is off. Call it before the first step. The caller
+    /// must then answer [`Self::needs_node_reports`].
+    pub(crate) fn configure_healing(&mut self, after_ms: u64) {
+        self.healer.policy.configure(after_ms);
+        self.reports.expect_collector();
+    }
+
+    /// Shortens the pause of tombstone GC after a removal, for a simulation.
+    pub(crate) fn set_gc_pause(&mut self, length_ms: u64) {
+        self.healer.gc_pause_ms = length_ms;
+    }
+
+    /// Whether the driver should keep calling [`Self::on_node_reports`].
+    pub(crate) fn needs_node_reports(&self) -> bool {
+        self.reports.are_wanted(&self.env)
+    }
+
+    /// Takes the reports of this node and of all peers that have answered since `began`.
+    pub(crate) fn on_node_reports(&mut self, began: Mono, reports: BTreeMap<NodeId, NodeReport>) {
+        self.reports.replace(began, reports);
+    }
+
+    /// The ring members that this node cannot reach, and for how many milliseconds each has been silent.
+    pub(crate) fn silent_members(&self, now: Now) -> BTreeMap<NodeName, u64> {
+        silent_members(&self.env, now.mono, &self.peers, &self.topology)
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        self.topology.cluster().and_then(|it| it.absences.policy()).unwrap_or_default()
+    }
+
+    pub(crate) fn healing_status(&self, now: Now) -> HealingStatus {
+        let (policy, time) = (self.policy(), self.clocks.cluster_time(now).unwrap_or(now.wall));
+        HealingStatus {
+            after_ms: policy.after_ms,
+            hold_ms: policy.hold_until.0.saturating_sub(time.0),
+            activity: self.healer.activity().cloned(),
+            waiting_joins: self.coordinator.joins.waiting(),
+        }
+    }
+
+    /// Starts to propose a policy, and returns it. [`Self::policy`] shows when it is in effect.
+    pub(crate) fn request_policy(
+        &mut self,
+        now: Now,
+        change: PolicyChange,
+    ) -> Result<Policy, String> {
+        if !self.topology.is_voter() || !self.env.conditions().confirmed {
+            return Err(
+                "this node is not a confirmed member: send the command to one that is ready".into(),
+            );
+        }
+        if !self.env.supports(Capability::Healing) {
+            return Err(format!(
+                "healing needs feature level {}: upgrade all nodes first",
+                Capability::Healing.level()
+            ));
+        }
+        if !self.topology.reaches_majority(&self.peers) {
+            return Err("a majority of members must agree, but too few are reachable".into());
+        }
+        let (current, time) = (self.policy(), self.clocks.cluster_time(now));
+        if time.is_none() && change.hold_ms.is_some_and(|ms| ms > 0) {
+            return Err(
+                "a hold needs the cluster time, which this node does not know yet: try again"
+                    .into(),
+            );
+        }
+        Ok(self.healer.policy.request(now.mono, time.unwrap_or(now.wall), current, change))
+    }
+
+    /// Whether healing has taken a name out, so that it joins again by itself.
+    pub(crate) fn is_invited(&self, name: &NodeName) -> bool {
+        self.topology.cluster().is_some_and(|cluster| cluster.absences.is_invited(name))
+    }
+
+    /// How a node ID left the cluster, if this node's log shows its removal.
+    pub(crate) fn departure_of(&self, old: NodeId) -> Option<Departure> {
+        self.topology.cluster()?.fenced.get(&old).filter(|it| it.removes()).map(Departure::of)
+    }
+
+    /// Whether the membership log is limited to [`LogUsage::MAX`](crate::protocol::control::LogUsage) entries.
+    pub(crate) fn has_log_limit(&self) -> bool {
+        !self.env.supports(Capability::LogPages)
+    }
+}

@@ -1,0 +1,307 @@
+//! The one function that decides whether healing takes its next step.
+//!
+//! The survivors cannot tell a dead member from one that is cut off. A single node can acknowledge
+//! only writes at ONE, but two can form a sloppy quorum, so healing needs all other members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::protocol::capacity::{Forecast, forecast, low_receiver};
+use crate::protocol::control::node_reports::NodeReport;
+use crate::protocol::control::wire::note::Policy;
+use crate::protocol::defect::{Defects, SeededDefect};
+use crate::protocol::placement::{LIVE_MAX, Placement};
+use crate::protocol::quorum::majority;
+use crate::types::{NodeName, Wall};
+
+/// With fewer replicas, a dead member may hold the only copy of a quorum write.
+const REPLICAS_MIN: u8 = 3;
+/// A member that some node has heard within this time is not dead.
+const HEARD_MS: u64 = 3_000;
+
+/// What the membership coordinator knows while a member is down.
+pub(crate) struct Facts<'a> {
+    pub policy: Policy,
+    /// The cluster time, if it is known.
+    pub time: Option<Wall>,
+    /// The live placement versions, oldest first, and the one that is read.
+    pub live: &'a [Arc<Placement>],
+    pub reads: &'a Placement,
+    /// The member that has been silent for longest, and for how many milliseconds.
+    pub dead: &'a NodeName,
+    pub silent_ms: u64,
+    pub is_out: bool,
+    /// The other members of the live versions that are unreachable, or removed but not yet replaced.
+    pub others_down: BTreeSet<&'a NodeName>,
+    /// The most members since an operator last removed one or changed the policy.
+    pub baseline: usize,
+    /// Fresh reports, of the members that have answered.
+    pub reports: Option<BTreeMap<&'a NodeName, &'a NodeReport>>,
+    pub defects: Defects,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Off,
+    /// The delay has so many milliseconds left.
+    Wait(u64),
+    NeedsReports,
+    Blocked(Guard),
+    /// Drop the member from the next placement version.
+    TakeOut,
+    /// Some members are still copying its partitions.
+    Copying,
+    /// Remove and fence it.
+    Remove,
+}
+
+/// Why healing does nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Guard {
+    Hold,
+    /// This member is down too, or cannot be reached by another, or has not reported.
+    SecondMember(NodeName),
+    /// This member still hears the dead one.
+    Heard(NodeName),
+    /// This member may need the dead one's data.
+    Rebuilding(NodeName),
+    /// The replication factor is below 3, or too few members would remain for it.
+    Replicas(u8),
+    Zone(String),
+    /// The ring would have less than three quarters of this many members.
+    Shrunk(usize),
+    /// There are too many live versions for another.
+    RingChange,
+    WouldFill(Forecast),
+    /// The copy has paused, because this member is short of space.
+    Low(NodeName),
+    /// This member has not reported its free space.
+    UnknownSpace(NodeName),
+}
+
+pub(crate) fn judge(facts: &Facts<'_>) -> Verdict {
+    if facts.policy.after_ms == 0 {
+        return Verdict::Off;
+    }
+    next_step(facts).unwrap_or_else(Verdict::Blocked)
+}
+
+fn next_step(facts: &Facts<'_>) -> Result<Verdict, Guard> {
+    let Facts { policy, dead, .. } = *facts;
+    if policy.hold_until > facts.time.unwrap_or_default() {
+        return Err(Guard::Hold);
+    }
+    let ignores_others = facts.defects.has(SeededDefect::HealWithTwoDown);
+    if let Some(&other) = facts.others_down.first().filter(|_| !ignores_others) {
+        return Err(Guard::SecondMember(other.clone()));
+    }
+    let newest = &facts.live[facts.live.len() - 1];
+    check_ring(facts, newest)?;
+    if facts.silent_ms < policy.after_ms {
+        return Ok(Verdict::Wait(policy.after_ms - facts.silent_ms));
+    }
+    let Some(reports) = &facts.reports else { return Ok(Verdict::NeedsReports) };
+
+    let members = facts.live.iter().flat_map(|version| &version.members).map(|it| &it.name);
+    let survivors: BTreeSet<&NodeName> =
+        members.filter(|name| *name != dead && !facts.others_down.contains(name)).collect();
+    let mut silences = Vec::new();
+    for &name in &survivors {
+        let report = reports.get(name).ok_or_else(|| Guard::SecondMember(name.clone()))?;
+        if let Some(other) = report.silent.keys().find(|it| *it != dead && !ignores_others) {
+            return Err(Guard::SecondMember(other.clone()));
+        }
+        let silence = report.silent.get(dead).filter(|ms| **ms >= HEARD_MS.min(policy.after_ms));
+        silences.push(*silence.ok_or_else(|| Guard::Heard(name.clone()))?);
+        if !report.is_in_sync {
+            return Err(Guard::Rebuilding(name.clone()));
+        }
+    }
+    // A member's count starts over when it restarts, so the shortest ones must not decide.
+    silences.sort_unstable_by(|a, b| b.cmp(a));
+    let agreed = silences.get(majority(survivors.len() + 1) - 1).copied().unwrap_or(0);
+    if agreed < policy.after_ms {
+        return Ok(Verdict::Wait(policy.after_ms - agreed));
+    }
+
+    let disks = reports.iter().filter_map(|(name, it)| Some(((*name).clone(), it.disk?))).collect();
+    if !facts.is_out {
+        let next = newest.without(vec![dead.clone()]);
+        let forecasts = forecast(facts.reads, next.as_ref().unwrap_or(newest), &disks);
+        if let Some(&name) = survivors.iter().find(|name| reports[*name].disk.is_none()) {
+            return Err(Guard::UnknownSpace(name.clone()));
+        }
+        let overflow = forecasts.into_iter().map(Forecast::with_margin).find(|it| !it.fits());
+        return overflow.map_or(Ok(Verdict::TakeOut), |it| Err(Guard::WouldFill(it)));
+    }
+    let has_copied = |name: &&NodeName| reports[*name].copied == Some(newest.tag);
+    let is_copied = newest.member(dead).is_none() && survivors.iter().all(has_copied);
+    if is_copied || facts.defects.has(SeededDefect::FenceBeforeCopy) {
+        return Ok(Verdict::Remove);
+    }
+    low_receiver(facts.reads, newest, &disks)
+        .map_or(Ok(Verdict::Copying), |it| Err(Guard::Low(it.clone())))
+}
+
+/// The guards on the ring that would remain.
+fn check_ring(facts: &Facts<'_>, newest: &Placement) -> Result<(), Guard> {
+    let remaining = || newest.members.iter().filter(|member| member.name != *facts.dead);
+    let has_few_copies = facts.live.iter().any(|version| version.replicas < REPLICAS_MIN);
+    if has_few_copies || remaining().count() < newest.wanted.into() {
+        return Err(Guard::Replicas(newest.wanted));
+    }
+    let members = facts.live.iter().rev().flat_map(|version| &version.members);
+    let zone = members.filter(|it| it.name == *facts.dead).map(|it| &it.zone).next();
+    if let Some(zone) =
+        zone.filter(|zone| !zone.is_empty() && remaining().all(|it| it.zone != **zone))
+    {
+        return Err(Guard::Zone(zone.clone()));
+    }
+    if remaining().count() * 4 < facts.baseline * 3 {
+        return Err(Guard::Shrunk(facts.baseline));
+    }
+    if facts.live.len() == LIVE_MAX && newest.member(facts.dead).is_some() {
+        return Err(Guard::RingChange);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::capacity::DiskUse;
+    use crate::protocol::control::tests::fixtures::name;
+    use crate::protocol::placement::Member;
+
+    const DELAY_MS: u64 = 60_000;
+    const GIB: u64 = 1 << 30;
+
+    /// A ring whose last member has been dead for the delay.
+    struct Case {
+        live: Vec<Arc<Placement>>,
+        dead: NodeName,
+        reports: BTreeMap<NodeName, NodeReport>,
+    }
+
+    impl Case {
+        /// It has a member for each letter of `zones`.
+        fn new(zones: &str, replicas: u8) -> Self {
+            let member = |(node, zone): (u128, char)| Member {
+                name: name(node),
+                zone: zone.into(),
+                weight: 1,
+            };
+            let members: Vec<Member> = (1..).zip(zones.chars()).map(member).collect();
+            let dead = name(members.len() as u128);
+            let report = NodeReport {
+                disk: Some(DiskUse {
+                    data: 40 * GIB,
+                    used: 40 * GIB,
+                    free: 60 * GIB,
+                    min_free: GIB,
+                }),
+                is_in_sync: true,
+                silent: [(dead.clone(), DELAY_MS)].into(),
+                ..NodeReport::default()
+            };
+            let survivors = members.iter().filter(|it| it.name != dead);
+            let reports = survivors.map(|it| (it.name.clone(), report.clone())).collect();
+            Self { live: vec![Arc::new(Placement::found(members, replicas, 48))], dead, reports }
+        }
+
+        fn with(mut self, node: u128, change: impl FnOnce(&mut NodeReport)) -> Self {
+            change(self.reports.get_mut(&name(node)).unwrap());
+            self
+        }
+
+        fn facts(&self) -> Facts<'_> {
+            Facts {
+                policy: Policy { after_ms: DELAY_MS, hold_until: Wall(0) },
+                time: Some(Wall(1000)),
+                live: &self.live,
+                reads: &self.live[0],
+                dead: &self.dead,
+                silent_ms: DELAY_MS,
+                is_out: self.live.len() > 1,
+                others_down: BTreeSet::new(),
+                baseline: self.live[0].members.len(),
+                reports: Some(self.reports.iter().collect()),
+                defects: Defects::default(),
+            }
+        }
+
+        fn verdict(&self) -> Verdict {
+            judge(&self.facts())
+        }
+    }
+
+    fn four() -> Case {
+        Case::new("aaaa", 3)
+    }
+
+    #[test]
+    fn a_majority_must_have_counted_the_whole_delay() {
+        let silent =
+            |ms| move |report: &mut NodeReport| report.silent.values_mut().for_each(|it| *it = ms);
+        assert_eq!(four().verdict(), Verdict::TakeOut);
+        assert_eq!(judge(&Facts { silent_ms: 50_000, ..four().facts() }), Verdict::Wait(10_000));
+        assert_eq!(four().with(2, silent(20_000)).verdict(), Verdict::Wait(40_000));
+        assert_eq!(Case::new("aaaaa", 3).with(2, silent(20_000)).verdict(), Verdict::TakeOut);
+        assert_eq!(four().with(2, silent(100)).verdict(), Verdict::Blocked(Guard::Heard(name(2))));
+        assert_eq!(judge(&Facts { policy: Policy::default(), ..four().facts() }), Verdict::Off);
+    }
+
+    #[test]
+    fn every_other_member_must_answer_reach_all_and_be_in_sync() {
+        let (second, blocked) = (name(2), Verdict::Blocked(Guard::SecondMember(name(2))));
+        assert_eq!(judge(&Facts { others_down: [&second].into(), ..four().facts() }), blocked);
+        assert_eq!(four().with(3, |it| _ = it.silent.insert(name(2), 0)).verdict(), blocked);
+        let mut case = four();
+        case.reports.remove(&second);
+        assert_eq!(case.verdict(), blocked);
+        let rebuilding = four().with(3, |it| it.is_in_sync = false);
+        assert_eq!(rebuilding.verdict(), Verdict::Blocked(Guard::Rebuilding(name(3))));
+    }
+
+    #[test]
+    fn the_ring_keeps_its_copies_its_zones_and_three_quarters_of_its_size() {
+        assert_eq!(Case::new("aaa", 3).verdict(), Verdict::Blocked(Guard::Replicas(3)));
+        assert_eq!(Case::new("aaaa", 2).verdict(), Verdict::Blocked(Guard::Replicas(2)));
+        assert_eq!(Case::new("aabc", 3).verdict(), Verdict::Blocked(Guard::Zone("c".into())));
+        assert_eq!(
+            judge(&Facts { baseline: 5, ..four().facts() }),
+            Verdict::Blocked(Guard::Shrunk(5))
+        );
+    }
+
+    #[test]
+    fn a_hold_blocks_until_the_cluster_time_is_known_to_have_passed_it() {
+        let verdict = |time| {
+            let policy = Policy { after_ms: DELAY_MS, hold_until: Wall(500) };
+            judge(&Facts { policy, time, ..four().facts() })
+        };
+        assert_eq!(
+            [None, Some(Wall(499))].map(verdict),
+            [(); 2].map(|()| Verdict::Blocked(Guard::Hold))
+        );
+        assert_eq!(verdict(Some(Wall(500))), Verdict::TakeOut);
+    }
+
+    #[test]
+    fn the_member_is_removed_only_after_a_copy_that_fills_no_disk() {
+        let free =
+            |gib| move |report: &mut NodeReport| report.disk.as_mut().unwrap().free = gib * GIB;
+        assert!(matches!(
+            four().with(1, free(20)).verdict(),
+            Verdict::Blocked(Guard::WouldFill(_))
+        ));
+        let mut case = four();
+        case.live.push(Arc::new(case.live[0].without(vec![name(4)]).unwrap()));
+        let copied = Some(case.live[1].tag);
+        let case = case.with(1, |it| it.copied = copied).with(2, |it| it.copied = copied);
+        assert_eq!(case.verdict(), Verdict::Copying);
+        let case = case.with(1, free(1));
+        assert_eq!(case.verdict(), Verdict::Blocked(Guard::Low(name(1))));
+        assert_eq!(case.with(3, |it| it.copied = copied).verdict(), Verdict::Remove);
+    }
+}

@@ -1,0 +1,142 @@
+//! Gathers the facts for the [guards](super::guards), and proposes the step that they allow.
+
+use std::collections::BTreeMap;
+
+use super::guards::{Facts, Verdict, judge};
+use super::policy::PolicyRequests;
+use super::status::Activity;
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::Level;
+use crate::protocol::control::membership::changes::ChangeContext;
+use crate::protocol::control::topology::state::Topology;
+use crate::protocol::control::wire::admission::NOBODY;
+use crate::protocol::control::wire::note::Note;
+use crate::protocol::defect::Defects;
+use crate::protocol::feature::Capability;
+use crate::types::{Mono, NodeName, Wall};
+
+/// For how long tombstone GC waits for a removed member: a night, or a working day.
+const GC_PAUSE_MS: u64 = 12 * 3_600_000;
+
+pub(crate) struct Healer {
+    pub(crate) policy: PolicyRequests,
+    pub(crate) gc_pause_ms: u64,
+    pub(crate) defects: Defects,
+    activity: Option<Activity>,
+    /// The state and guard that were last logged.
+    logged: Option<(String, String)>,
+}
+
+impl Default for Healer {
+    fn default() -> Self {
+        let (policy, defects) = Default::default();
+        Self { policy, gc_pause_ms: GC_PAUSE_MS, defects, activity: None, logged: None }
+    }
+}
+
+impl Healer {
+    pub(crate) fn activity(&self) -> Option<&Activity> {
+        self.activity.as_ref()
+    }
+
+    /// Renews or withdraws this node's proposal. `time` is the cluster time, if it is known.
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut ChangeContext<'_>,
+        is_coordinator: bool,
+        time: Option<Wall>,
+    ) {
+        self.activity = None;
+        let Some(cluster) = cx.topology.cluster().filter(|_| cx.env.supports(Capability::Healing))
+        else {
+            return;
+        };
+        let step = is_coordinator.then(|| self.next_step(cx, cluster, time)).flatten();
+        let policy = self.policy.wanted(cx.env, cluster, is_coordinator);
+        // A new hold takes precedence.
+        let wanted = policy.map(|it| (cx.env.identity.name.clone(), Note::Policy(it))).or(step);
+        let wanted = wanted.filter(|_| !cx.env.conditions().draining);
+        cx.admissions.withdraw_healing(wanted.as_ref().map(|(name, _)| name));
+        if let Some((name, note)) = wanted
+            && let Some(&present) = cluster.ids.get(&name)
+        {
+            let id = if matches!(note, Note::Healed { .. }) { NOBODY } else { present };
+            cx.admissions.propose_noted(cx.env, name, id, present, Some(note));
+        }
+    }
+
+    fn next_step(
+        &mut self,
+        cx: &mut ChangeContext<'_>,
+        cluster: &Cluster,
+        time: Option<Wall>,
+    ) -> Option<(NodeName, Note)> {
+        let silent = silent_members(cx.env, cx.env.now.mono, cx.peers, cx.topology);
+        let Some((dead, &silent_ms)) = silent.iter().max_by_key(|(_, ms)| **ms) else {
+            self.logged = None;
+            self.activity = cluster.absences.out().next().map(Activity::returning);
+            return None;
+        };
+        let policy = cluster.absences.policy().unwrap_or_default();
+        let is_due = policy.after_ms > 0 && silent_ms >= policy.after_ms;
+        let unreplaced = cluster.removed.iter().filter(|name| cx.topology.is_in_ring(name));
+        let reports = cx.reports.since(cx.env, Mono::default()).map(|reports| {
+            cluster.ids.iter().filter_map(|(name, id)| Some((name, reports.get(id)?))).collect()
+        });
+        let facts = Facts {
+            policy,
+            time,
+            live: cx.topology.live(),
+            reads: cx.topology.read_version()?,
+            dead,
+            silent_ms,
+            is_out: cluster.absences.is_out(dead),
+            others_down: silent.keys().filter(|name| *name != dead).chain(unreplaced).collect(),
+            baseline: cluster.absences.baseline(),
+            reports,
+            defects: self.defects,
+        };
+        let verdict = judge(&facts);
+        // A guard that needs no reports, such as a hold, may block for days.
+        if judge(&Facts { reports: None, ..facts }) == Verdict::NeedsReports {
+            cx.reports.want(cx.env.now.mono);
+        }
+        let activity = self.activity.insert(Activity::of(&verdict, dead));
+        let news = (activity.state.clone(), activity.guard.clone());
+        if is_due && activity.state != "waiting" && self.logged.replace(news.clone()) != Some(news)
+        {
+            cx.env.log(Level::Warn, format!("healing: {}", activity.text));
+        }
+        let note = match verdict {
+            Verdict::TakeOut => Note::Out(cx.seat_of(dead)),
+            Verdict::Remove => {
+                let at = time.unwrap_or(cx.env.now.wall);
+                Note::Healed { at, last_contact: Wall(at.0.saturating_sub(silent_ms)) }
+            }
+            Verdict::Off
+            | Verdict::Wait(_)
+            | Verdict::NeedsReports
+            | Verdict::Blocked(_)
+            | Verdict::Copying => {
+                return None;
+            }
+        };
+        Some((dead.clone(), note))
+    }
+}
+
+/// The ring members that this node cannot reach, and for how many milliseconds each has been silent.
+pub(crate) fn silent_members(
+    env: &Env,
+    now: Mono,
+    peers: &Peers,
+    topology: &Topology,
+) -> BTreeMap<NodeName, u64> {
+    let members = topology.cluster().into_iter().flat_map(|cluster| &cluster.ids);
+    members
+        .filter(|(name, _)| !topology.is_reachable(peers, name) && topology.is_in_ring(name))
+        .map(|(name, id)| (name.clone(), now.micros_since(peers.last_heard(env, *id, now)) / 1000))
+        .collect()
+}

@@ -1,0 +1,16 @@
+//! Healing: the cluster replaces a dead member without an operator. It copies first, and fences afterwards.
+//!
+//! ```text
+//!   silent for the delay ──▶ out ──▶ version without it ──▶ early copy ──▶ removed, and fenced
+//!                        ▲    │                                        ▲    │
+//!                     guards  └ returns: hands off, restarts, joins  guards └ returns: late delivery, joins
+//! ```
+//!
+//! Until the removal, nothing is irreversible: the member still counts in the old version, and the
+//! ring change waits for it. The membership coordinator proposes both log entries, each time from
+//! fresh reports of all other members.
+
+pub(super) mod guards;
+pub(super) mod healer;
+pub(super) mod policy;
+pub(super) mod status;

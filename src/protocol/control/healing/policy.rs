@@ -1,0 +1,84 @@
+//! Gets a healing policy into the membership log: an operator's, or the first one of a new cluster.
+
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::wire::admission::Admission;
+use crate::protocol::control::wire::encoding::put;
+use crate::protocol::control::wire::note::{Note, Policy};
+use crate::protocol::feature::Capability;
+use crate::protocol::step::Change;
+use crate::types::{Mono, Wall};
+
+/// Present on the initial members of a cluster that could heal from its bootstrap on. Any other cluster
+/// was promised that a member can return after any time, so it never heals until it is told to.
+pub(crate) const HEALS_KEY: &[u8] = b"control/heals";
+/// An operator's change is given up after this long, like any admin command.
+const TIMEOUT_MICROS: u64 = 20_000_000;
+
+/// What an operator changes. The rest stays.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PolicyChange {
+    pub after_ms: Option<u64>,
+    /// The length of a hold that starts now. Zero ends a hold.
+    pub hold_ms: Option<u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct PolicyRequests {
+    /// `membership.heal_after`.
+    configured_ms: u64,
+    is_new_cluster: bool,
+    requested: Option<(Policy, Mono)>,
+}
+
+impl PolicyRequests {
+    pub(crate) fn configure(&mut self, after_ms: u64) {
+        self.configured_ms = after_ms;
+    }
+
+    pub(crate) fn restore_new_cluster(&mut self) {
+        self.is_new_cluster = true;
+    }
+
+    /// What must be stored together with the bootstrap record of `cluster`.
+    pub(crate) fn on_bootstrap(&mut self, env: &Env, cluster: &Cluster) -> Option<Change> {
+        self.is_new_cluster = self.configured_ms > 0
+            && env.supports(Capability::Healing)
+            && cluster.is_voter(env.identity.id);
+        self.is_new_cluster.then(|| put(HEALS_KEY, |out| out.push(1)))
+    }
+
+    /// Returns the policy that this node will propose. `time` is the cluster time.
+    pub(crate) fn request(
+        &mut self,
+        now: Mono,
+        time: Wall,
+        current: Policy,
+        change: PolicyChange,
+    ) -> Policy {
+        let end = |ms: u64| if ms == 0 { Wall(0) } else { Wall(time.0.saturating_add(ms)) };
+        let policy = Policy {
+            after_ms: change.after_ms.unwrap_or(current.after_ms),
+            hold_until: change.hold_ms.map_or(current.hold_until, end),
+        };
+        self.requested = Some((policy, now));
+        policy
+    }
+
+    pub(crate) fn on_admitted(&mut self, admission: &Admission) {
+        self.requested.take_if(|(policy, _)| admission.note == Some(Note::Policy(*policy)));
+    }
+
+    /// The policy that this node should propose now.
+    pub(crate) fn wanted(
+        &mut self,
+        env: &Env,
+        cluster: &Cluster,
+        is_coordinator: bool,
+    ) -> Option<Policy> {
+        self.requested.take_if(|(_, since)| !env.is_within(*since, TIMEOUT_MICROS));
+        let is_first = is_coordinator && self.is_new_cluster && cluster.absences.policy().is_none();
+        let first = Policy { after_ms: self.configured_ms, hold_until: Wall(0) };
+        self.requested.map(|(policy, _)| policy).or(is_first.then_some(first))
+    }
+}

@@ -1,0 +1,173 @@
+//! What operators are told about healing.
+
+use serde::{Deserialize, Serialize};
+
+use super::guards::{Guard, Verdict};
+use crate::types::NodeName;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealingStatus {
+    /// The delay. Zero if healing is off.
+    pub(crate) after_ms: u64,
+    /// What is left of the hold.
+    pub(crate) hold_ms: u64,
+    /// Only the membership coordinator has one, while a member is down or out.
+    pub(crate) activity: Option<Activity>,
+    /// Why new nodes do not join yet, a sentence for each. Only the membership coordinator knows.
+    pub(crate) waiting_joins: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Activity {
+    /// One of [`Self::STATES`].
+    pub state: String,
+    /// One of [`Self::GUARDS`] if it is blocked, and otherwise empty.
+    pub guard: String,
+    pub text: String,
+}
+
+impl Activity {
+    pub(crate) const STATES: [&str; 6] =
+        ["off", "waiting", "blocked", "copying", "removing", "returning"];
+    pub(crate) const GUARDS: [&str; 9] = [
+        "hold",
+        "members_down",
+        "heard",
+        "rebuilding",
+        "replicas",
+        "zone",
+        "shrunk",
+        "ring_change",
+        "disk",
+    ];
+
+    pub(super) fn of(verdict: &Verdict, dead: &NodeName) -> Self {
+        match verdict {
+            Verdict::Off => Self::new(
+                "off",
+                format!(
+                    "healing is off, so {dead} stays a member; `coterie heal --after 30m` turns it on"
+                ),
+            ),
+            Verdict::Wait(ms) => Self::new(
+                "waiting",
+                format!(
+                    "the other members replace {dead} if it stays down for another {}",
+                    duration(*ms)
+                ),
+            ),
+            Verdict::NeedsReports => {
+                Self::new("waiting", format!("checking whether {dead} can be replaced safely"))
+            }
+            Verdict::Blocked(guard) => {
+                let (guard, why) = explain(guard, dead);
+                Self {
+                    guard: guard.to_owned(),
+                    ..Self::new("blocked", format!("{dead} is not replaced: {why}"))
+                }
+            }
+            Verdict::TakeOut | Verdict::Copying => Self::new(
+                "copying",
+                format!(
+                    "the other members are restoring the copies that {dead} held, and then remove it"
+                ),
+            ),
+            Verdict::Remove => Self::new(
+                "removing",
+                format!("the copies that {dead} held are restored; removing it"),
+            ),
+        }
+    }
+
+    pub(super) fn returning(name: &NodeName) -> Self {
+        let text =
+            format!("{name} has returned while it was being replaced, and is handing off its data");
+        Self::new("returning", text)
+    }
+
+    fn new(state: &str, text: String) -> Self {
+        Self { state: state.to_owned(), guard: String::new(), text }
+    }
+}
+
+/// The name of a guard, and its reason with the way out.
+fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
+    match guard {
+        Guard::Hold => ("hold", "healing is on hold; `coterie heal --resume` ends the hold".into()),
+        Guard::SecondMember(other) => (
+            "members_down",
+            format!(
+                "{other} is also down or cut off, so this may be a network partition; start or \
+                 reconnect one of them, or remove those that are permanently down"
+            ),
+        ),
+        Guard::Heard(by) => {
+            ("heard", format!("{by} still hears from it; repair the network, or stop {dead}"))
+        }
+        Guard::Rebuilding(other) => (
+            "rebuilding",
+            format!(
+                "{other} is starting or rebuilding, and may need its data; if that does not end, start {dead}"
+            ),
+        ),
+        Guard::Replicas(wanted @ 0..3) => (
+            "replicas",
+            format!(
+                "with a replication factor of {wanted}, it may hold the only copy of a write; start it"
+            ),
+        ),
+        Guard::Replicas(wanted) => (
+            "replicas",
+            format!(
+                "too few members would remain for {wanted} copies; start it, or replace it under the same name"
+            ),
+        ),
+        Guard::Zone(zone) => (
+            "zone",
+            format!(
+                "it is the last member in zone {zone:?}; start it, or replace it under the same name"
+            ),
+        ),
+        Guard::Shrunk(baseline) => (
+            "shrunk",
+            format!(
+                "the ring would lose more than a quarter of its {baseline} members; run `coterie heal \
+                 --resume` to let it shrink further"
+            ),
+        ),
+        Guard::RingChange => (
+            "ring_change",
+            format!(
+                "too many ring changes are in progress; start it, or run `coterie remove {dead} --force`"
+            ),
+        ),
+        Guard::WouldFill(forecast) => (
+            "disk",
+            format!(
+                "with a safety margin, {forecast}; add a node, free space, or replace it under the same name"
+            ),
+        ),
+        Guard::Low(other) => (
+            "disk",
+            format!(
+                "the copy has paused because {other} is nearly full; add a node, or free space"
+            ),
+        ),
+        Guard::UnknownSpace(other) => (
+            "disk",
+            format!(
+                "{other} does not report its free space; start {dead}, or run `coterie remove {dead} --force`"
+            ),
+        ),
+    }
+}
+
+/// Rounded up, to seconds or minutes.
+pub(crate) fn duration(ms: u64) -> String {
+    match ms.div_ceil(1000) {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds.div_ceil(60)),
+    }
+}

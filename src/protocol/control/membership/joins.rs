@@ -1,0 +1,152 @@
+//! Adds new nodes to the ring, once each has room for its share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::changes::ChangeContext;
+use crate::protocol::capacity::forecast;
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::interface::Level;
+use crate::protocol::control::topology::report::check_zone;
+use crate::protocol::control::topology::state::is_too_soon_to_rejoin;
+use crate::protocol::control::wire::admission::NOBODY;
+use crate::protocol::control::wire::messages::Descriptor;
+use crate::protocol::placement::{Change, Member};
+use crate::types::{Mono, NodeId, NodeName};
+
+#[derive(Default)]
+pub(crate) struct Joins {
+    /// Since when each node with a removed name has been reachable again.
+    returned: BTreeMap<NodeId, Mono>,
+    /// Why each node waits, apart from the settle time.
+    waiting: BTreeMap<NodeName, String>,
+    /// The waiting nodes that have been logged. Their reasons change with every byte on a disk.
+    logged: BTreeSet<NodeName>,
+}
+
+/// A connected node that may become a member.
+struct Candidate {
+    id: NodeId,
+    member: Member,
+}
+
+impl Joins {
+    pub(crate) fn waiting(&self) -> Vec<String> {
+        self.waiting.values().cloned().collect()
+    }
+
+    /// Admits each new node, and then adds them all in one placement version. `settled` is the time
+    /// since which the connected peers have been the same, if that is long enough.
+    pub(crate) fn tick(
+        &mut self,
+        cx: &mut ChangeContext<'_>,
+        cluster: &Cluster,
+        settled: Option<Mono>,
+    ) {
+        let returned = cx.peers.iter().filter(|(_, peer)| {
+            peer.is_reachable() && cluster.removed.contains(&peer.record.descriptor.name)
+        });
+        let since = |id| self.returned.get(&id).copied().unwrap_or(cx.env.now.mono);
+        self.returned = returned.map(|(id, _)| (id, since(id))).collect();
+        self.waiting.clear();
+        let mut candidates = self.candidates(cx, cluster);
+        if !candidates.is_empty() {
+            cx.reports.want(cx.env.now.mono);
+        }
+        let Some(reports) = settled.and_then(|since| cx.reports.since(cx.env, since)) else {
+            return;
+        };
+        if !cx.may_change_ring() {
+            return;
+        }
+        candidates.retain(|it| {
+            let is_early =
+                self.returned.get(&it.id).is_some_and(|at| is_too_soon_to_rejoin(cx.env, *at));
+            !is_early && reports.get(&it.id).is_none_or(|report| !report.is_delivering)
+        });
+        while self.drop_those_without_room(cx, &mut candidates) {}
+        for (_, why) in self.waiting.iter().filter(|(name, _)| !self.logged.contains(*name)) {
+            cx.env.log(Level::Warn, why.clone());
+        }
+        self.logged = self.waiting.keys().cloned().collect();
+
+        for Candidate { id, member } in candidates.iter().filter(|it| !cluster.is_voter(it.id)) {
+            cx.admissions.propose(cx.env, member.name.clone(), *id, NOBODY);
+        }
+        if !candidates.is_empty()
+            && !cx.admissions.has_proposals()
+            && let Err(refused) = cx.planner.apply(cx.env, cx.topology, change(&candidates), None)
+        {
+            cx.env.log(Level::Warn, format!("new nodes cannot join: {refused}"));
+        }
+    }
+
+    pub(crate) fn pause(&mut self) {
+        self.waiting.clear();
+    }
+
+    fn candidates(&mut self, cx: &ChangeContext<'_>, cluster: &Cluster) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        let members = cx.topology.newest().into_iter().flat_map(|newest| &newest.members);
+        let has_zones = members.into_iter().any(|member| !member.zone.is_empty());
+        for (id, peer) in cx.peers.iter().filter(|(_, peer)| peer.is_reachable()) {
+            let node @ Descriptor { name, zone, .. } = &peer.record.descriptor;
+            let is_welcome = cx.env.config.auto_join || cluster.absences.is_invited(name);
+            let is_leaving =
+                cx.topology.has_left(cx.env, name, id) || cluster.absences.is_out(name);
+            if !is_welcome
+                || is_leaving
+                || !cluster.is_current(name, id)
+                || cx.topology.is_in_ring(name)
+            {
+                continue;
+            }
+            let seat = cluster.absences.seat(name).and_then(|seat| seat.restore(node));
+            if seat.is_none()
+                && let Some(why) = check_zone(cx.env, cx.peers, cx.topology, name, zone)
+            {
+                self.waiting
+                    .insert(name.clone(), format!("{name} will not join automatically: {why}"));
+                continue;
+            }
+            let mut member = seat.unwrap_or_else(|| node.to_member());
+            if cx.env.zones_are_detected && !has_zones {
+                // The first member with a zone would get a replica of every partition.
+                member.zone.clear();
+            }
+            candidates.push(Candidate { id, member });
+        }
+        candidates
+    }
+
+    /// Returns whether it dropped any, which raises the shares of the others. Members are not checked,
+    /// because a join is how a full one gets room.
+    fn drop_those_without_room(
+        &mut self,
+        cx: &ChangeContext<'_>,
+        candidates: &mut Vec<Candidate>,
+    ) -> bool {
+        let disks = cx.reports.disks(cx.env, cx.peers);
+        let (Some(reads), Ok(next)) =
+            (cx.topology.read_version(), cx.topology.successor(&change(candidates)))
+        else {
+            return false;
+        };
+        let before = candidates.len();
+        for overflow in forecast(reads, &next, &disks).into_iter().filter(|it| !it.fits()) {
+            if let Some(at) = candidates.iter().position(|it| it.member.name == overflow.name) {
+                candidates.remove(at);
+                let why = format!(
+                    "{} waits for room before it joins: {overflow}; free space on it, lower its \
+                     node.weight, or add more nodes at once",
+                    overflow.name
+                );
+                self.waiting.insert(overflow.name, why);
+            }
+        }
+        candidates.len() < before
+    }
+}
+
+fn change(candidates: &[Candidate]) -> Change {
+    Change { joins: candidates.iter().map(|it| it.member.clone()).collect(), ..Change::default() }
+}

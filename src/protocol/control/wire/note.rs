@@ -1,0 +1,108 @@
+//! What an entry of the membership log says beyond node IDs. Notes exist from feature level 6.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::encoding::{decode_option, encode_option, put_u64, short_text};
+use super::messages::Descriptor;
+use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::placement::{Member, ZONE_BYTES_MAX};
+use crate::types::Wall;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Note {
+    /// On a reaffirmation: the healing policy from now on.
+    Policy(Policy),
+    /// On a reaffirmation: the member is dead, and the next placement version omits it. It has no
+    /// seat if it was leaving anyway.
+    Out(Option<Seat>),
+    /// On a removal by an operator.
+    Forced(Seat),
+    /// On the removal of a member that is out, once its partitions have been copied.
+    Healed { at: Wall, last_contact: Wall },
+    /// On the removal that a member asks for when it has handed off all its data.
+    HandedOff,
+}
+
+/// When the cluster replaces a dead member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Policy {
+    /// How long the member must have been silent. Zero turns healing off.
+    pub after_ms: u64,
+    /// The cluster time at which the last hold ends, or zero.
+    pub hold_until: Wall,
+}
+
+/// The zone and weight that a member had, for its return.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Seat {
+    zone: String,
+    weight: u32,
+    /// A hash of its `node.zone` and `node.weight`, if they were known.
+    configured: Option<u64>,
+}
+
+impl Seat {
+    pub(crate) fn new(member: &Member, configured: Option<&Descriptor>) -> Self {
+        Self { zone: member.zone.clone(), weight: member.weight, configured: configured.map(hash) }
+    }
+
+    /// The member that `node` becomes again, unless its configuration has changed.
+    pub(crate) fn restore(&self, node: &Descriptor) -> Option<Member> {
+        let member =
+            || Member { name: node.name.clone(), zone: self.zone.clone(), weight: self.weight };
+        self.configured.is_none_or(|before| before == hash(node)).then(member)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.bytes(self.zone.as_bytes());
+        out.extend_from_slice(&self.weight.to_le_bytes());
+        encode_option(self.configured.as_ref(), out, |hash, out| put_u64(out, *hash));
+    }
+
+    fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (zone, weight) = (short_text(r, ZONE_BYTES_MAX)?, r.u32()?);
+        Ok(Self { zone, weight, configured: decode_option(r, Reader::u64)? })
+    }
+}
+
+impl Note {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Policy(policy) => {
+                out.push(1);
+                put_u64(out, policy.after_ms);
+                put_u64(out, policy.hold_until.0);
+            }
+            Self::Out(seat) => {
+                out.push(2);
+                encode_option(seat.as_ref(), out, Seat::encode);
+            }
+            Self::Forced(seat) => {
+                out.push(3);
+                seat.encode(out);
+            }
+            Self::Healed { at, last_contact } => {
+                out.push(4);
+                put_u64(out, at.0);
+                put_u64(out, last_contact.0);
+            }
+            Self::HandedOff => out.push(5),
+        }
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match r.u8()? {
+            1 => Self::Policy(Policy { after_ms: r.u64()?, hold_until: Wall(r.u64()?) }),
+            2 => Self::Out(decode_option(r, Seat::decode)?),
+            3 => Self::Forced(Seat::decode(r)?),
+            4 => Self::Healed { at: Wall(r.u64()?), last_contact: Wall(r.u64()?) },
+            5 => Self::HandedOff,
+            _ => return Err(DecodeError::Malformed("note")),
+        })
+    }
+}
+
+fn hash(node: &Descriptor) -> u64 {
+    xxh3_64_with_seed(node.zone.as_bytes(), node.weight.into())
+}

@@ -1,0 +1,177 @@
+//! Offers the [late writes](crate::protocol::late) of a returning node to their replicas.
+//!
+//! Invariant: a late write keeps its GC round number. It is never stored as a hint, which would get
+//! the holder's current number.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::anti_entropy::CALL_TIMEOUT;
+use super::continuation::Purpose;
+use super::interface::WorkerEffect;
+use super::services::{Context, Route, write_message};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::feature::Capability;
+use crate::protocol::late::{LateOutcome, LateWrite};
+use crate::protocol::message::{PeerMessage, ReadAnswer, ReadRequest, Refusal, WriteAnswer};
+use crate::protocol::quorum::majority;
+use crate::protocol::record::Record;
+use crate::protocol::step::Ticket;
+use crate::types::{NodeId, RoundNumber};
+
+/// The offers in flight. The driver bounds their number.
+#[derive(Debug, Default)]
+pub struct LateDelivery {
+    offers: BTreeMap<Ticket, Offer>,
+}
+
+#[derive(Debug)]
+struct Offer {
+    write: LateWrite,
+    route: Arc<Route>,
+    /// The replicas that were asked.
+    replicas: BTreeMap<NodeId, Replica>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Replica {
+    Asked,
+    /// It has the record, or a newer one.
+    Has,
+    /// It refuses the record, and lacks it.
+    Lacks,
+    Unknown,
+}
+
+impl LateDelivery {
+    pub fn start(&mut self, ticket: Ticket, write: LateWrite, cx: &mut Context) {
+        let partition = write.partition;
+        let can_offer = cx.env.supports(Capability::LateDelivery)
+            && cx.env.view().is_some_and(|view| view.has_partition(partition));
+        let Some(route) = can_offer.then(|| cx.env.route(partition)).flatten() else {
+            return cx.env.emit(WorkerEffect::LateReply(ticket, LateOutcome::Retry));
+        };
+        let is_relabelled = cx.env.has(SeededDefect::RelabelLateWrites);
+        let round = if is_relabelled { RoundNumber(u64::from(u32::MAX)) } else { write.round };
+        let mut replicas = BTreeMap::new();
+        for node in route.others().flatten() {
+            if cx.rpc.peers.should_ask(node) {
+                let message =
+                    write_message(write.key.clone(), write.record.clone(), None, round, true);
+                let purpose = Purpose::Late(ticket);
+                cx.rpc.call_within(
+                    node,
+                    CALL_TIMEOUT,
+                    purpose,
+                    partition,
+                    None,
+                    message,
+                    &mut cx.env,
+                );
+                replicas.insert(node, Replica::Asked);
+            }
+        }
+        self.offers.insert(ticket, Offer { write, route, replicas });
+        self.finish_if_answered(ticket, cx);
+    }
+
+    /// Most refused records were replicated before the node failed, so a refusal is followed by a read.
+    pub fn on_write_reply(
+        &mut self,
+        ticket: Ticket,
+        from: NodeId,
+        answer: WriteAnswer,
+        cx: &mut Context,
+    ) {
+        let Some(Offer { write, .. }) = self.offers.get(&ticket) else { return };
+        match answer {
+            WriteAnswer::Stored(_) => self.set(ticket, from, Replica::Has, cx),
+            WriteAnswer::Refused(Refusal::RoundOver | Refusal::Store) => {
+                let (key, purpose) = (write.key.clone(), Purpose::Late(ticket));
+                let read = |call| {
+                    PeerMessage::Read(ReadRequest { call, key, hint_for: None, known: None })
+                };
+                cx.rpc.call_within(
+                    from,
+                    CALL_TIMEOUT,
+                    purpose,
+                    write.partition,
+                    None,
+                    read,
+                    &mut cx.env,
+                );
+            }
+            WriteAnswer::Refused(Refusal::NotMine | Refusal::PlacementOld | Refusal::HintsFull) => {
+                self.on_call_failed(ticket, from, cx);
+            }
+        }
+    }
+
+    pub fn on_read_reply(
+        &mut self,
+        ticket: Ticket,
+        from: NodeId,
+        answer: ReadAnswer,
+        cx: &mut Context,
+    ) {
+        let Some(Offer { write, .. }) = self.offers.get(&ticket) else { return };
+        let held = match answer {
+            ReadAnswer::Absent => Some(Record::default()),
+            ReadAnswer::Record(sealed) => sealed.open(write.partition, &write.key).ok(),
+            _ => None,
+        };
+        let state = match held.zip(write.record.open(write.partition, &write.key).ok()) {
+            Some((held, late)) if held.contains(&late) => Replica::Has,
+            // There is nothing left to delete, and no value to keep.
+            Some((held, late))
+                if held.is_empty() && late.visible(cx.env.passed_time()).is_empty() =>
+            {
+                Replica::Has
+            }
+            Some(_) => Replica::Lacks,
+            None => Replica::Unknown,
+        };
+        self.set(ticket, from, state, cx);
+    }
+
+    pub fn on_call_failed(&mut self, ticket: Ticket, to: NodeId, cx: &mut Context) {
+        self.set(ticket, to, Replica::Unknown, cx);
+    }
+
+    fn set(&mut self, ticket: Ticket, node: NodeId, state: Replica, cx: &mut Context) {
+        if let Some(offer) = self.offers.get_mut(&ticket) {
+            offer.replicas.insert(node, state);
+            self.finish_if_answered(ticket, cx);
+        }
+    }
+
+    fn finish_if_answered(&mut self, ticket: Ticket, cx: &mut Context) {
+        if let Some(outcome) = self.offers.get(&ticket).and_then(Offer::outcome) {
+            self.offers.remove(&ticket);
+            cx.env.emit(WorkerEffect::LateReply(ticket, outcome));
+        }
+    }
+}
+
+impl Offer {
+    /// Like any write, a late one needs a majority in every live version.
+    fn outcome(&self) -> Option<LateOutcome> {
+        if self.replicas.values().any(|state| *state == Replica::Asked) {
+            return None;
+        }
+        let mut outcome = LateOutcome::Delivered;
+        for version in self.route.view.live() {
+            let replicas = version.homes(self.write.partition);
+            let count = |state| {
+                let nodes = replicas.iter().filter_map(|&member| version.id(member));
+                nodes.filter(|node| self.replicas.get(node) == Some(&state)).count()
+            };
+            if replicas.len() - count(Replica::Lacks) < majority(replicas.len()) {
+                return Some(LateOutcome::Refused);
+            } else if count(Replica::Has) < majority(replicas.len()) {
+                outcome = LateOutcome::Retry;
+            }
+        }
+        Some(outcome)
+    }
+}

@@ -1,0 +1,130 @@
+//! Healing acts only while one member is down, and fences it only after the copy.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::control::{HealingStep, healing_step};
+use crate::protocol::record::Record;
+use crate::protocol::step::Space;
+use crate::sim::model::clock::{SECOND, Time};
+use crate::sim::model::describe;
+use crate::sim::model::disk::Applied;
+use crate::sim::model::node::held_at;
+use crate::sim::model::place::Place;
+use crate::sim::observer::violation::Check;
+use crate::sim::world::state::World;
+use crate::types::{Key, NodeName, Partition};
+
+/// Every report of a process that has been gone for this long is outdated.
+const NOTICED: Time = 13 * SECOND;
+
+#[derive(Debug, Default)]
+pub(crate) struct HealingChecks {
+    /// The number of the last log entry that was checked.
+    last_entry: u64,
+    /// For each member that is out, the records that it shared with the survivors at that time.
+    to_copy: BTreeMap<NodeName, BTreeMap<(Partition, Key), Record>>,
+    /// When each node's last process ended.
+    pub(crate) stopped: BTreeMap<usize, Time>,
+    /// The process that was last seen replacing a member.
+    acting: Option<(usize, u64)>,
+    pub(crate) taken_out: u64,
+    pub(crate) removed: u64,
+}
+
+impl World {
+    /// A membership coordinator must not start to replace a member while a second one is dead.
+    pub(crate) fn check_guards(&mut self, at: usize) {
+        let node = &self.nodes[at];
+        let Some((control, process)) = node.control().zip(node.process.as_ref()) else { return };
+        let activity = control.healing_status(node.clock.now(self.time)).activity;
+        if !activity.is_some_and(|it| ["copying", "removing"].contains(&&*it.state)) {
+            self.healing.acting.take_if(|(node, _)| *node == at);
+            return;
+        }
+        if self.healing.acting.replace((at, process.number)) == Some((at, process.number)) {
+            return;
+        }
+        let is_dead = |(other, since): (&usize, &Time)| {
+            let other = &self.nodes[*other];
+            let is_member = control.view().is_some_and(|view| view.members().contains(&other.name));
+            is_member && other.process.is_none() && self.time - since > self.paced(NOTICED)
+        };
+        let dead = self.healing.stopped.iter().filter(|it| is_dead(*it)).count();
+        if dead > 1 {
+            let what = format!("node-{at} replaces a member while {dead} members are dead");
+            self.observer.violate(Check::M, self.time, what);
+        }
+    }
+
+    /// Follows the membership log, as it first becomes durable anywhere.
+    pub(crate) fn check_healing(&mut self, Applied { change, .. }: &Applied) {
+        let Some((number, name, step)) = healing_step(change) else { return };
+        let Some(&dead) = self.names.get(&name).filter(|_| number > self.healing.last_entry) else {
+            return;
+        };
+        self.healing.last_entry = number;
+        match step {
+            HealingStep::Out => {
+                self.healing.taken_out += 1;
+                let records = self.shared_records(dead);
+                self.healing.to_copy.insert(name, records);
+            }
+            HealingStep::Removed => {
+                self.healing.removed += 1;
+                self.check_copies(&name);
+                self.observer.disk_lost(dead);
+            }
+        }
+    }
+
+    /// What the surviving replicas of a member's partitions hold, in both key spaces.
+    fn shared_records(&self, dead: usize) -> BTreeMap<(Partition, Key), Record> {
+        let (oldest, mut records) = (&self.observer.live()[0], BTreeMap::new());
+        let is_replica = |at: usize, partition| {
+            oldest
+                .member(&self.nodes[at].name)
+                .is_some_and(|it| oldest.homes(partition).contains(&it))
+        };
+        for at in (0..self.config.nodes).filter(|at| *at != dead) {
+            for (key, stored) in self.nodes[at].disk.entries(Space::Records) {
+                if let Some(place) = Place::of(Space::Records, key)
+                    && is_replica(dead, place.partition)
+                    && is_replica(at, place.partition)
+                    && let Some(record) = place.open(stored)
+                {
+                    records.insert((place.partition, place.key), record);
+                }
+            }
+        }
+        records
+    }
+
+    /// Each replica that takes a removed member's place must have something of every such key.
+    fn check_copies(&mut self, name: &NodeName) {
+        let records = self.healing.to_copy.remove(name).unwrap_or_default();
+        let (oldest, newest) = (self.observer.live()[0].clone(), self.observer.placement().clone());
+        if self.observer.has_lost_data_besides(self.names[name]) {
+            return;
+        }
+        for ((partition, key), record) in records {
+            let names = |version: &crate::protocol::placement::Placement| -> Vec<NodeName> {
+                let replicas = version.homes(partition).iter();
+                replicas.map(|at| version.members[usize::from(*at)].name.clone()).collect()
+            };
+            let (before, place) = (names(&oldest), Place { hint_for: None, partition, key });
+            let is_missing = |replica: &NodeName| {
+                let is_empty = || held_at(&self.nodes[self.names[replica]], &place).is_none();
+                replica == name || !before.contains(replica) && is_empty()
+            };
+            let may_be_collected = self.observer.collected.has(&place.key);
+            if let Some(replica) =
+                names(&newest).into_iter().find(is_missing).filter(|_| !may_be_collected)
+            {
+                let (key, record) = (describe::key(&place.key), describe::record(&record));
+                let what =
+                    format!("{name} was fenced before {record} of {key} was copied to {replica}");
+                return self.observer.violate(Check::M, self.time, what);
+            }
+        }
+    }
+}
