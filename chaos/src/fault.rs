@@ -41,6 +41,12 @@ pub enum Fault {
     Leave,
     /// A member is killed for good, and then force-removed.
     Remove,
+    /// A member is killed for good. The others must remove it without a command.
+    Die,
+    /// Like `Die`, but the node then starts on its old data, and must rejoin without a command.
+    ReturnLate,
+    /// A zone is cut off from the others for longer than `heal_after`. It must keep its members.
+    ZoneCut,
     /// A backup, during which a node is killed. It happens once, and is restored after the run.
     Backup,
     /// Two rolling restarts, from plaintext through permissive to enforced mode. It happens once.
@@ -68,6 +74,9 @@ impl fmt::Display for Fault {
             Self::Join => "join",
             Self::Leave => "leave",
             Self::Remove => "remove",
+            Self::Die => "die",
+            Self::ReturnLate => "return-late",
+            Self::ZoneCut => "zone-cut",
             Self::Backup => "backup",
             Self::EnableSecurity => "enable-security",
             Self::RotateSecrets => "rotate-secrets",

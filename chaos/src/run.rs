@@ -78,6 +78,7 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         min_zones: scenario.min_zones,
         threads: scenario.threads.clone(),
         background_seconds: scenario.background_seconds,
+        heal_after_seconds: scenario.heal_after_seconds,
         own_disks: scenario.has(Fault::FullDisk) || scenario.has(Fault::SlowDisk),
         volume_mib: scenario.volume_mib(),
         power_cuts: scenario.has(Fault::PowerCut),

@@ -13,7 +13,7 @@ const SAFE_WRITES: usize = 8;
 const IN_FLIGHT_US: u64 = 30_000_000;
 /// Faults that delay a node's requests while the node still takes part in tombstone GC. A killed or
 /// paused node blocks GC, so its attempts cannot start after their key was collected.
-const DELAYING: [&str; 3] = ["partition", "network", "slow-disk"];
+const DELAYING: [&str; 4] = ["partition", "zone-cut", "network", "slow-disk"];
 
 /// Why the guarantee does not cover a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -70,6 +70,9 @@ impl<T: Target> Director<'_, T> {
             Fault::Join => self.hold_join(nodes[0], until).await,
             Fault::Leave => self.hold_leave(nodes[0], until).await,
             Fault::Remove => self.hold_remove(nodes[0], until).await,
+            Fault::Die => self.hold_death(nodes[0], nemesis.lasts).await,
+            Fault::ReturnLate => self.hold_late_return(nodes[0], nemesis.lasts).await,
+            Fault::ZoneCut => self.hold_zone_cut(&strike.wires, until).await,
         }
     }
 
@@ -85,7 +88,11 @@ impl<T: Target> Director<'_, T> {
         seen
     }
 
-    async fn hold_partition(&mut self, wires: &[Wire], until: Instant) -> anyhow::Result<String> {
+    pub(super) async fn hold_partition(
+        &mut self,
+        wires: &[Wire],
+        until: Instant,
+    ) -> anyhow::Result<String> {
         self.target.cut(wires).await?;
         self.down_since_us = Some(self.recorder.now_us());
         sleep_until(until).await;

@@ -7,6 +7,7 @@
 
 mod backup;
 mod clock;
+mod healing;
 mod hold;
 mod security;
 mod upgrade;
@@ -36,7 +37,7 @@ use crate::target::Target;
 impl Fault {
     /// How well the cluster must be before it: one disk after the other may be taken, and no sooner.
     fn wants(self) -> Option<Health> {
-        matches!(self, Self::Wipe | Self::Leave | Self::Remove).then_some(Health::Quiet)
+        matches!(self, Self::Wipe | Self::Leave | Self::Remove | Self::Die).then_some(Health::Quiet)
     }
 
     /// Whether another process runs afterwards on every node that it strikes.
@@ -47,6 +48,7 @@ impl Fault {
                 | Self::PowerCut
                 | Self::Wipe
                 | Self::ZoneLoss
+                | Self::ReturnLate
                 | Self::RollingRestart
                 | Self::Upgrade
                 | Self::FillVolumes
@@ -58,11 +60,18 @@ impl Fault {
     /// How well the cluster must be again after it.
     fn leads_to(self) -> Health {
         match self {
-            Self::Wipe | Self::ZoneLoss | Self::Join | Self::Leave | Self::Remove => Health::Whole,
+            Self::Wipe
+            | Self::ZoneLoss
+            | Self::Join
+            | Self::Leave
+            | Self::Remove
+            | Self::Die
+            | Self::ReturnLate => Health::Whole,
             Self::Kill
             | Self::PowerCut
             | Self::Pause
             | Self::Partition
+            | Self::ZoneCut
             | Self::Network
             | Self::FullDisk
             | Self::FillVolumes
@@ -216,11 +225,14 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::Backup => !self.has_backed_up,
             Fault::EnableSecurity => !self.has_enabled_security,
             Fault::RotateSecrets => self.nodes.credentials().is_some(),
-            Fault::Leave | Fault::Remove => members > self.replicas,
+            Fault::Leave | Fault::Remove | Fault::Die | Fault::ReturnLate => {
+                members > self.replicas
+            }
             Fault::Kill
             | Fault::PowerCut
             | Fault::Pause
             | Fault::Partition
+            | Fault::ZoneCut
             | Fault::Network
             | Fault::FullDisk
             | Fault::SlowDisk
@@ -294,6 +306,14 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::Wipe
             | Fault::Remove
             | Fault::Backup => nodes.clone(),
+            Fault::Die | Fault::ReturnLate => {
+                // Healing never removes the last member of a zone.
+                let mut shuffled = members.clone();
+                shuffled.shuffle(&mut self.random);
+                let victim = shuffled.into_iter().max_by_key(|&it| self.zone_size(&members, it));
+                nodes = victim.into_iter().collect();
+                nodes.clone()
+            }
             Fault::Partition => {
                 let shape = nemesis
                     .shape
@@ -303,7 +323,7 @@ impl<'a, T: Target> Director<'a, T> {
                 nodes.clone_from(&cut.apart);
                 cut.apart
             }
-            Fault::ZoneLoss => {
+            Fault::ZoneLoss | Fault::ZoneCut => {
                 let (zone, rest): (Vec<usize>, Vec<usize>) =
                     members.iter().partition(|&&node| node % self.zones == nodes[0] % self.zones);
                 wires = Shape::Isolate.between(&zone, &rest).wires;
@@ -331,6 +351,11 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::Join => {
                 nodes = if in_order {
                     absent.first().copied().into_iter().collect()
+                } else if self.zones > 1 {
+                    // The smallest zone grows, by a spare if it has one.
+                    let newcomer =
+                        absent.iter().rev().min_by_key(|&&it| self.zone_size(&members, it));
+                    newcomer.copied().into_iter().collect()
                 } else {
                     absent.sample(&mut self.random, 1).copied().collect()
                 };
@@ -345,6 +370,11 @@ impl<'a, T: Target> Director<'a, T> {
             }
         };
         Strike { nemesis, kind: nemesis.fault.to_string(), nodes, wires, impaired, jump_s }
+    }
+
+    /// How many of these members are in a node's zone.
+    fn zone_size(&self, members: &[usize], node: usize) -> usize {
+        members.iter().filter(|&&member| member % self.zones == node % self.zones).count()
     }
 
     /// Takes it back, and waits until every node is well again.
@@ -371,7 +401,7 @@ impl<'a, T: Target> Director<'a, T> {
                 }
                 Ok(())
             }
-            Fault::Partition | Fault::ZoneLoss => self.target.mend().await,
+            Fault::Partition | Fault::ZoneLoss | Fault::ZoneCut => self.target.mend().await,
             Fault::Network => self.target.shape(self.network).await,
             Fault::FullDisk => self.target.unfill(nodes[0]).await,
             Fault::ClockJump => self.target.set_clock(nodes[0], 0).await,
@@ -387,7 +417,9 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::RotateSecrets
             | Fault::Join
             | Fault::Leave
-            | Fault::Remove => Ok(()),
+            | Fault::Remove
+            | Fault::Die
+            | Fault::ReturnLate => Ok(()),
         }
     }
 

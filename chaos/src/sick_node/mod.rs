@@ -90,6 +90,7 @@ fn plan(job: &Job, number: usize, way: Way) -> Plan {
         min_zones: None,
         threads: vec![0],
         background_seconds: None,
+        heal_after_seconds: None,
         own_disks: way == Way::FullDisk,
         volume_mib: None,
         power_cuts: false,

@@ -177,10 +177,12 @@ impl Target for Docker {
             | Fault::Leave => Ok(()),
             Fault::Upgrade
             | Fault::Remove
+            | Fault::Die
+            | Fault::ReturnLate
             | Fault::Backup
             | Fault::EnableSecurity
             | Fault::RotateSecrets => Err("use the local or netns target".to_owned()),
-            Fault::ZoneLoss => Err("use the netns target".to_owned()),
+            Fault::ZoneLoss | Fault::ZoneCut => Err("use the netns target".to_owned()),
             Fault::Partition if is_root() => Ok(()),
             Fault::Network if is_root() => self.worse.clone(),
             Fault::Partition | Fault::Network => Err("nsenter requires root".to_owned()),

@@ -47,6 +47,8 @@ pub struct Plan {
     pub threads: Vec<u16>,
     /// Replaces [`ANTI_ENTROPY`] and [`COLLECTION`] for processes.
     pub background_seconds: Option<u32>,
+    /// `membership.heal_after` for processes, in seconds.
+    pub heal_after_seconds: Option<u32>,
     /// Whether disks must be able to fill up and to stall.
     pub own_disks: bool,
     /// The size of each node's volume, if clients are to fill it.

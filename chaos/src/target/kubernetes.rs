@@ -309,6 +309,9 @@ impl Target for Kubernetes {
             Fault::Pause
             | Fault::Upgrade
             | Fault::Remove
+            | Fault::Die
+            | Fault::ReturnLate
+            | Fault::ZoneCut
             | Fault::Backup
             | Fault::EnableSecurity
             | Fault::RotateSecrets

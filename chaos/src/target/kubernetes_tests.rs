@@ -52,6 +52,7 @@ fn plan() -> Plan {
         min_zones: None,
         threads: vec![1],
         background_seconds: None,
+        heal_after_seconds: None,
         own_disks: false,
         volume_mib: None,
         power_cuts: false,

@@ -87,8 +87,12 @@ impl Target for Local {
             | Fault::Wipe
             | Fault::Join
             | Fault::Leave
-            | Fault::Remove => Ok(()),
-            Fault::Partition | Fault::ZoneLoss | Fault::Network => match &self.netns {
+            | Fault::Remove
+            | Fault::Die
+            | Fault::ReturnLate => Ok(()),
+            Fault::Partition | Fault::ZoneLoss | Fault::ZoneCut | Fault::Network => match &self
+                .netns
+            {
                 Some(netns) if fault == Fault::Network => netns.worse.clone(),
                 Some(_) => Ok(()),
                 None => {

@@ -250,12 +250,15 @@ impl Processes {
                 text,
                 "[anti_entropy]\ninterval = \"{}\"\n\
                  [collection]\ninterval = \"{}\"\n\
-                 [membership]\nsettle = \"{SETTLE}\"\n\
-                 [runtime]\nthreads = {}\n",
+                 [runtime]\nthreads = {}\n\
+                 [membership]\nsettle = \"{SETTLE}\"\n",
                 self.interval(ANTI_ENTROPY),
                 self.interval(COLLECTION),
                 self.plan.threads_of(number),
             );
+            if let Some(seconds) = self.plan.heal_after_seconds {
+                let _ = writeln!(text, "heal_after = \"{seconds}s\"");
+            }
         }
         text.push_str("[storage]\n");
         if self.plan.own_disks && !self.plan.default_settings {
