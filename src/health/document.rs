@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::availability::Counts;
 use super::builds::{Build, ClusterLevel};
+use super::capacity::{Capacity, DiskDocument};
 use super::commits::Commits;
 use super::headline::headline;
 use super::refusals::Refusal;
@@ -55,6 +56,9 @@ pub struct Health {
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) redis_refusals: Vec<Refusal>,
+    /// It changes neither the verdict nor an exit code.
+    #[serde(flatten)]
+    pub(crate) capacity: Capacity,
     /// Only for people. Programs read the metric.
     #[serde(skip)]
     pub(crate) log_usage: LogUsage,
@@ -94,6 +98,9 @@ pub struct Row {
     pub build: Option<Build>,
     /// How far its clock is ahead of the cluster's median clock, if that is known.
     pub clock_skew_ms: Option<i64>,
+    /// `None` if it has not reported its disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk: Option<DiskDocument>,
     /// A normal effect of joining, leaving or a ring change.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
@@ -195,9 +202,18 @@ impl Health {
                 members.iter().map(|row| (row.name.as_str(), row.parsed_note.clone())),
             ),
             redis_refusals: Vec::new(),
+            capacity: Capacity::default(),
             log_usage: LogUsage::default(),
             members,
         }
+    }
+
+    /// Adds the disks, and what follows from them.
+    pub(crate) fn with_capacity(mut self, capacity: Capacity) -> Self {
+        for row in &mut self.members {
+            row.disk = row.status.as_ref().and_then(|status| capacity.disk(&status.node_id));
+        }
+        Self { change: self.change.map(|it| it.explained_by(&capacity)), capacity, ..self }
     }
 
     /// The first line of `coterie status`.
@@ -234,6 +250,7 @@ fn row(verdict: NodeHealth, node: &NodeView, commits: &Commits) -> Row {
             .zip(features)
             .map(|(it, features)| Build::new(&it.version, commits.get(node), features)),
         clock_skew_ms: verdict.clock_skew_ms,
+        disk: None,
         note: verdict.note,
     }
 }

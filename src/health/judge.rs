@@ -1,6 +1,7 @@
 //! Judges a collected view: the warnings of each node, and the summary of the cluster.
 
 use super::availability::{Availability, Counts};
+use super::capacity::WAYS_OUT;
 use super::causes::Causes;
 use super::headline::NO_CLUSTER;
 use super::replicas::{Node, pending_hints, shares_placement};
@@ -153,12 +154,12 @@ fn member(
 
 /// What makes a node refuse requests although it is ready.
 fn replica_troubles(replica: &Node) -> impl Iterator<Item = String> {
-    let troubles = [
-        (replica.disk_fault == Some(DiskFault::Full), "has a full disk (storage.min_free)"),
-        (!replica.is_confirmed, "serves no strict requests until a majority has confirmed it"),
-    ];
-    let troubles = troubles.into_iter().filter_map(|(applies, text)| applies.then_some(text));
-    troubles.chain(replica.clock_fault.map(skew::refusal)).map(str::to_owned)
+    let full = (replica.disk_fault == Some(DiskFault::Full))
+        .then(|| format!("has a full disk (storage.min_free): {WAYS_OUT}"));
+    let unconfirmed = (!replica.is_confirmed)
+        .then_some("serves no strict requests until a majority has confirmed it");
+    let others = unconfirmed.into_iter().chain(replica.clock_fault.map(skew::refusal));
+    full.into_iter().chain(others.map(str::to_owned))
 }
 
 fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes) -> Vec<String> {

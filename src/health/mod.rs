@@ -8,12 +8,13 @@
 //! ```
 //!
 //! The node that receives a request runs this code. The CLI runs it only for nodes of older builds.
-//! Everything except `collect` is pure.
+//! Everything except `collect` is pure, apart from a cache in `capacity`.
 
 mod availability;
 #[cfg(test)]
 mod availability_tests;
 mod builds;
+pub(crate) mod capacity;
 mod causes;
 mod collect;
 mod commits;

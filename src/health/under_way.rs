@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::capacity::Capacity;
 use crate::proto::{ClusterView, NodeView, StatusResponse, Wait};
 use crate::text::{coarse, grouped};
 
@@ -78,6 +79,16 @@ impl UnderWay {
             sum.hints_left += left.hints;
         }
         Some(sum)
+    }
+
+    /// The same, with remedies that take disk space and healing into account.
+    pub(crate) fn explained_by(mut self, capacity: &Capacity) -> Self {
+        for held in &mut self.waits {
+            if let Some(remedy) = capacity.remedy(&held.name, &held.stage, held.reachable) {
+                held.remedy = remedy;
+            }
+        }
+        self
     }
 
     /// From which version to which, by number.

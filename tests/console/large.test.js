@@ -49,6 +49,7 @@ function grown(real, second) {
   return {
     ...real,
     summary: "DEGRADED: 411 under-replicated and 0 unavailable partitions; down: node-7; warnings on node-0, node-1, node-2, node-3, node-4, node-5, node-6, node-62",
+    capacity_notes: [`Warning: the cluster has too little disk space \`${MARKUP}\``],
     security_warnings: [{ nodes: ["node-1", "node-2"], message: `a certificate expires soon ${MARKUP}` }],
     tolerance: "No: if another node fails, some keys will have fewer than 2 of their 3 replicas.",
     zones: { availability: `No: without zone ${MARKUP}, 411 partitions would have no quorum.`, durability: "Unknown: could not read the setting of node-7." },

@@ -109,7 +109,7 @@ test("the ring shows which partitions survive the loss of one and of three of fi
   await expect("none-down", "OK 0 under-replicated and 0 unavailable", []);
   cluster.signal(3, "SIGKILL");
   await expect("one-down", /DEGRADED [1-9][\d,]+ under-replicated and 0 unavailable/, ["node-3"]);
-  await sees("p", "coterie remove NAME --force");
+  await sees("p", "If it is permanently down, the cluster replaces it automatically.");
   [2, 4].forEach((node) => cluster.signal(node, "SIGKILL"));
   await expect("three-down", /UNAVAILABLE .* down: node-2, node-3, node-4/, ["node-2", "node-3", "node-4"]);
   await sees("p", "No node can be replaced or removed until a majority is running");

@@ -6,6 +6,7 @@ mod rebuild;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::args::{self, Show};
@@ -33,7 +34,8 @@ served. The second line gives the fault tolerance. The table lists each node, un
 With more than 20 nodes, it lists only those that need attention.
 
 During a ring change, the output shows its progress and the nodes that it waits for. During an
-upgrade, it shows why the feature level has not risen.
+upgrade, it shows why the feature level has not risen. It also shows what healing is doing, and
+warns if the disks could not absorb the loss of a node.
 
 Exit codes: 0 if the cluster is healthy, 4 if it is not or the ring is changing.
 
@@ -199,6 +201,9 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
     if let Some(warning) = health.log_usage.warning() {
         term::line(format_args!("Warning: {warning}."))?;
     }
+    for note in health.capacity.notes() {
+        say(note)?;
+    }
     if !level.blockers().is_empty() {
         let blockers = brief::lines(level.blockers().to_vec()).join("\n  ");
         term::line(format_args!("\nThe feature level cannot rise yet:\n  {blockers}\n"))?;
@@ -224,7 +229,8 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
         ))?;
     }
     let mut table = table(&[
-        "NODE", "", "CLIENTS", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "SKEW", "WARNINGS",
+        "NODE", "", "CLIENTS", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "SKEW", "DATA",
+        "DISK", "WARNINGS",
     ]);
     let (rows, rest) = brief::rows(&health.members, all);
     if !rows.is_empty() {
@@ -317,6 +323,8 @@ fn cells(row: &Row) -> Vec<String> {
         counted(&|counters| counters.failures),
         counted(&|counters| counters.hints_held),
         row.clock_skew_ms.map_or_else(|| "-".to_owned(), skew_label),
+        row.disk.map_or_else(|| "-".to_owned(), |it| HumanBytes(it.data_bytes).to_string()),
+        row.disk.map_or_else(|| "-".to_owned(), |it| it.percent(it.used_bytes)),
         brief::sentence(&remarks.join("; ")),
     ]
 }

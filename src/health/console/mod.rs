@@ -15,6 +15,7 @@ pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
 use super::Availability;
 use super::builds::Build;
+use super::capacity::Capacity;
 use super::commits::Commits;
 use super::document::Grade;
 use super::security::{Note, SecurityWarning};
@@ -36,6 +37,8 @@ pub(crate) struct State {
     #[serde(skip_serializing_if = "Option::is_none")]
     zones: Option<ZoneTolerance>,
     security_warnings: Vec<SecurityWarning>,
+    /// What `coterie status` says about disk space and healing.
+    capacity_notes: Vec<String>,
     /// The bounds of the latency buckets.
     latency_bounds_micros: &'static [u64],
     /// In order of name.
@@ -56,6 +59,9 @@ struct Node {
     address: String,
     /// `None` if it answered, or no node has declared it down yet.
     downtime: Option<Downtime>,
+    /// What to do instead of removing it, if it is down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    instead_of_removal: Option<&'static str>,
     grade: Grade,
     warnings: Vec<String>,
     note: String,
@@ -93,6 +99,7 @@ impl State {
         let notes = verdict.nodes.iter().zip(&view.nodes);
         let notes = notes.map(|(it, node)| (it.name.as_str(), Note::parse(it, node)));
         let security_warnings = SecurityWarning::collect(notes);
+        let capacity = Capacity::new(&view, ring, &vitals);
         let commits = Commits::of(&vitals);
         let events = gossip::timeline(&view, &mut vitals);
         let node = |(health, node): (NodeHealth, &NodeView)| {
@@ -106,6 +113,9 @@ impl State {
                     .clone(),
                 address: node.member().client_address.clone(),
                 downtime: Downtime::of(&view, node),
+                instead_of_removal: capacity
+                    .instead_of_removal(&health.name)
+                    .filter(|_| !node.member().reachable),
                 grade: health.grade().into(),
                 name: health.name,
                 warnings: health.warnings,
@@ -129,9 +139,10 @@ impl State {
             tolerance: verdict.tolerance,
             zones,
             security_warnings,
+            capacity_notes: capacity.notes(),
             latency_bounds_micros,
             events,
-            ring: ring.map(|ring| Ring::new(ring, &view, availability)),
+            ring: ring.map(|ring| Ring::new(ring, &view, availability, &capacity)),
         }
     }
 }

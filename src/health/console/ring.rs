@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::health::capacity::Capacity;
 use crate::health::{Availability, PartitionState, UnderWay};
 use crate::proto::{Change, ClusterView, NodeView};
 use crate::protocol::placement::{Placement, View};
@@ -59,7 +60,12 @@ struct Progress {
 }
 
 impl Ring {
-    pub(super) fn new(ring: &View, view: &ClusterView, availability: &Availability) -> Self {
+    pub(super) fn new(
+        ring: &View,
+        view: &ClusterView,
+        availability: &Availability,
+        capacity: &Capacity,
+    ) -> Self {
         let (oldest, newest) = (&ring.oldest().placement, &ring.newest().placement);
         let mut owners = BTreeMap::new();
         add_owners(&mut owners, oldest, |owner| &mut owner.partitions_before);
@@ -79,7 +85,7 @@ impl Ring {
             replicas: newest.replicas.into(),
             partitions: newest.partitions,
             owners: owners.into_values().collect(),
-            change: change.map(|change| Progress::new(&change, ring, view)),
+            change: change.map(|change| Progress::new(&change.explained_by(capacity), ring, view)),
         }
     }
 }

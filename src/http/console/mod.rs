@@ -21,6 +21,7 @@ use crate::api::admission::access::{Grant, Route, Rule};
 use crate::api::cache::Cache;
 use crate::api::node::NodeApi;
 use crate::api::operator::admin::locate;
+use crate::api::operator::cluster::HEALTH_POOL;
 use crate::api::operator::{diagnostics, register_admin};
 use crate::health::explain::document::Document;
 use crate::health::explain::register::Explanation;
@@ -143,16 +144,20 @@ async fn encoded_state(backend: &impl NodeApi) -> Option<Bytes> {
     let (verdict, availability, zones) =
         crate::api::operator::cluster::verdict(backend, view, vitals.clone()).await;
     let ring = backend.view();
-    let state = console::State::new(
-        verdict,
-        &availability,
-        zones,
-        vitals,
-        &differences,
-        ring.as_deref(),
-        LATENCIES,
-    );
-    serde_json::to_vec(&state).ok().map(Bytes::from)
+    let encode = move || {
+        let ring = ring.as_deref();
+        let state = console::State::new(
+            verdict,
+            &availability,
+            zones,
+            vitals,
+            &differences,
+            ring,
+            LATENCIES,
+        );
+        serde_json::to_vec(&state).ok().map(Bytes::from)
+    };
+    HEALTH_POOL.run(encode).await
 }
 
 async fn top<B: NodeApi>(State(backend): State<B>, grant: Option<Extension<Grant>>) -> Response {

@@ -42,8 +42,10 @@ function lastResort({ nodes, ring }) {
   if (2 * running <= members) {
     return ["No node can be replaced or removed until a majority is running. If the disks are lost, follow ", h("code", {}, "docs/disaster-recovery.md"), "."];
   }
+  const instead = nodes.find((node) => node.instead_of_removal)?.instead_of_removal;
+  const removal = instead ? ` If it is permanently down, ${instead}.` : [" To remove a node permanently, run ", h("code", {}, "coterie remove NAME --force"), "."];
   return [
     "If a node's disk is lost, start it under the same name with an empty data directory.",
-    members > ring.replicas && [" To remove a node permanently, run ", h("code", {}, "coterie remove NAME --force"), "."],
+    members > ring.replicas && removal,
   ];
 }

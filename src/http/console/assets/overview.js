@@ -29,6 +29,7 @@ export function overview(state, history) {
       state.zones && card("Must quorum writes reach two zones?", verdict(state.zones.durability)),
     ),
     downNodes(state),
+    capacity(state),
     security(state),
     h(
       "div",
@@ -40,6 +41,16 @@ export function overview(state, history) {
     ),
     card("Nodes", table("Nodes", headings, nodes.map((node) => row(node, history)))),
   ];
+}
+
+/** The notes of `coterie status`, which do not change the verdict. @type {(state: State) => Content} */
+function capacity({ capacity_notes }) {
+  const items = capacity_notes.map((note) => {
+    const text = note.replace(/^Warning: /, "");
+    const parts = brief(text).split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
+    return h("li", {}, text !== note && [badge("warn", "warning"), " "], parts);
+  });
+  return items.length > 0 && card("Disk space and healing", h("ul", { class: "findings" }, items));
 }
 
 /** These do not change the verdict. @type {(state: State) => Content} */
@@ -62,7 +73,7 @@ function row(node, history) {
     zone || UNKNOWN,
     report?.build ?? UNKNOWN,
     disk
-      ? [bar(`Disk space used on ${name}`, disk.used, disk.used + disk.free), ` ${bytes(disk.free)} free`, disk.tables > 0 && muted(`${bytes(disk.tables)} in tables`)]
+      ? [bar(`Disk space used on ${name}`, disk.used, disk.used + disk.free), ` ${bytes(disk.free)} free`, muted(`${bytes(disk.data || disk.tables)} of data`)]
       : UNKNOWN,
     number(history.requestRate([node], ["reads", "writes"])),
     latency(history.latency([node], ["reads", "writes"], 0.99)),

@@ -7,6 +7,7 @@ export interface State {
   tolerance: string;
   zones?: { availability: string; durability: string };
   security_warnings: { nodes: string[]; message: string }[];
+  capacity_notes: string[];
   latency_bounds_micros: number[];
   nodes: ClusterNode[];
   events: { at_ms: number; member: string; kind: string; seen_by: string[] }[];
@@ -21,6 +22,7 @@ export interface ClusterNode {
   zone: string;
   address: string;
   downtime: { ms: number; is_lower_bound: boolean } | null;
+  instead_of_removal?: string;
   grade: "fine" | "impaired" | "down";
   warnings: string[];
   note: string;
@@ -39,7 +41,7 @@ export interface ClusterNode {
 
 export interface Vitals {
   uptime_ms: number;
-  disk: { used: number; free: number; tables: number } | null;
+  disk: { used: number; free: number; tables: number; data?: number } | null;
   reads: { buckets: number[]; failed: number };
   writes: { buckets: number[]; failed: number };
   hints: Record<string, { count: number; bytes: number }>;

@@ -1,0 +1,290 @@
+//! Disk space and healing, as operators see them. Nothing here changes the verdict.
+//!
+//! ```text
+//!   reports + live placements ──▶ Capacity ──▶ status, console
+//!                  + a change ──▶ Outlook  ──▶ plan, apply, decommission, remove
+//! ```
+//!
+//! Only a node knows the placement version that is read, so it does the arithmetic for the CLI.
+
+mod losses;
+mod outlook;
+#[cfg(test)]
+mod tests;
+pub(crate) mod wire;
+
+use std::collections::BTreeMap;
+
+use indicatif::HumanBytes;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::losses::needed_after_loss;
+pub(crate) use self::outlook::{Outlook, Proposal};
+use super::vitals::{Returned, Vitals};
+use crate::proto::{ClusterView, NodeView};
+use crate::protocol::capacity::{DiskUse, moved};
+use crate::protocol::control::HealingStatus;
+use crate::protocol::placement::{Placement, View};
+use crate::text::{coarse, count, some_of};
+use crate::types::NodeName;
+
+/// What relieves a disk.
+pub(crate) const WAYS_OUT: &str = "free space, enlarge the volume, add nodes, or lower its weight";
+
+/// Each forecast of a removal costs a placement, so only this many dead members get one.
+const REMOVALS_MAX: usize = 4;
+
+type Disks = BTreeMap<NodeName, DiskUse>;
+
+/// The disks of a cluster, and what follows from them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Capacity {
+    /// By node ID. Documents show each disk with its node.
+    #[serde(skip)]
+    disks: BTreeMap<String, DiskUse>,
+    /// Why the other nodes could not absorb the loss of some member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headroom_warning: Option<String>,
+    /// The nodes that are to receive data in the current ring change, but are low on space.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    receivers_low_on_space: Vec<String>,
+    /// Why `coterie remove` would refuse, by the name of the dead member.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    refused_removals: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    healing: Option<HealingStatus>,
+    /// Whether a member is down, and healing is expected to replace it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_healing: bool,
+    /// What nodes keep from before their removal, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    returned: BTreeMap<String, Returned>,
+}
+
+/// A node's disk, for programs.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[expect(clippy::struct_field_names, reason = "JSON fields carry their unit")]
+pub(crate) struct DiskDocument {
+    pub(crate) data_bytes: u64,
+    pub(crate) used_bytes: u64,
+    pub(crate) free_bytes: u64,
+    min_free_bytes: u64,
+}
+
+/// The two placement versions that a forecast depends on. They are the same in a stable ring.
+#[derive(Clone, Copy)]
+struct Live<'a> {
+    read: &'a Placement,
+    newest: &'a Placement,
+}
+
+impl Capacity {
+    /// `ring` is that of the collecting node. `vitals` is by node ID.
+    pub(crate) fn new(
+        view: &ClusterView,
+        ring: Option<&View>,
+        vitals: &BTreeMap<String, Vitals>,
+    ) -> Self {
+        Self::judge(view, ring.map(Live::of), vitals)
+    }
+
+    fn judge(
+        view: &ClusterView,
+        live: Option<Live<'_>>,
+        vitals: &BTreeMap<String, Vitals>,
+    ) -> Self {
+        let mut this = Self::default();
+        for (node, own) in reported(view, vitals) {
+            let member = node.member();
+            this.disks.extend(own.disk.map(|disk| (member.node_id.clone(), disk.usage())));
+            this.returned.extend(own.returned.clone().map(|it| (member.name.clone(), it)));
+        }
+        // Only the membership coordinator reports an activity and the joins that wait.
+        let healing = reported(view, vitals).filter_map(|(_, own)| own.healing.as_ref());
+        this.healing =
+            healing.max_by_key(|it| (it.activity.is_some(), it.waiting_joins.len())).cloned();
+        let Some(live) = live else { return this };
+        let disks = disks_by_name(view, vitals);
+        if live.read.tag == live.newest.tag {
+            this.headroom_warning = losses::headroom_warning(live.newest, &disks);
+        } else {
+            let low =
+                live.receivers().filter(|name| disks.get(*name).is_some_and(|it| it.is_low()));
+            this.receivers_low_on_space = low.map(ToString::to_string).collect();
+        }
+        let members = view.nodes.iter().map(NodeView::member);
+        let dead: Vec<_> = members.filter(|it| it.home && !it.reachable).collect();
+        for member in dead.iter().take(REMOVALS_MAX) {
+            let outlooks = outlook::of(&Proposal::Removal(member.name.clone()), view, live, &disks);
+            let refusal = outlooks.iter().find(|it| it.is_refused);
+            this.refused_removals
+                .extend(refusal.map(|it| (member.name.clone(), it.forecast.to_string())));
+        }
+        let is_out = live.read.members.len() > live.newest.members.len();
+        this.is_healing = dead.len() == 1
+            && (is_out || live.newest.members.len() > usize::from(live.newest.wanted))
+            && this.refused_removals.is_empty()
+            && this.healing.as_ref().is_some_and(is_under_way);
+        this
+    }
+
+    pub(crate) fn disk(&self, node_id: &str) -> Option<DiskDocument> {
+        self.disks.get(node_id).copied().map(DiskDocument::from)
+    }
+
+    /// Whether the current ring change has a receiver that is low on space.
+    pub(crate) fn is_stalled(&self) -> bool {
+        !self.receivers_low_on_space.is_empty()
+    }
+
+    /// What to do instead of `coterie remove --force` for the dead member `name`, if anything.
+    pub(crate) fn instead_of_removal(&self, name: &str) -> Option<&'static str> {
+        if self.refused_removals.contains_key(name) {
+            return Some("add a node first, because its removal would fill a disk");
+        }
+        self.is_healing.then_some("the cluster replaces it automatically")
+    }
+
+    /// Replaces the remedy for a member that a ring change waits for, which ignores disks and healing.
+    pub(super) fn remedy(&self, name: &str, stage: &str, is_reachable: bool) -> Option<String> {
+        if !is_reachable {
+            return self.instead_of_removal(name).map(|instead| {
+                format!(
+                    "start {name}; if its disk is lost, start it with an empty data directory; if \
+                     it is permanently down, {instead}"
+                )
+            });
+        }
+        self.stall().filter(|_| stage == "sync")
+    }
+
+    /// Why the current ring change is slow or stalled, if disk space is the cause.
+    pub(crate) fn stall(&self) -> Option<String> {
+        self.is_stalled().then(|| {
+            let low = some_of(&self.receivers_low_on_space, ", ");
+            format!("the change needs disk space on {low}: {WAYS_OUT}")
+        })
+    }
+
+    /// Everything that an operator should know, a paragraph each.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.is_stalled() {
+            let low = some_of(&self.receivers_low_on_space, ", ");
+            notes.push(format!(
+                "Warning: the ring change sends data to nodes that are low on disk space: {low}. \
+                 For each, {WAYS_OUT}."
+            ));
+        }
+        notes.extend(self.refused_removals.iter().map(|(name, why)| {
+            format!(
+                "Warning: `coterie remove {name} --force` would be refused, because {why}. If \
+                 {name} is permanently down, add a node or enlarge the volumes first."
+            )
+        }));
+        if self.refused_removals.is_empty() {
+            notes.extend(self.headroom_warning.iter().map(|it| format!("Warning: {it}.")));
+        }
+        notes.extend(self.healing.iter().flat_map(healing_notes));
+        notes.extend(self.returned.iter().flat_map(|(name, it)| returned_notes(name, it)));
+        notes
+    }
+}
+
+impl From<DiskUse> for DiskDocument {
+    fn from(DiskUse { data, used, free, min_free }: DiskUse) -> Self {
+        Self { data_bytes: data, used_bytes: used, free_bytes: free, min_free_bytes: min_free }
+    }
+}
+
+impl DiskDocument {
+    /// How full the disk would be with `used` bytes, rounded up as by `df`.
+    pub(crate) fn percent(self, used: u64) -> String {
+        let size = (u128::from(self.used_bytes) + u128::from(self.free_bytes)).max(1);
+        format!("{}%", (u128::from(used) * 100).div_ceil(size))
+    }
+}
+
+impl<'a> Live<'a> {
+    fn of(ring: &'a View) -> Self {
+        Self { read: &ring.reads().placement, newest: &ring.newest().placement }
+    }
+
+    /// The nodes that the change sends data to. If N shrinks, the replicas that stay get it too.
+    fn receivers(self) -> impl Iterator<Item = &'a NodeName> {
+        let shrinks = self.newest.replicas < self.read.replicas;
+        moved(self.read, self.newest).into_iter().filter_map(move |(name, moved)| {
+            (moved.gained > 0 || (shrinks && self.newest.member(name).is_some())).then_some(name)
+        })
+    }
+}
+
+/// The nodes that have answered for this view. The vitals of the others are out of date.
+fn reported<'a>(
+    view: &'a ClusterView,
+    vitals: &'a BTreeMap<String, Vitals>,
+) -> impl Iterator<Item = (&'a NodeView, &'a Vitals)> {
+    view.nodes.iter().filter_map(|node| Some((node, vitals.get(&node.status()?.node_id)?)))
+}
+
+/// If a ring member and another node share a name, the member counts.
+fn disks_by_name(view: &ClusterView, vitals: &BTreeMap<String, Vitals>) -> Disks {
+    let mut disks = Disks::new();
+    for (node, own) in reported(view, vitals) {
+        if let (Ok(name), Some(disk)) = (NodeName::new(&node.member().name), own.disk)
+            && (node.member().home || view.ring_member(name.as_str()).is_none())
+        {
+            disks.insert(name, disk.usage());
+        }
+    }
+    disks
+}
+
+fn is_under_way(healing: &HealingStatus) -> bool {
+    let is_stopped = healing.activity.as_ref().is_some_and(|it| it.state == "blocked");
+    healing.after_ms > 0 && healing.hold_ms == 0 && !is_stopped
+}
+
+fn healing_notes(healing: &HealingStatus) -> Vec<String> {
+    let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
+    let activity = healing.activity.iter().map(|it| format!("Healing: {}", sentence(&it.text)));
+    let hold = (healing.hold_ms > 0).then(|| {
+        let left = coarse(healing.hold_ms);
+        format!("Healing is on hold for another {left}. To end it, run `coterie heal --resume`.")
+    });
+    activity.chain(hold).chain(healing.waiting_joins.iter().map(|it| sentence(it))).collect()
+}
+
+fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {
+    let mut notes = Vec::new();
+    if returned.is_delivering {
+        notes.push(format!(
+            "{name} is delivering the writes that only it has ({} so far), and joins afterwards.",
+            returned.delivered
+        ));
+    }
+    if let Some(path) = &returned.refused_path {
+        let writes = match returned.refused {
+            0 => "some writes".to_owned(),
+            refused => count(refused, "write"),
+        };
+        notes.push(format!(
+            "Warning: {name} could not deliver {writes} from before its removal, and keeps a \
+             backup in {path}. To apply it, run `coterie restore {path} --missing-only`, which can \
+             bring back a key that was deleted just after it was written. Then, or instead, delete \
+             the backup."
+        ));
+    }
+    if !returned.quarantined.is_empty() {
+        let sized = |(path, bytes): &(String, u64)| format!("{path} ({})", HumanBytes(*bytes));
+        let listed: Vec<String> = returned.quarantined.iter().map(sized).collect();
+        let advice = if returned.is_delivering {
+            "Keep it until the delivery ends."
+        } else {
+            "To free the space, delete it."
+        };
+        notes.push(format!("{name} has quarantined data in {}. {advice}", some_of(&listed, ", ")));
+    }
+    notes
+}
