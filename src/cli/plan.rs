@@ -9,7 +9,9 @@ use super::args::Show;
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
+use super::orders::space::{OutlookDocument, Space};
 use crate::client::Client;
+use crate::health::capacity::Proposal;
 use crate::health::not_in_sync;
 use crate::proto::{
     CollectRequest, MemberStatus, Move, NewWeight, NewZone, PlanRequest, PlanResponse, RingChange,
@@ -49,7 +51,8 @@ pub struct ChangeArgs {
 #[command(after_help = "\
 This command changes nothing. COPIES is the smallest number of live, in-sync replicas that any
 partition has, assuming that no other node fails or recovers. An old replica deletes its copy only
-after all new replicas are in sync.
+after all new replicas are in sync. The last table estimates the disk use of each node that
+responds.
 
 Exit codes: 0 the plan is valid, 1 the change is not possible, 4 a partition would have fewer
 copies than --at-least.
@@ -98,6 +101,7 @@ pub struct PlanDocument<'a> {
     during: Stage,
     after: Stage,
     moves: &'a [Move],
+    disks: Vec<OutlookDocument>,
 }
 
 /// What `-o json` prints, and `coterie apply` takes.
@@ -229,16 +233,23 @@ pub async fn plan(args: PlanArgs) -> anyhow::Result<Exit> {
     };
     let ask = |client: Client, address: String| {
         let asked = asked.clone();
-        async move { client.plan(&address, asked).await }
+        async move {
+            let proposal = asked.change.clone().map(Proposal::Change);
+            let plan = client.plan(&address, asked).await?;
+            Ok((plan, Space::ask(&client, &address, proposal).await?))
+        }
     };
-    let plan = ask_any(&client, ask).await?;
+    let (plan, space) = ask_any(&client, ask).await?;
     exit::told(match args.show.output {
         Output::Json => {
             let change = asked.change.unwrap_or_default().into();
-            term::json(&PlanFile { plan: PlanDocument::new(&plan), change })
+            term::json(&PlanFile { plan: PlanDocument::new(&plan, &space), change })
         }
-        Output::Text => print(&plan),
+        Output::Text => print(&plan, &space),
     })?;
+    if let Some(refusal) = space.refusal().filter(|_| args.show.output == Output::Text) {
+        term::note(format_args!("`coterie apply` would be rejected, because {refusal}"));
+    }
     let fewest = stages(&plan).into_iter().map(|stage| stage.copies_min).min().unwrap_or(0);
     Ok(if args.at_least.is_some_and(|least| fewest < least) { Exit::Degraded } else { Exit::Ok })
 }
@@ -258,7 +269,7 @@ fn moved(plan: &PlanResponse) -> (u64, u64) {
 ///
 /// # Errors
 /// If standard output is closed.
-pub fn print(plan: &PlanResponse) -> anyhow::Result<()> {
+pub(super) fn print(plan: &PlanResponse, space: &Space) -> anyhow::Result<()> {
     let members = term::count(plan.members.into(), "member");
     term::line(format_args!(
         "new placement version {}: {members}, N = {} (based on {}, reported by {})",
@@ -295,6 +306,7 @@ pub fn print(plan: &PlanResponse) -> anyhow::Result<()> {
         rows.add_row([when.to_owned(), stage.copies_min.to_string(), not_writable]);
     }
     term::line(format_args!("\n{rows}"))?;
+    space.print()?;
     for name in &plan.unheard {
         term::note(format_args!(
             "{} has not discovered {name}: start it with bootstrap.seeds pointing to this cluster \
@@ -308,7 +320,9 @@ pub fn print(plan: &PlanResponse) -> anyhow::Result<()> {
              rejected. Start it, or run `coterie remove {name} --force`"
         ));
     }
-    if plan.under_way {
+    if plan.under_way && space.capacity.is_stalled() {
+        term::note("another ring change is short of disk space; this one can start on top of it");
+    } else if plan.under_way {
         term::note("another ring change is in progress; this one can be applied after it finishes");
     }
     Ok(())
@@ -316,7 +330,7 @@ pub fn print(plan: &PlanResponse) -> anyhow::Result<()> {
 
 impl<'a> PlanDocument<'a> {
     /// Of what a node has answered.
-    pub fn new(plan: &'a PlanResponse) -> Self {
+    pub(super) fn new(plan: &'a PlanResponse, space: &Space) -> Self {
         let [before, during, after] = stages(plan);
         let (partitions_moved, bytes_moved) = moved(plan);
         Self {
@@ -336,6 +350,7 @@ impl<'a> PlanDocument<'a> {
             during,
             after,
             moves: &plan.moves,
+            disks: space.documents(),
         }
     }
 }

@@ -43,6 +43,15 @@ const FILTERS: &[(&str, &str)] = &[
     (r"(\S) {2,}", "$1  "),
     (r"(?m) +$", ""),
     (r"\((ack|sync|sync-ack) for \d+[smhd]\b", "($1 for [age]"),
+    // The sizes of data and disks. Healing reports a dead member only after a while.
+    (r"\b[\d.]+ (B|[KMGT]iB)  \d+%(  \d+%)?", "[size]  [used]"),
+    (r"(?m)^( node-\d)  [\d.]+ \w+  [\d.]+ \w+  \[size\]", "$1  [size]  [size]  [size]"),
+    (
+        r#""(data|used|free|min_free|gained|freed|used_after|needed)_bytes": \d+"#,
+        r#""${1}_bytes": [n]"#,
+    ),
+    (r"(?m)^Healing: .*\n", ""),
+    (r#"(?ms)^  "healing": \{$.*?^  \},\n"#, ""),
     // Ages, and counters of requests that any node may have served.
     (r"(?m)^( node-\d .*?) \d+[smhd]\b", "$1 [age]"),
     (r"(?m)^( node-\d .*\[age\])  \d+  \d+  \d+  (\d+)", "$1  [gets]  [puts]  [failed]  $2"),

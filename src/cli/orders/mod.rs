@@ -8,6 +8,7 @@
 //! refused there as somebody else's.
 
 mod planned;
+pub(super) mod space;
 mod surplus;
 mod wait;
 
@@ -23,13 +24,16 @@ use super::exit::{Coded, Exit};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
 use crate::client::{Client, Error, Options};
+use crate::health::capacity::Proposal;
 use crate::health::{check_identity, removal_risks};
 use crate::proto::{
-    ApplyRequest, CollectRequest, MemberStatus, OrderResponse, PlanRequest, RemoveRequest,
-    RingChange, StatusResponse,
+    ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, PlanRequest,
+    RemoveRequest, RingChange, StatusResponse,
 };
 use crate::term::{self, Output};
+use crate::text::count;
 use planned::Planned;
+use space::{Space, SpaceArgs};
 use surplus::Surplus;
 use wait::{Goal, LOOK_EVERY, WaitArgs, Watchers};
 
@@ -64,6 +68,8 @@ pub struct ApplyArgs {
     #[arg(long, value_name = "NUMBER:HASH", conflicts_with = "plan")]
     on: Option<String>,
     #[command(flatten)]
+    space: SpaceArgs,
+    #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
     show: Show,
@@ -88,6 +94,8 @@ pub struct DecommissionArgs {
     /// Also decommission the nodes whose names end in a higher number; safe to repeat
     #[arg(long, requires = "wait")]
     and_above: bool,
+    #[command(flatten)]
+    space: SpaceArgs,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -118,10 +126,12 @@ pub struct RemoveArgs {
     /// Confirm that the node is permanently dead
     #[arg(long)]
     force: bool,
-    /// Proceed during another removal or a rebuild, although the node may hold the only copy of
-    /// some data
+    /// Proceed although the node may hold the only copy of some data: during another removal or a
+    /// rebuild, or while it holds hints
     #[arg(long, requires = "force")]
     accept_loss: bool,
+    #[command(flatten)]
+    space: SpaceArgs,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -154,16 +164,19 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
         ..PlanRequest::default()
     };
     let plan = client.plan(&taker.address, asked).await?;
+    let proposal = Proposal::Change(planned.change.clone());
+    let space = args.space.ask(&client, &taker.address, proposal).await?;
     if args.show.output == Output::Text {
-        print_plan(&plan)?;
+        print_plan(&plan, &space)?;
     }
+    args.space.check(&space)?;
     let asked = ApplyRequest {
         change: Some(planned.change),
         parent: plan.parent.clone(),
         tag: planned.tag.unwrap_or_else(|| plan.tag.clone()),
     };
     let agreed = client.apply(&taker.address, asked).await?;
-    let document = Some(PlanDocument::new(&plan));
+    let document = Some(PlanDocument::new(&plan, &space));
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(document, &Goal::version(&agreed.tag)).await
 }
@@ -177,6 +190,12 @@ pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
         return Box::pin(scale_down(&args)).await;
     }
     let (client, taker) = taker(&args.show, &args.name).await?;
+    // The node rejects an unknown or unreachable member, and gives the better reason.
+    if taker.member(&args.name).is_some_and(|member| member.reachable) {
+        let change = RingChange { leaves: vec![args.name.clone()], ..RingChange::default() };
+        let space = args.space.ask(&client, &taker.address, Proposal::Change(change)).await?;
+        args.space.check(&space)?;
+    }
     let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown)?;
     let goal = Goal::version(&agreed.tag).without(&args.name, taker.member(&args.name));
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
@@ -192,9 +211,11 @@ async fn scale_down(args: &DecommissionArgs) -> anyhow::Result<Exit> {
     if !leavers.is_empty() {
         let names: Vec<_> = leavers.iter().map(|member| member.name.clone()).collect();
         let listed = names.join(", ");
-        let change = Some(RingChange { leaves: names, ..RingChange::default() });
+        let change = RingChange { leaves: names, ..RingChange::default() };
+        let (proposal, change) = (Proposal::Change(change.clone()), Some(change));
         let request = PlanRequest { change: change.clone(), ..PlanRequest::default() };
         let plan = client.plan(&taker.address, request).await?;
+        args.space.check(&args.space.ask(&client, &taker.address, proposal).await?)?;
         let request = ApplyRequest { change, parent: plan.parent, tag: plan.tag };
         tag = client.apply(&taker.address, request).await?.tag;
         if args.show.output == Output::Text {
@@ -228,6 +249,9 @@ async fn settled_surplus(
         let mut nodes = surplus.nodes(&taker.knows)?;
         let wait = args.wait.remaining(began);
         if taker.knows.change.as_ref().is_some_and(|change| change.live.len() > 1) {
+            if can_leave_stalled_ring(&client, &taker, &nodes).await {
+                return Ok((client, taker, nodes));
+            }
             wait.until(&taker.watchers(&args.show)?, &Goal::version(""), args.show.output).await?;
             stable_since = Instant::now();
         } else if nodes.iter().all(|node| node.home) || stable_since.elapsed() >= JOINS_WITHIN {
@@ -245,6 +269,16 @@ async fn settled_surplus(
     }
 }
 
+/// Whether the current change is short of disk space, and `nodes` can leave on top of it. That change
+/// may never end otherwise.
+async fn can_leave_stalled_ring(client: &Client, taker: &Taker, nodes: &[MemberStatus]) -> bool {
+    let Ok(ring) = client.ring(&taker.address).await else { return false };
+    let stays = |node: &MemberStatus| ring.members.iter().any(|it| it.name == node.name);
+    !nodes.is_empty()
+        && nodes.iter().all(|node| node.home && stays(node))
+        && Space::ask(client, &taker.address, None).await.is_ok_and(|it| it.capacity.is_stalled())
+}
+
 /// Runs `remove`.
 ///
 /// # Errors
@@ -254,8 +288,13 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
     let (client, taker) = taker(&args.show, &args.name).await?;
     let RemoveArgs { name, force, accept_loss, .. } = &args;
     let (force, accept_loss) = (*force, *accept_loss);
-    if force && !accept_loss {
-        is_elsewhere(&asking, &taker.knows, name).await?;
+    // The node rejects a live or unknown member, and gives the better reason.
+    if let Some(dead) = taker.member(name).filter(|member| force && !member.reachable) {
+        if !accept_loss {
+            is_elsewhere(&asking, &taker.knows, &dead, args.show.target.pinned).await?;
+        }
+        let space = args.space.ask(&client, &taker.address, Proposal::Removal(dead.name)).await?;
+        args.space.check(&space)?;
     }
     let asked = RemoveRequest { name: name.clone(), force, accept_loss };
     let agreed = client.remove(&taker.address, asked).await.map_err(unless_unknown)?;
@@ -390,17 +429,27 @@ impl Order<'_> {
     }
 }
 
-/// Whether all that a dead node held is elsewhere, too, as far as the members know. One that lives, or is no member,
-/// is refused for that by whoever takes the order.
+/// Whether all that a dead node held is elsewhere, too, as far as the members know.
 ///
 /// # Errors
-/// If some member lacks what the node held, or does not say.
-async fn is_elsewhere(client: &Client, knows: &StatusResponse, name: &str) -> anyhow::Result<()> {
-    let dead = |member: &MemberStatus| member.home && !member.reachable && member.name == name;
-    if !knows.members.iter().any(dead) {
-        return Ok(());
-    }
+/// If the node holds hints, or some member lacks what the node held, or does not say.
+async fn is_elsewhere(
+    client: &Client,
+    knows: &StatusResponse,
+    dead: &MemberStatus,
+    is_pinned: bool,
+) -> anyhow::Result<()> {
+    let name = &dead.name;
     let view = cluster_view::collect(client, CollectRequest::default()).await?;
+    let hints = hints_held(client, &view, dead, is_pinned).await;
+    if hints > 0 {
+        let message = format!(
+            "{name} is cut off but running, and holds {}: it may have the only copy of those \
+             writes. Reconnect it so that it delivers them, or pass --accept-loss",
+            count(hints, "hint")
+        );
+        return Err(Coded::error(Exit::Error, message));
+    }
     let wanted = removal_risks(&view, knows, name);
     if wanted.is_empty() {
         return Ok(());
@@ -411,4 +460,21 @@ async fn is_elsewhere(client: &Client, knows: &StatusResponse, name: &str) -> an
         wanted.join("; ")
     );
     Err(Coded::error(Exit::Error, message))
+}
+
+/// The hints on a member that its peers cannot reach, or 0 if it does not answer. A secured node
+/// does not query a peer's client port, so the CLI tries that too.
+async fn hints_held(
+    client: &Client,
+    view: &ClusterView,
+    member: &MemberStatus,
+    is_pinned: bool,
+) -> u64 {
+    let mut status = view.ring_member(&member.name).and_then(|node| node.status().cloned());
+    if status.is_none() && !is_pinned {
+        let is_it =
+            |it: &StatusResponse| check_identity(member, &view.asked().cluster_id, it).is_ok();
+        status = client.status(&member.client_address).await.ok().filter(is_it);
+    }
+    status.and_then(|status| status.counters).map_or(0, |counters| counters.hints_held)
 }

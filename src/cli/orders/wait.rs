@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use super::space::Space;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::nodes::ask_any;
 use crate::cli::{args, cluster_view};
 use crate::client::{Client, Error};
+use crate::health::capacity::Capacity;
 use crate::health::{UnderWay, check_identity};
 use crate::proto::{CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
 use crate::term::{self, Output};
@@ -137,6 +139,7 @@ impl WaitArgs {
         let began = Instant::now();
         let until = began + self.timeout;
         let (mut told, mut was_reached) = (Told::default(), false);
+        let (mut capacity, mut checked) = (Capacity::default(), began);
         loop {
             let seen = look(watchers).await;
             let gave_way = match &seen {
@@ -155,8 +158,13 @@ impl WaitArgs {
                     "the node has not exited".to_owned()
                 }
                 Ok(Seen { change: Some(change), .. }) => {
-                    let away: Vec<String> = change.away().collect();
-                    let stage = [&[change.stage()], away.as_slice()].concat().join("; ");
+                    if checked.elapsed() >= TELL_EVERY || Instant::now() >= until {
+                        (capacity, checked) = (watchers.capacity().await, Instant::now());
+                    }
+                    let change = change.explained_by(&capacity);
+                    let causes = change.away().chain(capacity.stall());
+                    let stage: Vec<String> = [change.stage()].into_iter().chain(causes).collect();
+                    let stage = stage.join("; ");
                     told.tell(output, &stage, &change.left());
                     let waits: Vec<String> = change.waits().collect();
                     waits.join("; ")
@@ -245,6 +253,14 @@ async fn look(watchers: &Watchers) -> anyhow::Result<Seen> {
 }
 
 impl Watchers {
+    /// What may explain a slow change. It is empty if no node answers.
+    async fn capacity(&self) -> Capacity {
+        let ask = |client: Client, address: String| async move {
+            Space::ask(&client, &address, None).await
+        };
+        ask_any(&self.client, ask).await.map(|space| space.capacity).unwrap_or_default()
+    }
+
     /// Whether the leaving node has exited: `members` shows no connection to it, and its process
     /// does not respond at its address. That address may be unreachable from here.
     async fn has_exited(&self, goal: &Goal, members: &[MemberStatus], began: Instant) -> bool {
