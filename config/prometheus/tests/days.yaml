@@ -32,6 +32,10 @@ tests:
         values: 4096 4096
       - series: 'coterie_membership_changes_max{namespace="good", instance="n0"}'
         values: 4096 4096
+      - series: 'coterie_membership_changes{namespace="unlimited", instance="n0"}'
+        values: 10000 10000
+      - series: 'coterie_membership_changes_max{namespace="unlimited", instance="n0"}'
+        values: 9007199254740992 9007199254740992
     promql_expr_test:
       - eval_time: 1h
         expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieMembershipChangesRunOut"})

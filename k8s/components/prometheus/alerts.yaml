@@ -189,7 +189,29 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: The disk of {{ $labels.instance }} is nearly full.
-            description: Below storage.min_free, the node rejects writes but still serves reads and deletes. Delete data or enlarge the volume.
+            description: Below storage.min_free, the node rejects writes but still serves reads and deletes. Free space, enlarge the volume, add nodes, or lower its weight.
+        - alert: CoterieNoDiskHeadroom
+          expr: coterie_store_headroom_needed_bytes > coterie_store_free_bytes
+          for: 30m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} has no room for its share of a failed node's data."
+            description: The cluster could not replace a failed node. Add nodes, enlarge the volumes, or delete data.
+        - alert: CoterieHealingBlocked
+          expr: |
+            coterie_healing_state{state="blocked"} == 1
+            unless on (job, namespace, cluster, instance) coterie_healing_hold_seconds > 0
+          for: 30m
+          labels: {severity: warning}
+          annotations:
+            summary: The guard {{ $labels.guard }} has kept the cluster from replacing a dead member for 30 minutes.
+            description: Run `coterie status` to see how to unblock it.
+        - alert: CoterieLateWritesRefused
+          expr: coterie_healing_refused_writes > 0
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} could not deliver some writes from before its removal."
+            description: It keeps them in a backup, which `coterie status` names. Restore it if you need them, and then delete it.
         - alert: CoterieSpaceNotReclaimed
           expr: coterie_store_unreclaimable_bytes > 64 * 1024 * 1024
           for: 15m
@@ -362,7 +384,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The cluster has used at least half of its membership changes.
-            description: At the limit, no node can join, leave or be replaced. Before then, back it up and restore it into a new cluster.
+            description: At the limit, no node can join, leave or be replaced. Upgrade the cluster to feature level 6, which has no limit.
     # These series come from kube-state-metrics, and exist only with the Kubernetes backup component.
     - name: coterie-backup
       rules:

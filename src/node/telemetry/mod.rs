@@ -1,5 +1,6 @@
 //! A node's logs, metrics and spans.
 
+pub(super) mod capacity;
 pub(super) mod events;
 pub(super) mod hint_age;
 pub(super) mod membership_log;

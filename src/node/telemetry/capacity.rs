@@ -1,0 +1,86 @@
+//! Metrics about disk headroom and healing. They come from this node's own state.
+
+use crate::health::capacity::needed_after_loss;
+use crate::health::vitals::Vitals;
+use crate::metrics::{Kind, Page};
+use crate::protocol::control::LogUsage;
+use crate::protocol::placement::View;
+
+/// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
+const NO_LIMIT: u64 = 1 << 53;
+
+pub(crate) fn write(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
+    disk(vitals, view, page);
+    healing(vitals, page);
+    let help =
+        "Joins, disk replacements, departures and removals since the cluster was bootstrapped.";
+    page.gauge("coterie_membership_changes", help, vitals.membership_changes);
+    let help = "Limit on the membership changes in a cluster's life, or 2^53 if there is none.";
+    let limit = if vitals.has_unlimited_log { NO_LIMIT } else { LogUsage::MAX as u64 };
+    page.gauge("coterie_membership_changes_max", help, limit);
+}
+
+fn disk(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
+    let Some(disk) = vitals.disk else { return };
+    let disk = disk.usage();
+    let help = "Size of this node's data in bytes: its tables and memtables.";
+    page.gauge("coterie_store_data_bytes", help, disk.data);
+    let help = "Free bytes below which this node refuses writes.";
+    page.gauge("coterie_store_min_free_bytes", help, disk.min_free);
+    let help = "Free bytes that this node would need to take its share of a failed member's data. \
+         0 during a ring change, or if there is nowhere to copy.";
+    let stable = view.filter(|view| !view.is_changing());
+    let needed = stable.map_or(0, |it| needed_after_loss(&it.newest().placement, &it.name, disk));
+    page.gauge("coterie_store_headroom_needed_bytes", help, needed);
+}
+
+fn healing(vitals: &Vitals, page: &mut Page) {
+    let healing = vitals.healing.clone().unwrap_or_default();
+    let labels = match &healing.activity {
+        Some(activity) => [("state", activity.state.as_str()), ("guard", activity.guard.as_str())],
+        None => [("state", "idle"), ("guard", "")],
+    };
+    let help = "1 for what healing is doing, and the guard that blocks it. Only the membership \
+         coordinator reports a state other than idle.";
+    page.family("coterie_healing_state", Kind::Gauge, help).sample(&labels, 1_u8);
+    let help = "How long a member must be down before it is replaced; 0 if healing is off.";
+    page.gauge("coterie_healing_delay_seconds", help, healing.after_ms as f64 / 1e3);
+    let help = "Time until the hold on healing expires; 0 if there is none.";
+    page.gauge("coterie_healing_hold_seconds", help, healing.hold_ms as f64 / 1e3);
+    let help = "Writes from before this node's removal that could not be delivered, while their \
+         backup exists. At least 1 if the count was lost in a restart.";
+    let kept = vitals.returned.as_ref().filter(|it| it.refused_path.is_some());
+    page.gauge("coterie_healing_refused_writes", help, kept.map_or(0, |it| it.refused.max(1)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::vitals::Returned;
+    use crate::metrics;
+    use crate::protocol::control::{Activity, HealingStatus};
+
+    #[test]
+    fn a_guard_a_hold_and_refused_writes_are_exported() {
+        let activity =
+            Some(Activity { state: "blocked".into(), guard: "hold".into(), text: String::new() });
+        let refused_path = Some("refused".to_owned());
+        let vitals = Vitals {
+            healing: Some(HealingStatus { hold_ms: 1_500, activity, ..HealingStatus::default() }),
+            returned: Some(Returned { refused: 7, refused_path, ..Returned::default() }),
+            has_unlimited_log: true,
+            ..Vitals::default()
+        };
+        let mut page = Page::default();
+        write(&vitals, None, &mut page);
+        let text = metrics::text(&page);
+        for line in [
+            "coterie_healing_state{state=\"blocked\",guard=\"hold\"} 1",
+            "coterie_healing_hold_seconds 1.5",
+            "coterie_healing_refused_writes 7",
+            "coterie_membership_changes_max 9007199254740992",
+        ] {
+            assert!(text.lines().any(|it| it == line), "no {line} in:\n{text}");
+        }
+    }
+}
