@@ -79,6 +79,7 @@ struct Extras {
     recovery: Consent,
     redis: Redis,
     min_zones: MinZones,
+    heal_after: Duration,
     on_kubernetes: bool,
     pod_grace: Option<Duration>,
 }
@@ -169,10 +170,11 @@ impl Settings {
             recovery,
             max_feature_level,
             min_zones,
+            heal_after,
             on_kubernetes,
             pod_grace,
         } = config;
-        let extras = Extras { recovery, redis, min_zones, on_kubernetes, pod_grace };
+        let extras = Extras { recovery, redis, min_zones, heal_after, on_kubernetes, pod_grace };
         let upgrade = Upgrade { max_feature_level, extras };
         Self {
             node,
@@ -224,7 +226,7 @@ impl Settings {
             security,
         } = self.clone();
         let Upgrade { max_feature_level, extras } = upgrade;
-        let Extras { recovery, redis, min_zones, on_kubernetes, pod_grace } = extras;
+        let Extras { recovery, redis, min_zones, heal_after, on_kubernetes, pod_grace } = extras;
         Config {
             node,
             cluster,
@@ -233,6 +235,7 @@ impl Settings {
             bootstrap,
             replication,
             min_zones,
+            heal_after,
             storage,
             memory,
             limits,

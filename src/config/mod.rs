@@ -48,9 +48,10 @@ pub use self::sections::{
 };
 pub(crate) use self::settings::Config;
 use self::values::{
-    AUTO, AutoSize, Domain, Filter, Host, Label, LevelLimit, Parse, Ratio, Size, Url,
+    AUTO, AutoSize, Domain, Filter, HealAfter, Host, Label, LevelLimit, Parse, Ratio, Size, Url,
     duration_text, size_text,
 };
+pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{HostPort, LogFormat, Seed};
 use crate::protocol::control::Consent;
 use crate::protocol::zones::MinZones;
@@ -175,6 +176,7 @@ impl Config {
                 auto_join: layers.get("membership.auto_join"),
                 settle: duration(layers, "membership.settle", seconds(2), seconds(3600)),
             },
+            heal_after: layers.get::<HealAfter>("membership.heal_after").0,
             clock: ClockSettings {
                 max_skew: duration(layers, "clock.max_skew", seconds(1), seconds(3600)),
             },

@@ -28,6 +28,8 @@ pub(crate) struct Config {
     pub memory: Memory,
     pub limits: Limits,
     pub membership: Membership,
+    /// `membership.heal_after`. Zero means off.
+    pub heal_after: Duration,
     pub clock: ClockSettings,
     pub timeouts: Timeouts,
     pub hints: Hints,

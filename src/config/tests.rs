@@ -179,6 +179,7 @@ fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
         ("bootstrap.seeds = [\"dns://x:1\"]", "\"host:port\" or \"dns:///name:port\""),
         ("bootstrap.seeds = [1]", "\"host:port\" or \"dns:///name:port\""),
         ("storage.durability = \"maybe\"", "\"fsync\" or \"buffered\""),
+        ("membership.heal_after = '4s'", "\"off\", or a duration from 5s"),
         ("replication.min_zones = 0", "expected 1 to 2"),
         ("replication.min_zones = 3", "expected 1 to 2"),
         ("replication.partitions = 16385", "expected 1 to 16384"),
@@ -323,6 +324,7 @@ fn other_spellings_of_a_value_give_the_same_settings() {
         ("storage.durability", "Buffered", "buffered"),
         ("log.format", "JSON", "json"),
         ("membership.auto_join", "False", "false"),
+        ("membership.heal_after", "OFF", "0"),
         ("upgrade.max_feature_level", "NEWEST", "newest"),
     ] {
         let of = |value| settings(&format!("{key} = \"{value}\"\n{NAMED}"));

@@ -76,6 +76,15 @@ pub(super) struct Host(pub String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LevelLimit(pub Option<u16>);
 
+/// The delay before a cluster replaces a member that is down. Zero means never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct HealAfter(pub Duration);
+
+/// Failure detection takes about this long, so a shorter delay would have no effect.
+const HEAL_AFTER_MIN: Duration = Duration::from_secs(5);
+/// The longest delay or hold. A longer one is probably a mistake, and healing can be turned off.
+pub(crate) const HEALING_TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
+
 /// The units in which sizes are written, smallest first.
 const SIZES: [(&str, u64); 4] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
@@ -223,6 +232,21 @@ impl Parse for LevelLimit {
         }
         Some(Self(Some(u64::parse(raw)?.try_into().ok()?)))
     }
+}
+
+impl Parse for HealAfter {
+    const ALLOWED: &'static str = "\"off\", or a duration from 5s to 365d such as \"30m\"";
+    fn parse(raw: &Raw) -> Option<Self> {
+        if raw.keyword().as_deref() == Some("off") {
+            return Some(Self(Duration::ZERO));
+        }
+        Duration::parse(raw).filter(|delay| is_heal_after(*delay)).map(Self)
+    }
+}
+
+/// Whether a cluster accepts this delay before it heals. Zero turns healing off.
+pub(crate) fn is_heal_after(delay: Duration) -> bool {
+    delay.is_zero() || (HEAL_AFTER_MIN..=HEALING_TIME_MAX).contains(&delay)
 }
 
 impl Parse for bool {

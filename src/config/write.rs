@@ -61,6 +61,7 @@ impl Config {
         all.extend([
             ("membership.auto_join", self.membership.auto_join.to_string()),
             ("membership.settle", quoted(&duration_text(self.membership.settle))),
+            ("membership.heal_after", self.heal_after_literal()),
             ("replication.replicas", self.replication.replicas.to_string()),
             ("replication.partitions", self.replication.partitions.to_string()),
             ("replication.min_zones", self.min_zones.count().to_string()),
@@ -123,6 +124,14 @@ impl Config {
     }
 
     /// Empty where it follows from `[listen]`.
+    fn heal_after_literal(&self) -> String {
+        if self.heal_after.is_zero() {
+            quoted("off")
+        } else {
+            quoted(&duration_text(self.heal_after))
+        }
+    }
+
     fn advertise_literals(&self) -> [(&'static str, String); 3] {
         let (ours, listen) = (&self.advertise, &self.listen);
         let literal = |own: String, listen: String| {
