@@ -24,6 +24,7 @@ pub(crate) mod retention;
 pub(crate) mod salvage;
 pub(crate) mod selection;
 pub(crate) mod series;
+pub(crate) mod undelivered;
 pub(crate) mod writer;
 
 #[cfg(test)]

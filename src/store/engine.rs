@@ -69,6 +69,10 @@ pub struct DiskReserve {
     pub unreclaimable: u64,
     /// Whether values are refused for lack of space.
     pub(crate) is_full: bool,
+    /// The free space below which they are refused. It can exceed `storage.min_free`.
+    pub(crate) min_free: u64,
+    /// Bytes that are not in tables yet.
+    pub(crate) unflushed: u64,
 }
 
 /// An ordered, atomic, durable set of maps.

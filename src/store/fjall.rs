@@ -478,6 +478,8 @@ impl Store for FjallStore {
             reserved: disk.reserved_bytes(),
             unreclaimable,
             is_full: disk.is_full(),
+            min_free: disk.needed_bytes(),
+            unflushed: self.trees.database.write_buffer_size(),
         })
     }
 }

@@ -15,6 +15,8 @@
 //!  CONSENT     empty; exists if the node last ran with `recovery.accept_rollback`
 //!  engine/     the engine's own
 //!  forgotten-N a quarantined engine: see `quarantine`
+//!  deleting-N  what is left of one that is being deleted: see `removed`
+//!  undelivered-N  a backup of the writes in it that the cluster refused
 //! ```
 //!
 //! Invariants: nothing is written into a folder that is not ours, nor before the lock is held;
@@ -339,6 +341,11 @@ impl DataFolder {
     #[must_use]
     pub fn engine(&self) -> PathBuf {
         self.path.join(ENGINE)
+    }
+
+    /// Where the data directory at `path` has its current engine.
+    pub(crate) fn engine_in(path: &Path) -> PathBuf {
+        path.join(ENGINE)
     }
 
     /// Where the mark is.

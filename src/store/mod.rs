@@ -52,6 +52,7 @@ mod quarantine;
 mod queue;
 mod reclaim;
 mod recover;
+pub(crate) mod removed;
 mod seek;
 mod space;
 #[cfg(test)]

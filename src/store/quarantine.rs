@@ -1,5 +1,5 @@
-//! Quarantined engines: `forgotten-N` in a data directory. A node never deletes one, because it may
-//! hold the last copy of some data.
+//! Quarantined engines: `forgotten-N` in a data directory. One may hold the last copy of some data, so
+//! a node deletes it only as [`removed`](super::removed) describes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -44,12 +44,21 @@ pub(super) fn quarantine(directory: &Path, generation: u64) -> io::Result<PathBu
     let _ = std::fs::rename(corrupt(&engine), target.join(CORRUPT));
     // These say whose engine it was and how far it had come, wherever it is moved.
     for name in [IDENTITY, MARK] {
-        let _ = std::fs::copy(directory.join(name), target.join(name));
+        let _ = copy_into(&target, directory, name);
     }
     Ok(target)
 }
 
-fn suffix(path: &Path) -> Option<&str> {
+/// Durably copies a small file of the data directory into an engine, unless the engine has that copy.
+pub(super) fn copy_into(engine: &Path, directory: &Path, name: &str) -> io::Result<()> {
+    let (from, to) = (directory.join(name), engine.join(name));
+    if Some(std::fs::read(&from)?) != std::fs::read(&to).ok() {
+        std::fs::copy(from, &to)?;
+    }
+    std::fs::File::open(to)?.sync_all()
+}
+
+pub(super) fn suffix(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()?.strip_prefix(QUARANTINED)
 }
 

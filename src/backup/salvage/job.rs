@@ -13,6 +13,7 @@ use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::Entry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
+use crate::protocol::control::StoredCluster;
 use crate::protocol::register::Ballot;
 use crate::protocol::rounds::Verdict;
 use crate::store::offline::OfflineStore;
@@ -111,18 +112,7 @@ impl Salvage {
 
     /// The origin of the backup, for its manifest.
     pub(crate) fn origin(&self) -> manifest::Source {
-        let cluster = self.membership.cluster.as_ref();
-        let ids = cluster.into_iter().flat_map(|cluster| cluster.ids.values());
-        manifest::Source {
-            method: Method::Salvage,
-            cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
-            cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-            partitions: self.partitions(),
-            node_ids: ids.map(ToString::to_string).collect(),
-            cluster_fingerprint: cluster.map(|cluster| manifest::hex(cluster.fingerprint)),
-            all_node_ids: cluster
-                .map(|it| it.ids.values().chain(&it.fenced).map(ToString::to_string).collect()),
-        }
+        origin(self.membership.cluster.as_ref(), self.partitions())
     }
 
     /// The first pass: verifies every record. `progress` gets the number of finished partitions.
@@ -384,6 +374,24 @@ impl Tally {
         ];
         let found = findings.into_iter().filter(|(number, ..)| *number > 0);
         found.map(|(number, noun, finding)| format!("{} {finding}", count(number, noun)))
+    }
+}
+
+/// The origin of a backup that is made from data directories of this cluster.
+pub(in crate::backup) fn origin(
+    cluster: Option<&StoredCluster>,
+    partitions: u16,
+) -> manifest::Source {
+    let ids = cluster.into_iter().flat_map(|cluster| cluster.ids.values());
+    manifest::Source {
+        method: Method::Salvage,
+        cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
+        cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+        partitions,
+        node_ids: ids.map(ToString::to_string).collect(),
+        cluster_fingerprint: cluster.map(|cluster| manifest::hex(cluster.fingerprint)),
+        all_node_ids: cluster
+            .map(|it| it.ids.values().chain(&it.fenced).map(ToString::to_string).collect()),
     }
 }
 

@@ -26,4 +26,5 @@ mod source;
 #[cfg(test)]
 mod tests;
 
+pub(super) use self::job::origin;
 pub(crate) use self::job::{DirectoryReport, Salvage};

@@ -115,19 +115,25 @@ impl OfflineStore {
         Ok(store)
     }
 
-    /// The readable entries under a prefix of the current engine's metadata, in key order.
-    pub(crate) fn read_meta(directory: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
-        let secret = folder::stored_identity(directory).map(|(_, _, secret)| secret);
-        let engine = directory.join(folder::ENGINE);
-        let tables = Tables::new(&engine);
+    /// The readable entries under a prefix of an engine's metadata, in key order. It opens no table of
+    /// records or hints.
+    pub(crate) fn read_meta(engine: &Path, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
+        let beside = || folder::stored_identity(crate::files::parent(engine));
+        let secret = folder::stored_identity(engine).or_else(beside).map(|(_, _, secret)| secret);
+        let tables = Tables::new(engine);
         let mut meta = Keyspace::open(&tables, keyspace_ids(&tables)[index(Space::Meta)], false);
-        let journals = journal::journals(&engine).unwrap_or_default();
+        let journals = journal::journals(engine).unwrap_or_default();
         Replay::run(&journals, secret.unwrap_or_default(), CommitNumber(0), |sequence, item| {
             if item.keyspace == meta.id && item.key.starts_with(prefix) {
                 meta.apply(sequence, item.key, item.value);
             }
         });
         meta.scan(prefix, false).collect()
+    }
+
+    /// The node ID that a quarantined engine had, if it has its own copy of `IDENTITY`.
+    pub(crate) fn former_id(engine: &Path) -> Option<NodeId> {
+        folder::stored_identity(engine).map(|(id, ..)| id)
     }
 
     /// The readable entries under `prefix`, in key order.
