@@ -40,6 +40,7 @@ fn compile_protos() -> Result<(), Box<dyn std::error::Error>> {
         "proto/coterie/v1/fencing.proto",
         "proto/coterie/v1/groups.proto",
         "proto/coterie/v1/diagnostics.proto",
+        "proto/coterie/v1/healing.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");

@@ -27,6 +27,7 @@ use super::operator::admin::AdminService;
 use super::operator::cluster::ClusterService;
 use super::operator::diagnostics::DiagnosticsService;
 use super::operator::fencing::FencingService;
+use super::operator::healing::HealingService;
 use super::operator::health::HealthService;
 use super::operator::register_admin::RegisterAdminService;
 use super::operator::upgrade::UpgradeService;
@@ -41,6 +42,7 @@ use crate::proto::cluster_server::ClusterServer;
 use crate::proto::diagnostics_server::DiagnosticsServer;
 use crate::proto::fencing_server::FencingServer;
 use crate::proto::groups_server::{Groups as _, GroupsServer};
+use crate::proto::healing_server::HealingServer;
 use crate::proto::identity::FINGERPRINT;
 use crate::proto::kv_server::{Kv as _, KvServer};
 use crate::proto::register_admin_server::RegisterAdminServer;
@@ -93,6 +95,7 @@ impl<B: NodeApi> Dispatch<B> {
             .add_service(RegisterAdminServer::new(RegisterAdminService(backend.clone())))
             .add_service(FencingServer::new(FencingService(backend.clone())))
             .add_service(DiagnosticsServer::new(DiagnosticsService(backend.clone())))
+            .add_service(HealingServer::new(HealingService(backend.clone())))
             .add_service(health);
         Self {
             keys,

@@ -16,7 +16,7 @@ use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
-use crate::protocol::control::{Agreed, FeatureReport, Order, Refusal};
+use crate::protocol::control::{Agreed, FeatureReport, Order, PolicyChange, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
@@ -31,6 +31,21 @@ use crate::types::{ClusterId, Key, Partition, TraceContext, Wall};
 pub(crate) type Trace = Option<TraceContext>;
 /// A page of a partition, and whether R replicas contributed to it.
 pub(crate) type Scanned = Result<(MergedPage, bool), Failure>;
+
+/// Why a change of the healing policy has not taken effect.
+#[derive(Debug)]
+pub(crate) enum PolicyFailure {
+    /// Nothing has changed.
+    Refused(String),
+    /// The cluster has not agreed in time, but still may.
+    Undecided,
+}
+
+impl PolicyFailure {
+    pub(crate) fn unsupported() -> Self {
+        Self::Refused("this node does not support healing".to_owned())
+    }
+}
 
 /// What a node knows about the cluster without asking a peer.
 pub(crate) trait ClusterState: Clone + Send + Sync + 'static {
@@ -149,6 +164,13 @@ pub(crate) trait Administration: ClusterState {
     ) -> impl Future<Output = Result<InspectRegisterResponse, RegisterError>> + Send;
     fn hints(&self, limit: Duration) -> impl Future<Output = Result<HintsHeld, ReadFailed>> + Send;
     fn order(&self, order: Order) -> impl Future<Output = Result<Agreed, Refusal>> + Send;
+    /// Returns once the cluster has agreed to the change of its healing policy.
+    fn change_policy(
+        &self,
+        _: PolicyChange,
+    ) -> impl Future<Output = Result<(), PolicyFailure>> + Send {
+        std::future::ready(Err(PolicyFailure::unsupported()))
+    }
     /// Collects every node's report. With `max_age`, callers of the default request share one.
     fn cluster_view(
         &self,

@@ -10,6 +10,7 @@
 //!   status · members · ring · locate · explain · hints · repair  every node, each for itself: nodes
 //!   plan · can-restart                                           what a change would come to
 //!   apply · decommission · remove                                an order, to one node: orders
+//!   heal                                                         the healing policy
 //! ```
 //!
 //! Data goes to standard output, everything else to standard error. A reader that goes away
@@ -31,6 +32,7 @@ pub mod exit;
 mod explain;
 mod export;
 mod failure;
+mod heal;
 mod hints;
 mod import;
 mod kv;
@@ -130,6 +132,7 @@ enum Command {
     Apply(orders::ApplyArgs),
     Decommission(orders::DecommissionArgs),
     Remove(orders::RemoveArgs),
+    Heal(heal::HealArgs),
     CanRestart(can_restart::CanRestartArgs),
     Locate(ring::LocateArgs),
     Explain(explain::ExplainArgs),
@@ -228,6 +231,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Apply(args) => on_one_thread(orders::apply(args)),
         Command::Decommission(args) => on_one_thread(orders::decommission(args)),
         Command::Remove(args) => on_one_thread(orders::remove(args)),
+        Command::Heal(args) => on_one_thread(heal::heal(args)),
         Command::CanRestart(args) => on_one_thread(can_restart::can_restart(args)),
         Command::Locate(args) => on_one_thread(ring::locate(args)),
         Command::Explain(args) => on_one_thread(explain::explain(args)),

@@ -19,6 +19,8 @@ use crate::proto::upgrade_client::UpgradeClient;
 
 /// A node may wait for one collection to end before it starts its own. Each takes up to 3 s.
 const COLLECTED_WITHIN: Duration = Duration::from_secs(7);
+/// A node waits up to 21 s for a policy to be agreed, and then collects a view.
+const AGREED_WITHIN: Duration = Duration::from_secs(30);
 /// A view holds every node's member list, so it grows with the square of the cluster size.
 const VIEW_BYTES_MAX: usize = 256 << 20;
 
@@ -250,6 +252,29 @@ impl Client {
         };
         let message = proto::TopRequest { limit };
         transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
+    }
+
+    /// Asks the node at `address` for the healing policy, after making `change` if there is one.
+    #[cfg(feature = "server")]
+    pub(crate) async fn healing(
+        &self,
+        address: &str,
+        change: Option<proto::SetPolicyRequest>,
+    ) -> Result<proto::HealingReport, Error> {
+        let channel = self.channel_to(address)?;
+        let mut stub = proto::healing_client::HealingClient::new(channel.clone());
+        let explain = |status: Status| {
+            let old = "the node runs an older build, which cannot heal; upgrade every node";
+            if is_first_release(&status) { Status::unimplemented(old) } else { status }
+        };
+        if let Some(change) = change {
+            let rpc = |_, request| async move { stub.set_policy(request).await.map_err(explain) };
+            transport::ask(channel, address, AGREED_WITHIN, change, Effect::Writes, rpc).await
+        } else {
+            let rpc = |_, request| async move { stub.get_policy(request).await.map_err(explain) };
+            let message = proto::GetPolicyRequest {};
+            transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
+        }
     }
 
     /// Asks the node at `address` what the replicas of a register store.

@@ -26,6 +26,7 @@ mod coverage;
 mod credentials;
 mod first_steps;
 mod groups;
+mod heal;
 mod help;
 mod keys;
 mod nodes;

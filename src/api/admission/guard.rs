@@ -61,6 +61,8 @@ const RULES: &[Route] = &[
     ("coterie.v1.Cluster/CanRestart", Rule::Monitor),
     ("coterie.v1.Cluster/Collect", Rule::MonitorOrKey),
     ("coterie.v1.Diagnostics/Top", Rule::Monitor),
+    ("coterie.v1.Healing/GetPolicy", Rule::Monitor),
+    ("coterie.v1.Healing/SetPolicy", Rule::Admin),
     ("coterie.v1.Upgrade/FeatureLevel", Rule::Monitor),
     ("grpc.health.v1.Health/Check", Rule::Open),
     ("grpc.health.v1.Health/Watch", Rule::Open),

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod diagnostics;
 mod discovery;
 pub(super) mod fencing;
+pub(super) mod healing;
 pub(super) mod health;
 mod inspection;
 mod orders;

@@ -1,0 +1,120 @@
+//! The `Healing` service, which shows and changes when the cluster replaces a member that is down.
+
+use std::time::Duration;
+
+use tonic::{Code, Request, Response, Status};
+
+use crate::api::admission::access::Grant;
+use crate::api::error;
+use crate::api::node::{Administration, ClusterState, PolicyFailure};
+use crate::api::request::Fields;
+use crate::config::{HEALING_TIME_MAX, is_heal_after};
+use crate::proto::healing_server::Healing;
+use crate::proto::{CollectRequest, GetPolicyRequest, HealingReport, SetPolicyRequest};
+use crate::protocol::control::PolicyChange;
+use crate::protocol::feature::Capability;
+
+pub(crate) struct HealingService<B>(pub(crate) B);
+
+#[tonic::async_trait]
+impl<B: Administration> Healing for HealingService<B> {
+    async fn get_policy(
+        &self,
+        _: Request<GetPolicyRequest>,
+    ) -> Result<Response<HealingReport>, Status> {
+        report(&self.0).await.map(Response::new)
+    }
+
+    async fn set_policy(
+        &self,
+        request: Request<SetPolicyRequest>,
+    ) -> Result<Response<HealingReport>, Status> {
+        Grant::of(&request).describe(request.get_ref());
+        let change = parse(request.get_ref())?;
+        if !is_supported(&self.0)? {
+            let message = "healing needs feature level 6: upgrade every node, and check \
+                           upgrade.max_feature_level";
+            return Err(error::not_begun("UPGRADE_REQUIRED", Code::FailedPrecondition, message));
+        }
+        if !has_majority(&self.0) {
+            let message = "the policy cannot change, because this node reaches no majority of the \
+                           members: start the members that are down";
+            return Err(error::not_begun("NO_MAJORITY", Code::Unavailable, message));
+        }
+        match self.0.change_policy(change).await {
+            Ok(()) => report(&self.0).await.map(Response::new),
+            Err(PolicyFailure::Refused(why)) => {
+                Err(error::not_begun("NOT_READY", Code::Unavailable, why))
+            }
+            Err(PolicyFailure::Undecided) => {
+                Err(error::order_unknown("no majority of the members has agreed in time"))
+            }
+        }
+    }
+}
+
+fn parse(request: &SetPolicyRequest) -> Result<PolicyChange, Status> {
+    let SetPolicyRequest { after_ms, hold_ms } = *request;
+    let (field, why) = if after_ms.is_none() && hold_ms.is_none() {
+        ("after_ms", "set after_ms, hold_ms or both")
+    } else if after_ms.is_some_and(|it| !is_heal_after(Duration::from_millis(it))) {
+        ("after_ms", "the delay must be from 5 s to 365 days, or 0 to turn healing off")
+    } else if hold_ms.is_some_and(|it| Duration::from_millis(it) > HEALING_TIME_MAX) {
+        ("hold_ms", "a hold can last at most 365 days")
+    } else {
+        return Ok(PolicyChange { after_ms, hold_ms });
+    };
+    let mut fields = Fields::default();
+    fields.refuse::<()>(field, why.to_owned());
+    Err(fields.into_status())
+}
+
+/// The policy as this node knows it, and the activity that the membership coordinator reports.
+async fn report(backend: &impl Administration) -> Result<HealingReport, Status> {
+    let supported = is_supported(backend)?;
+    let view = backend.cluster_view(CollectRequest::default(), None).await.unwrap_or_default();
+    let vitals = backend.vitals();
+    let status_of = |id: &str| vitals.get(id)?.healing.as_ref();
+    let own = status_of(&view.asked().node_id);
+    let fresh = || view.statuses().filter_map(|status| status_of(&status.node_id));
+    let activity = fresh().find_map(|status| status.activity.as_ref());
+    Ok(HealingReport {
+        supported,
+        has_majority: has_majority(backend),
+        after_ms: own.map_or(0, |it| it.after_ms),
+        hold_ms: own.map_or(0, |it| it.hold_ms),
+        state: activity.map(|it| it.state.clone()).unwrap_or_default(),
+        guard: activity.map(|it| it.guard.clone()).unwrap_or_default(),
+        activity: activity.map(|it| it.text.clone()).unwrap_or_default(),
+        waiting_joins: fresh().flat_map(|status| status.waiting_joins.clone()).collect(),
+    })
+}
+
+/// Fails if the node is in no cluster yet.
+fn is_supported(backend: &impl ClusterState) -> Result<bool, Status> {
+    let message = "this node has not bootstrapped or joined a cluster yet";
+    let view =
+        backend.view().ok_or_else(|| error::not_begun("NOT_READY", Code::Unavailable, message))?;
+    Ok(view.supports(Capability::Healing))
+}
+
+fn has_majority(backend: &impl ClusterState) -> bool {
+    let mut members = backend.status().members;
+    members.retain(|member| member.home);
+    2 * members.iter().filter(|member| member.reachable).count() > members.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_must_set_something_within_its_range() {
+        let is_valid = |after_ms, hold_ms| parse(&SetPolicyRequest { after_ms, hold_ms }).is_ok();
+        assert!(
+            is_valid(Some(0), None) && is_valid(Some(5000), Some(1)) && is_valid(None, Some(0))
+        );
+        assert!(!is_valid(None, None) && !is_valid(Some(4999), None));
+        assert!(!is_valid(Some(u64::MAX), None) && !is_valid(None, Some(u64::MAX)));
+    }
+}

@@ -1,0 +1,134 @@
+//! `heal`: shows and changes when the cluster replaces a member that is down.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use super::args::{Show, duration, some_time};
+use super::exit::{self, Exit};
+use super::nodes::{ask_any, client};
+use crate::client::Client;
+use crate::config::{HEALING_TIME_MAX, is_heal_after};
+use crate::proto::{HealingReport, SetPolicyRequest};
+use crate::term::{self, Output};
+
+/// Show or change when the cluster replaces a member that is down
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Once a member has been down for the delay, the others restore its replicas and then remove it. They
+do so only while it is safe. If the member returns, it rejoins by itself. The policy applies to the
+whole cluster. A new cluster takes it from membership.heal_after, and an upgraded one starts with
+healing off. Without flags, the command shows the policy and what the cluster is doing.
+
+Exit codes: 0 success, 1 a change needs a higher feature level, 4 no majority of the members is
+reachable, 5 the outcome of a change is unknown.
+
+Examples:
+  coterie heal
+  coterie heal --after 30m
+  coterie heal --hold 4h       before maintenance
+  coterie heal --resume")]
+pub struct HealArgs {
+    /// Replace a member once it has been down for this long, at least 5s
+    #[arg(long, value_name = "DURATION", value_parser = delay, conflicts_with = "off")]
+    after: Option<Duration>,
+    /// Never replace a member automatically
+    #[arg(long)]
+    off: bool,
+    /// Suspend healing for this long
+    #[arg(long, value_name = "DURATION", value_parser = hold, conflicts_with = "resume")]
+    hold: Option<Duration>,
+    /// End a hold
+    #[arg(long)]
+    resume: bool,
+    #[command(flatten)]
+    show: Show,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If no node answers, the cluster does not agree to the change, or standard output is closed.
+pub async fn heal(args: HealArgs) -> anyhow::Result<Exit> {
+    let client = client(&args.show.target)?;
+    let ask = |client: Client, address: String| async move {
+        client.healing(&address, None).await.map(|report| (address, report))
+    };
+    let (address, mut report) = ask_any(&client, ask).await?;
+    if let Some(change) = args.change() {
+        report = client.healing(&address, Some(change)).await?;
+    }
+    exit::told(match args.show.output {
+        Output::Json => term::json(&document(&report)),
+        Output::Text => lines(&report).iter().try_for_each(term::line).map_err(Into::into),
+    })?;
+    Ok(if report.has_majority { Exit::Ok } else { Exit::Degraded })
+}
+
+impl HealArgs {
+    fn change(&self) -> Option<SetPolicyRequest> {
+        // Rounding down could yield zero, which ends a hold.
+        let millis = |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).ok();
+        let after_ms = if self.off { Some(0) } else { self.after.and_then(millis) };
+        let hold_ms = if self.resume { Some(0) } else { self.hold.and_then(millis) };
+        after_ms.or(hold_ms).map(|_| SetPolicyRequest { after_ms, hold_ms })
+    }
+}
+
+fn delay(text: &str) -> Result<Duration, String> {
+    let delay = Some(duration(text)?).filter(|it| !it.is_zero() && is_heal_after(*it));
+    delay.ok_or_else(|| {
+        "the delay must be from 5s to 365d; to disable healing, use --off".to_owned()
+    })
+}
+
+fn hold(text: &str) -> Result<Duration, String> {
+    let hold = Some(some_time(text)?).filter(|it| *it <= HEALING_TIME_MAX);
+    hold.ok_or_else(|| "a hold can last at most 365d; to disable healing, use --off".to_owned())
+}
+
+fn document(report: &HealingReport) -> serde_json::Value {
+    let activity = (!report.state.is_empty())
+        .then(|| json!({ "state": report.state, "guard": report.guard, "text": report.activity }));
+    json!({
+        "supported": report.supported,
+        "has_majority": report.has_majority,
+        "after_ms": report.after_ms,
+        "hold_ms": report.hold_ms,
+        "activity": activity,
+        "waiting_joins": report.waiting_joins,
+    })
+}
+
+fn lines(report: &HealingReport) -> Vec<String> {
+    let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms.div_ceil(1000)));
+    let mut lines = vec![match report.after_ms {
+        _ if !report.supported => "Healing is unavailable below feature level 6. Upgrade every \
+                                   node, and check upgrade.max_feature_level."
+            .to_owned(),
+        0 => "Healing is off. To turn it on, run `coterie heal --after 30m`.".to_owned(),
+        after_ms => format!(
+            "Healing is on: a member is replaced once it has been down for {}.",
+            seconds(after_ms)
+        ),
+    }];
+    if report.hold_ms > 0 {
+        let left = seconds(report.hold_ms);
+        lines.push(format!(
+            "A hold suspends it for {left}. To end the hold, run `coterie heal --resume`."
+        ));
+    }
+    if !report.state.is_empty() {
+        lines.push(format!("Activity ({}): {}", report.state, report.activity));
+    }
+    lines.extend(report.waiting_joins.iter().cloned());
+    if !report.has_majority {
+        lines.push(
+            "Warning: this node reaches no majority of the members, so the policy may be out of \
+             date and cannot change."
+                .to_owned(),
+        );
+    }
+    lines
+}
