@@ -61,6 +61,8 @@ const NEIGHBOURS: &[(&str, &str)] = &[
     ("sim", "api"),
     // Gossip and streams share the control core's driver.
     ("gossip", "peers"),
+    // A node that returns saves the writes that its cluster refuses as a backup.
+    ("node", "backup"),
 ];
 
 /// What the chaos harness knows of the store: what its clients know. Its checkers know nothing.

@@ -16,7 +16,7 @@ use super::health::majority::{MajorityLatch, QuorumCache, missing_members, no_ma
 use super::health::reports::Reports;
 use super::health::strict::{CutOff, has_intact_peer};
 use super::health::watched_store::WatchedStore;
-use super::health::{availability, vitals};
+use super::health::{availability, healing, node_reports, vitals};
 use super::host::Host;
 use super::host::hosted::HostedWorker;
 use super::lifecycle::wires::{Completions, Switchboard};
@@ -31,7 +31,7 @@ use crate::api::cache::Cache;
 use crate::api::calls::Calls;
 use crate::api::full_reply::FullReply;
 use crate::api::node::{
-    Administration, ClusterState, DataPath, NodeApi, Readiness, Scanned, Trace,
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
 };
 use crate::api::operator::admin;
 use crate::config::{Config, Seed};
@@ -41,7 +41,7 @@ use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
-use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, Refusal};
+use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, PolicyChange, Refusal};
 use crate::protocol::feature::Capability;
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
@@ -136,7 +136,21 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     /// Looks after the store; may wait for the disk.
     pub(super) fn tidy_store(&self) {
         self.0.store.tidy();
-        self.0.node.host.set_disk_full(self.0.store.reserve().is_some_and(|it| it.is_full));
+        let is_full = self.0.store.reserve().is_some_and(|it| it.is_full);
+        self.0.node.host.set_disk_space(is_full, is_full || self.is_disk_low());
+    }
+
+    pub(super) fn is_disk_low(&self) -> bool {
+        vitals::disk(&*self.0.store, &self.0.settings.node.data)
+            .is_some_and(|it| it.usage().is_low())
+    }
+
+    pub(super) fn settings(&self) -> &Config {
+        &self.0.settings
+    }
+
+    pub(super) fn switchboard(&self) -> &Switchboard<W, K> {
+        &self.0.node
     }
 
     /// Checks whether the disk hangs, and returns why the node must stop, if it must. Call it once
@@ -505,7 +519,15 @@ impl<W: HostedWorker, K: ControlCore + Reports> Administration for NodeHandle<W,
     }
 
     async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
+        // A change may start on top of one that waits for a full disk.
+        if self.view().is_some_and(|view| view.is_changing()) {
+            node_reports::refresh(self).await;
+        }
         self.0.node.orders.give(order, &self.0.node.mailbox).await
+    }
+
+    async fn change_policy(&self, change: PolicyChange) -> Result<(), PolicyFailure> {
+        healing::change_policy(&self.0.node, change).await
     }
 
     async fn cluster_view(

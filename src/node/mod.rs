@@ -22,6 +22,7 @@ mod health;
 pub mod host;
 mod lifecycle;
 mod requests;
+mod returning;
 mod telemetry;
 #[cfg(test)]
 mod tests;

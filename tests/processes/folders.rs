@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coterie::client::{Client, Options};
 
-use crate::cluster::{Cluster, Place, address, folder, new_place, refuses, single_node};
+use crate::cluster::{Cluster, Place, Threads, address, folder, new_place, refuses, single_node};
 use crate::common::{assert_says, wait_until};
 use crate::load::Load;
 use crate::process::{PROGRAM, files_of};
@@ -178,4 +178,16 @@ async fn a_folder_that_may_not_be_read_is_refused_with_what_permission_it_takes(
     let path = place.data.display().to_string();
     assert_says(&said, &["no permission to", &path, "read and write permission"]);
     still_serves(&place).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_notes_that_its_cluster_has_more_than_the_initial_members() {
+    let mut cluster = Cluster::start_part(3, 4, Threads::One, "").await;
+    let directory = cluster.place(0).data.clone();
+    let has = |name: &str| directory.join(name).exists();
+    wait_until(SERVES_WITHIN, "the cluster's name is not noted", async || has("CLUSTER")).await;
+    cluster.client_of(0).set("key", "value").await.unwrap();
+    assert!(!has("RESIZED"));
+    cluster.spawn(3);
+    wait_until(SERVES_WITHIN, "the join is not noted", async || has("RESIZED")).await;
 }

@@ -1,9 +1,11 @@
 //! The released interface between the host and its workers.
 
+use std::any::Any;
+
 use crate::node::host::Host;
 use crate::node::host::hosted::HostedWorker;
 use crate::protocol::compat::{Effect, Envelope, Input, step_released};
-use crate::protocol::message::Packet;
+use crate::protocol::message::{Packet, PlacementTag};
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::worker::{
     RegisterStats, ReplicaLag as RegisterLag, Worker, WorkerEffect, WorkerInput,
@@ -147,6 +149,11 @@ impl<C: DataCore> HostedWorker for C {
 
     fn rebuilding_partitions(&self) -> Vec<Partition> {
         DataCore::rebuilding_partitions(self)
+    }
+
+    /// [`DataCore`] is released and cannot gain a method, so only the real worker answers.
+    fn copied_version(&self) -> Option<PlacementTag> {
+        (self as &dyn Any).downcast_ref().and_then(Worker::copied_version)
     }
 }
 

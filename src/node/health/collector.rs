@@ -20,6 +20,7 @@ use crate::gossip::Outlet;
 use crate::health::refusals::RecentRefusals;
 use crate::health::vitals::Vitals;
 use crate::health::{self, ANSWER_WITHIN, Reply};
+use crate::node::returning::Progress;
 use crate::node::telemetry::membership_log::Timeline;
 use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;
@@ -48,6 +49,7 @@ pub(crate) struct Collector {
     pub(crate) gauges: LastGauges,
     pub(crate) read_failures: ReadFailures,
     pub(crate) refusals: Arc<RecentRefusals>,
+    pub(crate) returned: Progress,
     peers: Peers,
     mode: Mode,
     cache: Cache<ClusterView>,
@@ -75,6 +77,7 @@ impl Collector {
             gauges: LastGauges::default(),
             read_failures: ReadFailures::default(),
             refusals: Arc::default(),
+            returned: Progress::new(&settings.node.data),
             peers,
             mode,
             cache: Cache::default(),

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
+use super::healing::Healing as _;
 use super::reports::Reports;
 use crate::api::calls::Calls;
 use crate::config::Config;
@@ -10,10 +11,13 @@ use crate::health::own_commit;
 use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
 use crate::node::host::hosted::HostedWorker;
 use crate::node::lifecycle::wires::Switchboard;
+use crate::protocol::control::Control;
+use crate::protocol::feature::Capability;
 use crate::store::Store;
 use crate::sync::lock;
+use crate::types::Now;
 
-pub(crate) fn read<W: HostedWorker, K: Reports>(
+pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
     node: &Switchboard<W, K>,
     calls: &Calls,
     store: &dyn Store,
@@ -53,6 +57,8 @@ pub(crate) fn read<W: HostedWorker, K: Reports>(
         commit: own_commit().map(str::to_owned),
         needs_two_zones: settings.min_zones.count() > 1,
         events: node.collector.timeline.events(),
+        copied: node.host.copied_version().map(|tag| (tag.number, tag.hash)),
+        returned: node.collector.returned.report(),
         ..Vitals::default()
     };
     for (target, count, bytes) in node.host.hints_by_target() {
@@ -61,15 +67,30 @@ pub(crate) fn read<W: HostedWorker, K: Reports>(
         sum.bytes += bytes;
     }
     vitals.add_replica_lag(node.host.replica_lag());
+    if let Some(control) = lock(&node.core).control() {
+        add_healing(&mut vitals, control, node.clock.now());
+    }
     vitals
 }
 
-fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {
+fn add_healing(vitals: &mut Vitals, control: &Control, now: Now) {
+    let silent = control.silent_members(now).into_iter();
+    vitals.silent = silent.map(|(name, silent_ms)| (name.to_string(), silent_ms)).collect();
+    vitals.has_unlimited_log = !control.has_log_limit();
+    let can_heal = control.view().is_some_and(|view| view.supports(Capability::Healing));
+    let status = control.healing_status(now);
+    vitals.healing = (can_heal || !status.waiting_joins.is_empty()).then_some(status);
+}
+
+pub(crate) fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {
     let found = rustix::fs::statvfs(directory).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+    let (tables, reserve) = (store.space()?.tables, store.reserve());
     Some(Disk {
         used: bytes(found.f_blocks.saturating_sub(found.f_bfree)),
         free: bytes(found.f_bavail),
-        tables: store.space()?.tables,
+        tables,
+        data: tables + reserve.map_or(0, |it| it.unflushed),
+        min_free: reserve.map_or(0, |it| it.min_free),
     })
 }

@@ -1,5 +1,6 @@
 //! What the host needs of a worker.
 
+use crate::protocol::message::PlacementTag;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::worker::{RegisterStats, ReplicaLag, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeName, Now, Partition};
@@ -32,4 +33,7 @@ pub trait HostedWorker: Send + 'static {
 
     /// The partitions in which its copy of some key may be incomplete.
     fn rebuilding_partitions(&self) -> Vec<Partition>;
+
+    /// The newest placement version, once its early copy to that version is complete.
+    fn copied_version(&self) -> Option<PlacementTag>;
 }

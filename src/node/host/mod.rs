@@ -19,6 +19,7 @@
 //! - streams' writers are woken once for a batch of inputs, after the lock is free;
 //! - once the node has failed no worker is stepped any more: nothing is acknowledged.
 
+mod healing;
 pub(super) mod hosted;
 mod publisher;
 mod script_pool;
@@ -464,9 +465,12 @@ impl<C: HostedWorker> Host<C> {
         });
     }
 
-    /// Tells every worker whether the store refuses new values.
-    pub(super) fn set_disk_full(&self, is_full: bool) {
-        self.each_turn(|turn| turn.input(WorkerInput::DiskFull(is_full)));
+    /// Tells every worker whether the store refuses new values, and whether it soon will.
+    pub(super) fn set_disk_space(&self, is_full: bool, is_low: bool) {
+        self.each_turn(|turn| {
+            turn.input(WorkerInput::DiskFull(is_full));
+            turn.input(WorkerInput::DiskLow(is_low));
+        });
     }
 
     /// Sum over the workers.

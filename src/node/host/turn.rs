@@ -25,6 +25,7 @@ use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
 use crate::protocol::allowance::Oversized;
 use crate::protocol::control::ControlInput;
+use crate::protocol::late::LateOutcome;
 use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::View;
@@ -194,6 +195,7 @@ pub(super) enum Waiter {
     Probe(oneshot::Sender<Vec<Partition>>),
     Register(oneshot::Sender<RegisterResult>),
     Reserve(oneshot::Sender<Vec<Reservation>>),
+    Late(oneshot::Sender<LateOutcome>),
 }
 
 impl<C> State<C> {
@@ -316,6 +318,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                     let _ = answer.send(answers);
                 }
             }
+            WorkerEffect::LateReply(ticket, outcome) => self.reply_late(ticket, outcome),
             WorkerEffect::Publish(publication) => self.host.publisher.push(*publication),
             WorkerEffect::IncompletePage(ticket, page) => {
                 self.reply_page(ticket, Ok((page, false)));
@@ -407,6 +410,12 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         }
         if let Some(Waiter::Register(answer)) = self.state.waiting.remove(&ticket) {
             let _ = answer.send(result);
+        }
+    }
+
+    fn reply_late(&mut self, ticket: Ticket, outcome: LateOutcome) {
+        if let Some(Waiter::Late(answer)) = self.state.waiting.remove(&ticket) {
+            let _ = answer.send(outcome);
         }
     }
 

@@ -84,7 +84,7 @@ pub(crate) fn control(
     meta: Vec<(Bytes, Bytes)>,
     now: Now,
 ) -> anyhow::Result<Control> {
-    let traces = traces_of_past(&settings.node.data, &meta);
+    let traces = traces_of_past(settings, &meta);
     let mut control = Control::new(settings.control(), identity, meta, rand::random(), now)?;
     if let Some(limit) = settings.max_feature_level {
         control.limit_feature_level(FeatureLevel(limit));
@@ -92,6 +92,7 @@ pub(crate) fn control(
     if settings.on_kubernetes {
         control.use_detected_zones();
     }
+    control.configure_healing(u64::try_from(settings.heal_after.as_millis()).unwrap_or(u64::MAX));
     control.configure_recovery(settings.recovery.clone());
     if let Some(traces) = traces {
         control.note_past(traces);

@@ -11,6 +11,7 @@ use crate::config::budget::Budget;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{self, META_PREFIX};
 use crate::store::offline::OfflineStore;
+use crate::store::removed::{self, Stage};
 use crate::store::{self, DataFolder, Flag, Opened, Resources, StoreOptions};
 use crate::types::NodeId;
 
@@ -40,11 +41,18 @@ impl Directory {
         let mut directory = opener.open()?;
         let id = directory.opened.folder.id();
         if control::was_removed(&directory.meta, id) {
+            if let Err(error) = removed::note_removal(path) {
+                tracing::warn!(
+                    target: LOG_TARGET, %error,
+                    "failed to record the removal in the data directory, so this node does not \
+                     deliver its unsent writes"
+                );
+            }
             let quarantined = store::set_aside(directory.opened)?;
             tracing::warn!(
                 target: LOG_TARGET,
-                "node ID {id} was removed from the cluster; its data is quarantined in {} and no \
-                 longer used; this node starts empty with a new ID",
+                "node ID {id} was removed from the cluster; its data is quarantined in {}; this \
+                 node starts empty with a new ID",
                 quarantined.display(),
             );
             return opener.open_quietly().map(|(directory, _)| directory);
@@ -80,7 +88,7 @@ impl<'a> Opener<'a> {
         let mut is_consent_stale = false;
         if settings.recovery.rollback {
             // Read before the engine may be quarantined.
-            let entries = OfflineStore::read_meta(path, META_PREFIX);
+            let entries = OfflineStore::read_meta(&DataFolder::engine_in(path), META_PREFIX);
             is_consent_stale = control::is_consent_stale(&entries, Flag::Consent.is_set(path));
             if control::has_consent_expired(&entries) {
                 store::forget_corrupt_block(path);
@@ -139,7 +147,8 @@ impl<'a> Opener<'a> {
 }
 
 fn warn_of_quarantined_engines(directory: &Path) {
-    for engine in store::quarantined_engines(directory).unwrap_or_default() {
+    let engines = store::quarantined_engines(directory).unwrap_or_default();
+    for engine in engines.iter().filter(|engine| Stage::of(engine) == Stage::Kept) {
         tracing::warn!(
             target: LOG_TARGET,
             "{0} is a quarantined engine, which may hold the last copy of some data. Keep it until \

@@ -123,18 +123,20 @@ pub(super) fn check_partitions(
 }
 
 /// What a data directory with the control entries `current` shows of its past, if it has one.
-pub(super) fn traces_of_past(directory: &Path, current: &[(Bytes, Bytes)]) -> Option<Traces> {
+pub(super) fn traces_of_past(settings: &Config, current: &[(Bytes, Bytes)]) -> Option<Traces> {
+    let directory = &settings.node.data;
+    // With consent, the node joins any cluster.
+    let needs_fingerprint = !control::knows_cluster(current) && !settings.recovery.rollback;
     DataFolder::has_past(directory).then(|| Traces {
         was_resized: Flag::Resized.is_set(directory),
-        fingerprint: if control::knows_cluster(current) { None } else { former_cluster(directory) },
+        fingerprint: if needs_fingerprint { former_cluster(directory) } else { None },
     })
 }
 
 /// The fingerprint in the newest quarantined engine whose membership is readable.
 fn former_cluster(directory: &Path) -> Option<u128> {
     let engines = store::quarantined_engines(directory).unwrap_or_default();
-    let stores = engines.iter().filter_map(|engine| OfflineStore::open_quarantined(engine).ok());
-    let mut entries = stores.map(|it| it.scan(Space::Meta, META_PREFIX).collect::<Entries>());
+    let mut entries = engines.iter().map(|engine| OfflineStore::read_meta(engine, META_PREFIX));
     control::own_fingerprint(&entries.find(|it| control::knows_cluster(it))?)
 }
 

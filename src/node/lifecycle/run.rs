@@ -22,8 +22,11 @@ use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;
 use crate::node::health::collector::LocalNode as _;
 use crate::node::health::reports::Reports;
-use crate::node::health::{availability, disk_watch, peer_answers, readiness, rebuild_reports};
+use crate::node::health::{
+    availability, disk_watch, node_reports, peer_answers, readiness, rebuild_reports,
+};
 use crate::node::host::hosted::HostedWorker;
+use crate::node::returning;
 use crate::node::telemetry::hint_age;
 use crate::redis;
 use crate::telemetry::{self, TelemetryError};
@@ -141,6 +144,8 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     admin.spawn(peer_answers::answer_peers(node.handle.clone(), close.clone()).boxed());
     admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());
     admin.spawn(hint_age::watch(node.handle.clone(), close.clone()).boxed());
+    let reports = admin.spawn(node_reports::supply(node.handle.clone()).boxed());
+    let delivery = admin.spawn(returning::run(node.handle.clone()).boxed());
     let metrics = logs.as_ref().and_then(telemetry::Guard::metrics).map(|metrics| {
         let handle = node.handle.clone();
         admin.spawn(metrics.send(move || handle.metrics(), close.clone()).boxed())
@@ -159,6 +164,8 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
         &close_grpc,
     ));
     until_told(&node, redis, shutdown).await;
+    reports.abort();
+    delivery.abort();
     if !node.ending().has_failed() {
         tokio::select! {
             () = drain(&node, &close_grpc, settings.timeouts.replica) => {}

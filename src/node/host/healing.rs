@@ -1,0 +1,30 @@
+//! What healing asks of the workers.
+
+use tokio::sync::oneshot;
+
+use super::Host;
+use super::hosted::HostedWorker;
+use super::turn::Waiter;
+use crate::protocol::late::{LateOutcome, LateWrite};
+use crate::protocol::message::PlacementTag;
+use crate::protocol::worker::WorkerInput;
+
+impl<C: HostedWorker> Host<C> {
+    /// The placement version to which every worker has completed its early copy.
+    pub(in crate::node) fn copied_version(&self) -> Option<PlacementTag> {
+        let mut copied =
+            self.0.workers.iter().map(|slot| slot.state.lock().ok()?.core.copied_version());
+        let first = copied.next()??;
+        copied.all(|other| other == Some(first)).then_some(first)
+    }
+
+    /// Offers a write of this node's removed predecessor to its replicas, once.
+    pub(in crate::node) async fn offer(&self, write: LateWrite) -> LateOutcome {
+        let (answer, answered) = oneshot::channel();
+        self.0.turn(self.index(write.partition), |turn| {
+            let ticket = turn.state.expect(Waiter::Late(answer));
+            turn.input(WorkerInput::Late(ticket, Box::new(write)));
+        });
+        answered.await.unwrap_or(LateOutcome::Retry)
+    }
+}

@@ -1,0 +1,247 @@
+//! The return of a node whose earlier node ID was removed from the cluster.
+//!
+//! ```text
+//!   old engine ── source ──▶ offer ──▶ workers ──▶ current replicas
+//!                              └── refused ──▶ undelivered-N
+//!   then: note the end ──▶ delete the engine, unless an operator removed the node ──▶ join
+//! ```
+//!
+//! The membership coordinator holds the join back while the node reports that it is delivering.
+//! [`removed`] has the durable state.
+//!
+//! Invariants:
+//! - A write may be offered again after a restart, because it keeps its GC round.
+//! - An engine is deleted only if all of it was read, and each refused value is durably in a backup.
+//! - No failure holds the join back for good. The engine is kept instead, and the log says why.
+
+mod offer;
+mod progress;
+mod source;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use tokio::sync::oneshot;
+
+pub(crate) use self::progress::Progress;
+use super::handle::NodeHandle;
+use super::health::collector::LocalNode as _;
+use super::health::healing::Healing as _;
+use super::health::node_reports;
+use super::health::reports::Reports;
+use super::host::hosted::HostedWorker;
+use crate::backup::undelivered::{self, Undelivered};
+use crate::gossip::ControlCore;
+use crate::protocol::control::{Departure, StoredCluster};
+use crate::protocol::feature::Capability;
+use crate::store::removed::{self, Stage};
+use crate::store::{self, DataFolder};
+use crate::text::count;
+use crate::types::{NodeId, Wall};
+
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// A node that knows its cluster receives the rest of the membership log within this.
+const LOG_WITHIN: Duration = Duration::from_secs(60);
+/// A node that has the log learns the cluster's feature level within this.
+const LEVEL_WITHIN: Duration = Duration::from_secs(5);
+/// How often a node checks whether it can delete an engine, and whether an operator has.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+
+/// Runs until the data directory has no quarantined engine and no backup of refused writes.
+pub(super) async fn run<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+    let progress = &handle.collector().returned;
+    let work = async {
+        let directory = handle.settings().node.data.clone();
+        let _ = on_thread(move || delete_remains(&directory)).await;
+        let mut deletable = Vec::new();
+        for (engine, stage) in progress.unfinished() {
+            if *stage == Stage::Delivered || finish_delivery(&handle, engine).await {
+                deletable.push(engine.clone());
+            }
+        }
+        loop {
+            if !deletable.is_empty() && is_replicated(&handle).await {
+                for engine in deletable.drain(..) {
+                    delete(&handle, engine).await;
+                }
+            }
+            // Only now, so that the join is judged by the space that was freed.
+            progress.refresh().await;
+            progress.release_join();
+            if deletable.is_empty() {
+                return;
+            }
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+    };
+    let watch = async {
+        while progress.report().is_some() {
+            tokio::time::sleep(CHECK_EVERY).await;
+            progress.refresh().await;
+        }
+    };
+    tokio::join!(work, watch);
+}
+
+/// Delivers an engine's writes and notes the end. Returns whether the engine may be deleted.
+async fn finish_delivery<W: HostedWorker, K: ControlCore + Reports>(
+    handle: &NodeHandle<W, K>,
+    engine: &Path,
+) -> bool {
+    let path = engine.display();
+    let reason_to_keep = match deliver(handle, engine).await {
+        Ok(Departure::Forced) => Some("an operator force-removed its node".to_owned()),
+        Ok(Departure::HandedOff | Departure::Healed { .. }) => None,
+        Err(error) => Some(format!("{error:#}")),
+    };
+    if let Some(reason) = &reason_to_keep {
+        tracing::warn!(
+            "keeping the quarantined engine {path}: {reason}. `coterie salvage {path}` reads it. \
+             Once you have checked the cluster's data, delete it to free its space"
+        );
+    }
+    let (owned, may_delete) = (engine.to_owned(), reason_to_keep.is_none());
+    if let Err(error) = on_thread(move || Ok(removed::end_delivery(&owned, may_delete)?)).await {
+        tracing::warn!("failed to record that the delivery from {path} is over: {error:#}");
+    }
+    may_delete
+}
+
+/// Fails unless each unsent write of the engine is now in the cluster or in a backup.
+async fn deliver<W: HostedWorker, K: ControlCore + Reports>(
+    handle: &NodeHandle<W, K>,
+    engine: &Path,
+) -> anyhow::Result<Departure> {
+    let owned = engine.to_owned();
+    let (id, cluster) = on_thread(move || source::identify(&owned)).await?;
+    let departure = learn_departure(handle, id, &cluster).await?;
+    if matches!(departure, Departure::HandedOff) {
+        return Ok(departure);
+    }
+    tracing::info!("offering the unsent writes in {} to the cluster", engine.display());
+    let progress = &handle.collector().returned;
+    let (writes, reading) = source::stream(engine.to_owned(), departure);
+    let offer = |write| handle.host().offer(write);
+    let (read, refused) = tokio::join!(reading, offer::all(writes, offer, progress));
+    let (owned, omitted) = (engine.to_owned(), refused.omitted());
+    let now = handle.switchboard().clock.now().wall;
+    let saved = on_thread(move || save(&owned, &cluster, refused, now)).await;
+    tracing::info!("delivered {} to the cluster", count(progress.delivered(), "record"));
+    saved.context("cannot save the writes that the cluster refused")?;
+    read?;
+    ensure!(omitted == 0, "the backup has no room for {}", count(omitted, "refused record"));
+    Ok(departure)
+}
+
+/// Waits until the cluster tells how the node ID `id` has left it. Without a cluster, the node cannot
+/// join either, so only that wait is unlimited.
+async fn learn_departure<W: HostedWorker, K: ControlCore + Reports>(
+    handle: &NodeHandle<W, K>,
+    id: NodeId,
+    cluster: &StoredCluster,
+) -> anyhow::Result<Departure> {
+    let (mut since_view, mut since_departure) = (None, None);
+    loop {
+        tokio::time::sleep(POLL_EVERY).await;
+        let Some(view) = handle.host().view() else { continue };
+        ensure!(view.fingerprint() == Some(cluster.fingerprint), "it is from another cluster");
+        let departure = handle.core().control().and_then(|control| control.departure_of(id));
+        match departure {
+            Some(departure) if view.supports(Capability::LateDelivery) => return Ok(departure),
+            Some(_) => ensure!(
+                since_departure.get_or_insert_with(Instant::now).elapsed() < LEVEL_WITHIN,
+                "a cluster below feature level 6 does not accept its unsent writes"
+            ),
+            None => ensure!(
+                since_view.get_or_insert_with(Instant::now).elapsed() < LOG_WITHIN,
+                "the membership log does not show that its node ID {id} was removed"
+            ),
+        }
+    }
+}
+
+/// Writes the backup of the refused writes, if there are any.
+fn save(
+    engine: &Path,
+    cluster: &StoredCluster,
+    refused: Undelivered,
+    now: Wall,
+) -> anyhow::Result<()> {
+    let (entries, deleted) = refused.into_entries(now);
+    if deleted > 0 {
+        tracing::warn!(
+            "the cluster refused the tombstones or expired values of {}. If only this node had \
+             those deletes, the keys still exist",
+            count(deleted as u64, "key")
+        );
+    }
+    if entries.is_empty() {
+        return Ok(());
+    }
+    let write = |dir: &Path, visibility| undelivered::write(dir, visibility, cluster, &entries);
+    let backup = removed::save_backup(engine, write)?;
+    tracing::warn!(
+        "the cluster refused the writes to {0}, because tombstone GC has run since or disks are \
+         full. They are saved in {1}. `coterie restore {1} --missing-only` writes them, but can \
+         revive deleted keys",
+        count(entries.len() as u64, "key"),
+        backup.display()
+    );
+    Ok(())
+}
+
+/// Whether every ring member answers and is in sync.
+async fn is_replicated<W: HostedWorker, K: ControlCore + Reports>(
+    handle: &NodeHandle<W, K>,
+) -> bool {
+    let reports = node_reports::collect(handle).await;
+    let mut members = handle.members();
+    members.retain(|member| member.home);
+    // This node's own rebuild may wait for the space that the old engine takes.
+    let is_excused = |id| id == handle.id() && handle.is_disk_low();
+    let is_in_sync = |id| is_excused(id) || reports.get(&id).is_some_and(|it| it.is_in_sync);
+    !members.is_empty() && members.iter().all(|it| it.node_id.parse().is_ok_and(is_in_sync))
+}
+
+async fn delete<W: HostedWorker, K: ControlCore + Reports>(
+    handle: &NodeHandle<W, K>,
+    engine: PathBuf,
+) {
+    let path = engine.display().to_string();
+    let settings = handle.settings();
+    let (directory, cluster) = (settings.node.data.clone(), settings.cluster.name.clone());
+    let deletion = move || {
+        // The engine may be the only sign that the directory has a past, and must not bootstrap.
+        if DataFolder::noted_cluster(&directory)?.is_none() {
+            DataFolder::note_cluster(&directory, &cluster)?;
+        }
+        // An operator may have deleted it meanwhile.
+        if store::quarantined_engines(&directory)?.contains(&engine) {
+            removed::delete(&engine)?;
+        }
+        Ok(())
+    };
+    match on_thread(deletion).await {
+        Ok(()) => tracing::info!("deleted {path}, because the cluster has all of its data"),
+        Err(error) => tracing::warn!("failed to delete the quarantined engine {path}: {error:#}"),
+    }
+}
+
+fn delete_remains(directory: &Path) -> anyhow::Result<()> {
+    for path in removed::remains(directory) {
+        std::fs::remove_dir_all(&path)
+            .inspect_err(|error| tracing::warn!(%error, "failed to delete {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Runs disk work on a thread of its own. It can take hours, and a shutdown does not wait for it.
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let (done, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("old-engine".into());
+    thread.spawn(move || drop(done.send(work()))).context("cannot start a thread")?;
+    result.await.context("a thread has failed")?
+}

@@ -1,0 +1,137 @@
+//! What a node reports about its quarantined engines and the delivery from them.
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use super::on_thread;
+use crate::backup::Backup;
+use crate::health::vitals::Returned;
+use crate::store::quarantined_engines;
+use crate::store::removed::{self, Stage};
+use crate::sync::lock;
+
+/// Reading it does not touch the disk.
+pub(crate) struct Progress {
+    directory: PathBuf,
+    /// The engines that the node had to deliver or delete when it started, oldest first.
+    unfinished: Vec<(PathBuf, Stage)>,
+    state: Mutex<Returned>,
+    /// Held during a refresh, so that an older listing never replaces a newer one.
+    listed: tokio::sync::Mutex<Listing>,
+}
+
+/// The directories that a report names. Their contents do not change, so each is measured once.
+#[derive(Clone, Default)]
+struct Listing {
+    /// With their bytes.
+    engines: Vec<(PathBuf, u64)>,
+    /// With their number of keys.
+    backups: Vec<(PathBuf, u64)>,
+}
+
+impl Progress {
+    /// Lists the data directory. Call it before the node can report to a peer.
+    pub(crate) fn new(directory: &Path) -> Self {
+        let listing = Listing::default().updated(directory);
+        let staged = listing.engines.iter().rev().map(|(path, _)| (path.clone(), Stage::of(path)));
+        let unfinished: Vec<_> = staged.filter(|(_, stage)| *stage != Stage::Kept).collect();
+        let is_delivering = !unfinished.is_empty() || !removed::remains(directory).is_empty();
+        let mut state = Returned { is_delivering, ..Returned::default() };
+        listing.show_in(&mut state);
+        Self {
+            directory: directory.into(),
+            unfinished,
+            state: state.into(),
+            listed: listing.into(),
+        }
+    }
+
+    /// `None` if there is nothing that an operator should know.
+    pub(crate) fn report(&self) -> Option<Returned> {
+        let state = lock(&self.state);
+        let has_files = state.refused_path.is_some() || !state.quarantined.is_empty();
+        (state.is_delivering || has_files).then(|| state.clone())
+    }
+
+    pub(super) fn unfinished(&self) -> &[(PathBuf, Stage)] {
+        &self.unfinished
+    }
+
+    pub(super) fn delivered(&self) -> u64 {
+        lock(&self.state).delivered
+    }
+
+    pub(super) fn count_delivered(&self) {
+        lock(&self.state).delivered += 1;
+    }
+
+    pub(super) fn release_join(&self) {
+        lock(&self.state).is_delivering = false;
+    }
+
+    /// Lists the data directory again.
+    pub(super) async fn refresh(&self) {
+        let mut listed = self.listed.lock().await;
+        let (known, directory) = (listed.clone(), self.directory.clone());
+        if let Ok(listing) = on_thread(move || Ok(known.updated(&directory))).await {
+            listing.show_in(&mut lock(&self.state));
+            *listed = listing;
+        }
+    }
+}
+
+impl Listing {
+    fn updated(&self, directory: &Path) -> Self {
+        let engines = quarantined_engines(directory).unwrap_or_default();
+        let keys = |path: &Path| Backup::open(path).map_or(0, |it| it.manifest().totals.keys);
+        Self {
+            engines: measured(engines, &self.engines, removed::bytes_under),
+            backups: measured(removed::backups(directory), &self.backups, keys),
+        }
+    }
+
+    /// Of several backups it names the first, and then the next once that one is gone.
+    fn show_in(&self, report: &mut Returned) {
+        let named = |(path, number): &(PathBuf, u64)| (path.display().to_string(), *number);
+        let (path, keys) = self.backups.first().map(named).unzip();
+        (report.refused_path, report.refused) = (path, keys.unwrap_or(0));
+        report.quarantined = self.engines.iter().map(named).collect();
+    }
+}
+
+fn measured(
+    paths: Vec<PathBuf>,
+    known: &[(PathBuf, u64)],
+    measure: impl Fn(&Path) -> u64,
+) -> Vec<(PathBuf, u64)> {
+    let with_number = |path: PathBuf| {
+        let cached = known.iter().find(|(known, _)| *known == path);
+        let number = cached.map_or_else(|| measure(&path), |(_, number)| *number);
+        (path, number)
+    };
+    paths.into_iter().map(with_number).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_kept_engine_delays_no_join_and_is_reported_until_an_operator_deletes_it() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(Progress::new(directory.path()).report().is_none());
+        let engine = directory.path().join("forgotten-2");
+        fs::create_dir(&engine).unwrap();
+        fs::write(engine.join("0.jnl"), [1; 100]).unwrap();
+
+        let progress = Progress::new(directory.path());
+        let report = progress.report().unwrap();
+        assert!(!report.is_delivering);
+        assert_eq!(report.quarantined, [(engine.display().to_string(), 100)]);
+        fs::remove_dir_all(engine).unwrap();
+        progress.refresh().await;
+        assert!(progress.report().is_none());
+    }
+}

@@ -1,0 +1,84 @@
+//! Reads the unsent writes from the engine of a removed node ID.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::on_thread;
+use crate::protocol::control::{self, Departure, META_PREFIX, StoredCluster};
+use crate::protocol::late::{LateWrite, Selection};
+use crate::protocol::record::Sealed;
+use crate::protocol::worker::{QUARANTINE_PREFIX, RecordId};
+use crate::store::Space;
+use crate::store::offline::OfflineStore;
+use crate::text::count;
+use crate::types::NodeId;
+
+/// The node ID that the engine had, and the cluster that removed it.
+pub(super) fn identify(engine: &Path) -> anyhow::Result<(NodeId, StoredCluster)> {
+    let entries = OfflineStore::read_meta(engine, META_PREFIX);
+    let id = OfflineStore::former_id(engine).filter(|id| control::was_removed(&entries, *id));
+    id.zip(StoredCluster::read(&entries, None))
+        .context("its node ID or its membership is unreadable")
+}
+
+/// Returns the writes to offer, and a future that reads them. It fails if any may be missing. Reading
+/// ends when the receiver is dropped.
+pub(super) fn stream(
+    engine: PathBuf,
+    departure: Departure,
+) -> (mpsc::Receiver<LateWrite>, impl Future<Output = anyhow::Result<()>>) {
+    // A record can have tens of megabytes.
+    let (sender, receiver) = mpsc::channel(1);
+    (receiver, on_thread(move || read(&engine, departure, &sender)))
+}
+
+/// Stops at the first damage. Behind an unreadable block, a table can show a record that GC has removed.
+fn read(engine: &Path, departure: Departure, out: &mpsc::Sender<LateWrite>) -> anyhow::Result<()> {
+    let store = OfflineStore::open_quarantined(engine)?;
+    ensure!(store.problems.is_empty(), "it is damaged: {}", store.problems.join("; "));
+    let mut meta = Vec::new();
+    for prefix in Selection::META_PREFIXES {
+        let mut entries = store.scan(Space::Meta, prefix);
+        meta.extend(entries.by_ref());
+        ensure!(!entries.is_damaged(), "some of its metadata is unreadable");
+    }
+    let mut selection = Selection::new(&meta, store.clock, departure);
+    drop(meta);
+    let mut corrupt = 0;
+    for (space, name) in [(Space::Hints, "hints"), (Space::Records, "records")] {
+        let mut entries = store.scan(space, b"");
+        while let Some((key, value)) = entries.next().filter(|_| !entries.is_damaged()) {
+            ensure!(!out.is_closed(), "the node is stopping");
+            corrupt += u64::from(!is_intact(space, &key, value.clone()));
+            let write = if space == Space::Hints {
+                selection.hint(&key, value)
+            } else {
+                selection.record(&key, value)
+            };
+            if let Some(write) = write {
+                out.blocking_send(write).ok().context("the node is stopping")?;
+            }
+        }
+        ensure!(!entries.is_damaged(), "some of its {name} are unreadable");
+    }
+    ensure!(corrupt == 0, "{} failed the checksum", count(corrupt, "record"));
+    ensure!(
+        store.scan(Space::Meta, QUARANTINE_PREFIX).next().is_none(),
+        "it has records that missed tombstone GC rounds, and cannot be offered"
+    );
+    Ok(())
+}
+
+/// The selection skips a corrupt record as it skips an old one.
+fn is_intact(space: Space, key: &Bytes, value: Bytes) -> bool {
+    let id = if space == Space::Hints {
+        RecordId::from_hint_key(key)
+    } else {
+        RecordId::from_record_key(key)
+    };
+    let record = id.zip(Sealed::from_stored(value).ok());
+    record.is_some_and(|(id, record)| record.verify(id.partition, &id.key).is_ok())
+}
