@@ -11,6 +11,7 @@ use tonic::metadata::MetadataValue;
 
 use super::nodes::ask_any;
 use crate::client::{Client, Error};
+use crate::health::capacity::wire;
 use crate::health::{
     self, Availability, Commits, Counts, Health, Reply, Scope, SecurityNotes, UnderWay,
     ZoneTolerance,
@@ -38,6 +39,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
                 request
                     .metadata_mut()
                     .insert(EXPECTED_CLUSTER, MetadataValue::from_static(ANY_CLUSTER));
+                wire::ask(request.metadata_mut(), None);
                 it.health(request).await.map(Response::new)
             },
         );
@@ -50,6 +52,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let redis_refusals =
             refusals.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let changes = answer.as_ref().and_then(|it| number(it, proto::MEMBERSHIP_CHANGES));
+        let capacity = answer.as_ref().map(wire::capacity).unwrap_or_default();
         let log_usage = LogUsage(changes.unwrap_or(0) as usize);
         let (verdict, commits) = match answer.map(|it| with_counts(with_commits(it)).into_inner()) {
             Some(((verdict, commits), Some(counts)))
@@ -59,7 +62,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
                     Some(zones) => zones,
                     None => judge_zones(&client, &address, &verdict, counts).await,
                 };
-                let health = Health::new(verdict, Some(counts), &commits);
+                let health = Health::new(verdict, Some(counts), &commits).with_capacity(capacity);
                 return Ok(Health {
                     cluster_fingerprint,
                     zones,
@@ -77,7 +80,8 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let availability = Availability::with_ring(&view, ring.as_ref());
         let zones = ZoneTolerance::new(&view, &availability, &BTreeMap::new());
         let verdict = security.add_to(health::judge(view, &availability));
-        let health = Health::new(verdict, availability.counts(), &commits.unwrap_or_default());
+        let health = Health::new(verdict, availability.counts(), &commits.unwrap_or_default())
+            .with_capacity(capacity);
         Ok(Health { cluster_fingerprint, zones, redis_refusals, log_usage, ..health })
     };
     ask_any(client, ask).await

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::refusals::{self, Refusal};
 use crate::proto::ClusterView;
-use crate::protocol::control::NotReady;
+use crate::protocol::capacity::DiskUse;
+use crate::protocol::control::{HealingStatus, NotReady};
 use crate::protocol::expiry::ClockFault;
 use crate::protocol::worker::ReplicaLag;
 
@@ -68,6 +69,19 @@ pub struct Vitals {
     pub(crate) clock_fault: Option<ClockFault>,
     /// The length of its membership log.
     pub(crate) membership_changes: usize,
+    /// Whether that log can grow without a limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_unlimited_log: bool,
+    /// The ring members that it cannot reach, and for how many milliseconds each has been silent.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) silent: BTreeMap<String, u64>,
+    /// The number and hash of the newest placement version, if its replicas have this node's data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) copied: Option<(u32, u64)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) healing: Option<HealingStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) returned: Option<Returned>,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,
@@ -163,6 +177,33 @@ pub(crate) struct Disk {
     pub(crate) free: u64,
     /// The storage engine's tables, without its journals.
     pub(crate) tables: u64,
+    /// The tables and the memtables. Zero from an older build.
+    pub(crate) data: u64,
+    /// The free space below which values are refused. `data` tells whether it is reported.
+    pub(crate) min_free: u64,
+}
+
+impl Disk {
+    /// Older builds are taken to have the default `storage.min_free`.
+    pub(crate) fn usage(self) -> DiskUse {
+        let Self { used, free, tables, data, min_free } = self;
+        let min_free = if data == 0 && min_free == 0 { 256 << 20 } else { min_free };
+        DiskUse { data: data.max(tables), used, free, min_free }
+    }
+}
+
+/// What is left on a node's disk from before it was removed or lost data.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Returned {
+    /// Whether it is still offering the writes of its old engine. It joins afterwards.
+    pub(crate) is_delivering: bool,
+    pub(crate) delivered: u64,
+    pub(crate) refused: u64,
+    /// The backup of the refused writes, while it exists.
+    pub(crate) refused_path: Option<String>,
+    /// Each quarantined directory, and its size in bytes.
+    pub(crate) quarantined: Vec<(String, u64)>,
 }
 
 /// Client calls that have ended.

@@ -47,6 +47,7 @@ use crate::api::node::NodeApi;
 use crate::api::operator::cluster;
 use crate::api::transport::connection::Patience;
 use crate::config::budget::Files;
+use crate::health::capacity::Capacity;
 use crate::health::vitals::refusals_in;
 use crate::health::{Commits, Health};
 use crate::metrics;
@@ -176,10 +177,12 @@ async fn cluster_status<B: NodeApi>(State(backend): State<B>, asked: AskedFormat
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
             let vitals = backend.vitals();
+            let capacity = Capacity::new(&view, backend.view().as_deref(), &vitals);
             let redis_refusals = refusals_in(&view, &vitals);
             let (verdict, availability, zones) =
                 cluster::verdict(&backend, view, vitals.clone()).await;
-            let health = Health::new(verdict, availability.counts(), &Commits::of(&vitals));
+            let health = Health::new(verdict, availability.counts(), &Commits::of(&vitals))
+                .with_capacity(capacity);
             let cluster_fingerprint = backend.view().and_then(|view| view.fingerprint_text());
             written(
                 &serde_json::json!(Health { cluster_fingerprint, zones, redis_refusals, ..health }),

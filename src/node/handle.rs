@@ -23,6 +23,7 @@ use super::lifecycle::wires::{Completions, Switchboard};
 use super::requests::window::Window;
 use super::requests::{Requests, micros};
 use super::requests::{inspect, inspect_register};
+use super::telemetry::capacity;
 use super::telemetry::metrics::{self, Meters, OldestHint};
 use super::top::collect;
 use super::top::recorder::Recorder;
@@ -605,7 +606,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeApi for NodeHandle<W, K> {
             sessions.write_metrics(&mut page);
         }
         metrics::members(&status.members, &status.node_id, &mut page);
-        metrics::membership_changes(self.core().membership_changes(), &mut page);
+        capacity::write(&self.own_vitals(), self.view().as_deref(), &mut page);
         metrics::security(self.0.security.as_ref(), &mut page);
         process(&mut page);
         page

@@ -12,6 +12,7 @@ use super::discovery;
 use super::upgrade::UpgradeService;
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::node::NodeApi;
+use crate::health::capacity::wire;
 use crate::health::vitals::{Vitals, refusals_in};
 use crate::health::{self, Availability, Commits, Scope, ZoneTolerance};
 use crate::proto::admin_server::Admin;
@@ -64,8 +65,9 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         let vitals = self.0.vitals();
         let commits = Commits::of(&vitals).encode(&view);
         let changes = vitals.values().map(|it| it.membership_changes).max().unwrap_or(0);
+        let has_log_limit = !vitals.values().any(|it| it.has_unlimited_log);
         let refusals = refusals_in(&view, &vitals);
-        let (verdict, availability, zones) = verdict(&self.0, view, vitals).await;
+        let (verdict, availability, zones) = verdict(&self.0, view, vitals.clone()).await;
         let mut response = with_counts(verdict, &availability);
         if request.metadata().get_bin(proto::ZONES).is_some()
             && let Ok(json) = serde_json::to_vec(&zones)
@@ -78,11 +80,15 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
             response.metadata_mut().insert_bin(proto::REFUSALS, MetadataValue::from_bytes(&json));
         }
         response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
-        response.metadata_mut().insert(proto::MEMBERSHIP_CHANGES, changes.into());
+        if has_log_limit {
+            response.metadata_mut().insert(proto::MEMBERSHIP_CHANGES, changes.into());
+        }
         if let Ok(commits) = commits.parse() {
             response.metadata_mut().insert(proto::COMMITS, commits);
         }
-        Ok(response)
+        let ring = self.0.view();
+        let answer = move || wire::answer(request.metadata(), response, ring.as_deref(), &vitals);
+        Ok(HEALTH_POOL.run(answer).await)
     }
 
     async fn can_restart(

@@ -11,7 +11,7 @@ use crate::gossip;
 use crate::metrics::{Kind, Page};
 use crate::node::health::gauges::Gauges;
 use crate::peers;
-use crate::protocol::control::{ChangeReport, LogUsage};
+use crate::protocol::control::ChangeReport;
 use crate::protocol::placement::View;
 use crate::protocol::progress::Waiting;
 use crate::protocol::step::{RepairReport, Stats};
@@ -372,15 +372,6 @@ pub(crate) fn members(members: &[MemberStatus], own_id: &str, page: &mut Page) {
         let labels = [("peer", member.name.as_str()), ("peer_id", member.node_id.as_str())];
         family.sample(&labels, u8::from(member.reachable));
     }
-}
-
-/// How much of the membership log is used.
-pub(crate) fn membership_changes(changes: usize, page: &mut Page) {
-    let help =
-        "Joins, disk replacements, departures and removals since the cluster was bootstrapped.";
-    page.gauge("coterie_membership_changes", help, changes);
-    let help = "Limit on the membership changes in a cluster's life.";
-    page.gauge("coterie_membership_changes_max", help, LogUsage::MAX);
 }
 
 #[cfg(test)]

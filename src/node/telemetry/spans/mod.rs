@@ -413,6 +413,7 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::ProbeReply(..)
         | PeerMessage::Sync(..)
         | PeerMessage::SyncReply(..)
+        | PeerMessage::Deferred(_)
         | PeerMessage::Search(..)
         | PeerMessage::SearchReply(..)
         | PeerMessage::Round(_)
