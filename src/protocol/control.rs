@@ -85,7 +85,6 @@ pub use self::upgrade::FeatureReport;
 pub(crate) use self::upgrade::level_to_store;
 pub(crate) use self::wire::messages::{Hello, Said};
 pub use self::wire::messages::{MemberState, Trackers};
-pub(crate) use self::wire::note::Policy;
 
 /// Asks whether a peer answers calls for its report. The driver of a build that does intercepts
 /// it. Older builds drop it without a warning, as a message from a process that they do not know.

@@ -19,7 +19,7 @@ const RECENT_MS: u64 = 600_000;
 
 /// A record of an ordinary key, from an old engine.
 #[derive(Clone, Debug)]
-pub(crate) struct LateWrite {
+pub struct LateWrite {
     pub partition: Partition,
     pub key: Key,
     pub record: Sealed,
@@ -27,7 +27,7 @@ pub(crate) struct LateWrite {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LateOutcome {
+pub enum LateOutcome {
     /// A majority of the replicas has the record, or a newer one.
     Delivered,
     /// Too many replicas lack it and cannot take it, because of tombstone GC or a full disk.

@@ -23,8 +23,9 @@ pub(crate) struct Absences {
     policy: Option<Policy>,
     /// The members that new placement versions omit, and that have not been removed yet.
     out: BTreeSet<NodeName>,
+    /// The zone and weight of each name that was taken out or force-removed.
     seats: BTreeMap<NodeName, Seat>,
-    /// The names that lost their seats to healing. They rejoin without `membership.auto_join`.
+    /// The names that healing has taken out. They rejoin without `membership.auto_join`.
     invited: BTreeSet<NodeName>,
     /// When healing removed each name that has not returned.
     healed: BTreeMap<NodeName, Wall>,
@@ -106,7 +107,7 @@ impl Absences {
                 self.set_seat(name, Some(seat), false);
                 self.baseline = members;
             }
-            Some(Note::HandedOff) | None if admission.removes() && !was_out => {
+            Some(Note::HandedOff) if !was_out => {
                 self.set_seat(name, None, false);
                 self.baseline = members;
             }

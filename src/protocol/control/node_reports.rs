@@ -42,6 +42,10 @@ impl NodeReports {
         self.has_collector = true;
     }
 
+    pub(crate) fn has_collector(&self) -> bool {
+        self.has_collector
+    }
+
     pub(crate) fn want(&mut self, now: Mono) {
         self.asked = Some(now);
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::op::{Action, Put};
+use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::step::Space;
 use crate::sim::model::clock::Time;
@@ -72,6 +73,7 @@ impl World {
             found.phantoms(key, &ops, &merged);
             for (home, held) in &copies.homes {
                 let record = &self.observer.accounted_for(key, held);
+                self.judge_kept(&mut found, key, &ops, held);
                 found.acknowledged_dots(key, home, &ops, record);
                 found.additions(key, home, &ops, record);
                 found.superseded(key, home, &ops, record);
@@ -92,6 +94,26 @@ impl World {
             self.observer.violate(check, found.time, what);
         }
         found.overwritten
+    }
+
+    /// Only a write at ONE may depend on the backup of a removed node, unless further data was lost.
+    fn judge_kept(&self, found: &mut Findings, key: &Key, ops: &[&OpRecord], held: &Record) {
+        let collected = &self.observer.collected;
+        let (known, kept) =
+            (collected.known_everywhere(key, held), self.observer.accounted_for(key, held));
+        let quorum_writes = ops.iter().filter(|op| op.op.consistency != Consistency::One);
+        for dot in quorum_writes.filter_map(|op| Some(op.receipt()?.dot)) {
+            if !known.seen().covers(dot)
+                && kept.seen().covers(dot)
+                && self.observer.disks_lost() < 2
+            {
+                let (dot, key) = (describe::dot(dot), describe::key(key));
+                found.add(
+                    Check::C3,
+                    format!("only a removed node kept the quorum write {dot} of {key}"),
+                );
+            }
+        }
     }
 
     /// P: a request is written at most once for each attempt of the client, and for each home that it was passed to after one
@@ -343,7 +365,6 @@ fn is_void(op: &OpRecord) -> bool {
 mod tests {
     use super::*;
     use crate::protocol::op::{Op, Receipt};
-    use crate::protocol::quorum::Consistency;
     use crate::protocol::record::{Content, VersionVector};
     use crate::types::{Actor, Stamp};
 

@@ -8,7 +8,7 @@
 //! - **C3**, first half: one dot never has two contents, anywhere, ever;
 //! - **D1**: what is durable of a record only grows: a new state contains the old one, or the record was
 //!   dead and is collected (C7: see [`self::collected`]);
-//! - **D2**: a hint is removed only when its target, or the heir of a leaving node, durably holds everything in it;
+//! - **D2**: a hint is removed only when its target durably holds everything in it, or a majority does and its holder leaves;
 //! - **D3**: a commit's clock is never below what the process recovered at its start;
 //! - **D4**: what a worker remembers of its disk is what the disk holds (see `remembered`);
 //! - **P**: one attempt of a request makes one write at most (judged at the end);
@@ -353,6 +353,10 @@ impl Observer {
         self.lost.iter().any(|lost| *lost != node) || !self.ever_damaged.is_empty()
     }
 
+    pub(crate) fn disks_lost(&self) -> usize {
+        self.lost.len()
+    }
+
     pub(crate) fn keep_for_operator(&mut self, key: &Key, record: &Record) {
         let kept = self.kept.entry(key.clone()).or_default();
         *kept = kept.merge(record);
@@ -400,12 +404,16 @@ impl Observer {
         }
         if self.is_collected(time, nodes, node, &place, &before, after.as_ref())
             || self.collected.has_superseded(&place.key, &before, after.as_ref())
-            || is_inherited(nodes, node, &place, &before)
         {
             return;
         }
         let known_at =
             |at: usize| self.collected.known(at, &place.key, held_at(&nodes[at], &place.own()));
+        let has_it =
+            |at| self.lost.contains(&at) || known_at(at).is_some_and(|it| it.contains(&before));
+        if is_handed_off(nodes, node, &place, has_it) {
+            return;
+        }
         let name = describe::key(&place.key);
         match (&place.hint_for, &after) {
             (Some(target), None) => {
@@ -642,13 +650,21 @@ impl Observer {
     }
 }
 
-/// Whether a leaving node has passed a hint on, and another node holds it now.
-fn is_inherited(nodes: &[SimNode], node: usize, place: &Place, hint: &Record) -> bool {
+/// Whether a leaving node drops a hint that a majority of the final replicas holds.
+fn is_handed_off(
+    nodes: &[SimNode],
+    node: usize,
+    place: &Place,
+    has_it: impl Fn(usize) -> bool,
+) -> bool {
     let view = nodes[node].process.as_ref().and_then(|process| process.view.as_ref());
-    let others = nodes.iter().enumerate().filter(|(at, _)| *at != node);
-    place.hint_for.is_some()
-        && view.is_none_or(|view| view.newest().my_member().is_none())
-        && others.filter_map(|(_, other)| held_at(other, place)).any(|held| held.contains(hint))
+    let newest = view.map(|view| view.newest()).filter(|newest| newest.my_member().is_none());
+    newest.filter(|_| place.hint_for.is_some()).is_some_and(|newest| {
+        let is_replica =
+            |at: &usize| newest.home_names(place.partition).any(|it| *it == nodes[*at].name);
+        let holders = (0..nodes.len()).filter(is_replica).filter(|at| has_it(*at)).count();
+        holders >= Consistency::Quorum.of(newest.placement.replicas.into())
+    })
 }
 
 /// Whether a node takes the owner of what it holds at a place for a home: itself by the versions that it has

@@ -10,6 +10,8 @@ use rand::RngExt;
 
 use super::runner::Runner;
 use crate::protocol::capacity::{DiskUse, low_receiver};
+use crate::protocol::control::Activity;
+use crate::protocol::feature::Capability;
 use crate::protocol::op::Op;
 use crate::protocol::placement::{Change, LIVE_MAX, Member};
 use crate::protocol::quorum::Consistency;
@@ -63,14 +65,20 @@ impl Runner {
                 self.until(self.world.time + self.world.paced(COLLECTION), |_| false);
                 return;
             }
-            let state = self.world.healing_state();
-            let is_blocked = state.is_none_or(|state| state == "blocked" || state == "off");
+            let is_blocked = match self.world.healing_activity() {
+                // With one dead member and no other fault, these guards must not last.
+                Some(it) if ["members_down", "heard"].contains(&&*it.guard) => {
+                    dead.len() > 1 || self.world.is_removing()
+                }
+                Some(it) => ["blocked", "off"].contains(&&*it.state),
+                None => dead.len() > 1 || self.world.may_lack(Capability::Healing),
+            };
             blocked = if is_blocked { blocked + 1 } else { 0 };
             if blocked == BLOCKED_LOOKS {
                 return;
             }
         }
-        let what = format!("healing of {dead:?} does not end: {:?}", self.world.healing_state());
+        let what = format!("healing of {dead:?} does not end: {:?}", self.world.healing_activity());
         self.world.observer.violate(Check::M, self.world.time, what);
     }
 
@@ -104,7 +112,11 @@ impl Runner {
             let has_no_version_left = world.observer.live().len() == LIVE_MAX;
             match (change, world.small_members_leave()) {
                 _ if is_hopeless && has_no_version_left => world.enlarge_disks(),
-                (Some(change), _) if !world.config.auto_join || change.joins.is_empty() => {
+                (Some(change), _)
+                    if !world.config.auto_join
+                        || change.joins.is_empty()
+                        || looks > STALLED_LOOKS =>
+                {
                     world.order_change(change)
                 }
                 (None, Some(leave)) if is_hopeless => world.order_change(leave),
@@ -140,13 +152,19 @@ impl Runner {
 }
 
 impl World {
-    /// The state that a membership coordinator reports.
-    fn healing_state(&self) -> Option<String> {
+    /// What a membership coordinator reports.
+    fn healing_activity(&self) -> Option<Activity> {
         let mut statuses = self
             .nodes
             .iter()
             .filter_map(|it| Some(it.control()?.healing_status(it.clock.now(self.time))));
-        statuses.find_map(|status| status.activity).map(|it| it.state)
+        statuses.find_map(|status| status.activity)
+    }
+
+    /// Whether a member that an operator has removed is still in the ring.
+    fn is_removing(&self) -> bool {
+        let mut views = self.nodes.iter().filter_map(|node| node.control()?.view());
+        views.any(|view| view.members().into_iter().any(|name| view.is_removed(name)))
     }
 
     fn spares_join(&self) -> Option<Change> {

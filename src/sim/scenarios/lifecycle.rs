@@ -1,4 +1,4 @@
-//! Full disks, dead members and a long membership log.
+//! Dead members, and a long membership log.
 
 use std::collections::BTreeSet;
 

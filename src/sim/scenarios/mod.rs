@@ -10,6 +10,8 @@ mod disks;
 #[cfg(test)]
 mod expiry;
 #[cfg(test)]
+mod full_disks;
+#[cfg(test)]
 mod gc;
 #[cfg(test)]
 mod gc_cost;

@@ -80,7 +80,7 @@ impl World {
         let durable = self.meta_of(at);
         if was_removed(&durable, self.nodes[at].id) {
             // What a removed disk holds no longer counts.
-            self.quarantine_disk(at);
+            self.quarantine_disk(at, &durable);
             return self.empty_disk(at, "its data is quarantined");
         }
         if let Some(id) = goes_on_as(&durable).filter(|id| *id != self.nodes[at].id) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::state::World;
-use crate::protocol::control::{Control, Departure, NodeReport, PolicyChange};
+use crate::protocol::control::{Control, Departure, NodeReport, PolicyChange, goes_on_as};
 use crate::protocol::feature::Capability;
 use crate::protocol::late::{LateOutcome, LateWrite, Selection};
 use crate::protocol::placement::Member;
@@ -47,9 +47,13 @@ struct Returning {
 
 impl World {
     /// Keeps a removed node's disk for late delivery.
-    pub(super) fn quarantine_disk(&mut self, at: usize) {
-        if let Some(lifecycle) = &mut self.lifecycle {
-            let node = &self.nodes[at];
+    pub(super) fn quarantine_disk(&mut self, at: usize, meta: &[(Bytes, Bytes)]) {
+        let node = &self.nodes[at];
+        // An ID that was never admitted has taken no writes.
+        let mut controls = self.nodes.iter().filter_map(SimNode::control);
+        let was_member =
+            controls.any(|it| it.departure_of(node.id).is_some()) || goes_on_as(meta).is_none();
+        if let Some(lifecycle) = self.lifecycle.as_mut().filter(|_| was_member) {
             lifecycle.returning.entry(at).or_default().disks.push((node.id, node.disk.copy()));
         }
     }

@@ -98,7 +98,8 @@ impl Acceptor {
             return Some(Ruling::NotYet);
         }
         let departs = admission.removes() && from == admission.predecessor;
-        let displaces = !admission.enters() && !admission.reaffirms() && !departs;
+        let takes_out = matches!(admission.note, Some(Note::Out(_)));
+        let displaces = takes_out || !admission.enters() && !admission.reaffirms() && !departs;
         let must_go = *ordered && self.is_blocked_by(topology, &admission.name);
         if displaces && peers.may_be_running(env, admission.predecessor) && !must_go {
             return Some(Ruling::Lives(admission.predecessor));
@@ -113,6 +114,13 @@ impl Acceptor {
         open.is_some_and(|(removal, cluster)| {
             removal.name == *name && removal.number == cluster.next_number()
         })
+    }
+
+    /// An undecided healing step that this node has voted for.
+    pub(super) fn open_healing_vote(&self, topology: &Topology) -> Option<&Admission> {
+        let (_, voted) = self.vote.accepted.as_ref()?;
+        let is_healing = matches!(voted.note, Some(Note::Out(_) | Note::Healed { .. }));
+        (is_healing && voted.number == topology.cluster()?.next_number()).then_some(voted)
     }
 
     /// A name whose undecided removal this node voted for, and the position of the first version

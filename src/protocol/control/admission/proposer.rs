@@ -225,6 +225,20 @@ impl Admissions {
         }
     }
 
+    /// Gets a decision on a healing step whose member has returned. Otherwise the next proposal would
+    /// find the vote, perhaps at a time when too few members answer to rule it out.
+    pub(crate) fn resolve_healing_vote(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+    ) {
+        let Some(voted) = self.acceptor.open_healing_vote(topology) else { return };
+        if peers.is_reachable(voted.predecessor) && !self.proposals.contains_key(&voted.name) {
+            self.propose(env, voted.name.clone(), voted.predecessor, voted.predecessor);
+        }
+    }
+
     /// Drops obsolete proposals, and returns what to propose next.
     fn next_value(&mut self, env: &Env, topology: &Topology) -> Option<Admission> {
         // An idle name may have joined the ring since. Then only an admin command removes it.
@@ -514,6 +528,7 @@ impl Admissions {
     pub(crate) fn on_durable(&mut self) {
         self.writing = false;
         self.withdraw_healing(None);
+        self.proposals.retain(|_, proposal| proposal.id != proposal.predecessor);
     }
 
     /// A member is still checking whether this node's predecessor is alive.

@@ -197,6 +197,7 @@ impl Control {
         self.coordinator.tick(cx, may_act);
         self.healer.tick(cx, may_act, time);
         admissions.resolve_held_version(env, topology);
+        admissions.resolve_healing_vote(env, peers, topology);
         let connected = peers.connected();
         if !connected.is_empty() {
             let chosen = connected[env.rng.random_range(0..connected.len())];

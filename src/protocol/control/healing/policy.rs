@@ -9,8 +9,8 @@ use crate::protocol::feature::Capability;
 use crate::protocol::step::Change;
 use crate::types::{Mono, Wall};
 
-/// Present on the initial members of a cluster that could heal from its bootstrap on. Any other cluster
-/// was promised that a member can return after any time, so it never heals until it is told to.
+/// Present on the initial members of a cluster that was bootstrapped at a level with healing. An older
+/// cluster was promised that a member can return after any time, so it never heals until it is told to.
 pub(crate) const HEALS_KEY: &[u8] = b"control/heals";
 /// An operator's change is given up after this long, like any admin command.
 const TIMEOUT_MICROS: u64 = 20_000_000;

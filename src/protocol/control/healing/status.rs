@@ -21,28 +21,14 @@ pub struct HealingStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Activity {
-    /// One of [`Self::STATES`].
+    /// `off`, `waiting`, `blocked`, `copying`, `removing` or `returning`.
     pub state: String,
-    /// One of [`Self::GUARDS`] if it is blocked, and otherwise empty.
+    /// The name of the guard if it is blocked, and otherwise empty.
     pub guard: String,
     pub text: String,
 }
 
 impl Activity {
-    pub(crate) const STATES: [&str; 6] =
-        ["off", "waiting", "blocked", "copying", "removing", "returning"];
-    pub(crate) const GUARDS: [&str; 9] = [
-        "hold",
-        "members_down",
-        "heard",
-        "rebuilding",
-        "replicas",
-        "zone",
-        "shrunk",
-        "ring_change",
-        "disk",
-    ];
-
     pub(super) fn of(verdict: &Verdict, dead: &NodeName) -> Self {
         match verdict {
             Verdict::Off => Self::new(
@@ -115,38 +101,38 @@ fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
         Guard::Replicas(wanted @ 0..3) => (
             "replicas",
             format!(
-                "with a replication factor of {wanted}, it may hold the only copy of a write; start it"
+                "with a replication factor of {wanted}, it may hold the only copy of a write; start {dead}"
             ),
         ),
         Guard::Replicas(wanted) => (
             "replicas",
             format!(
-                "too few members would remain for {wanted} copies; start it, or replace it under the same name"
+                "too few members would remain for {wanted} copies; start {dead}, or replace it under the same name"
             ),
         ),
         Guard::Zone(zone) => (
             "zone",
             format!(
-                "it is the last member in zone {zone:?}; start it, or replace it under the same name"
+                "it is the last member in zone {zone:?}; start {dead}, or replace it under the same name"
             ),
         ),
         Guard::Shrunk(baseline) => (
             "shrunk",
             format!(
-                "the ring would lose more than a quarter of its {baseline} members; run `coterie heal \
-                 --resume` to let it shrink further"
+                "the ring would lose more than a quarter of its {baseline} members; add a node, or \
+                 confirm the present size with `coterie heal --resume`"
             ),
         ),
         Guard::RingChange => (
             "ring_change",
             format!(
-                "too many ring changes are in progress; start it, or run `coterie remove {dead} --force`"
+                "too many ring changes are in progress; start {dead}, or run `coterie remove {dead} --force`"
             ),
         ),
         Guard::WouldFill(forecast) => (
             "disk",
             format!(
-                "with a safety margin, {forecast}; add a node, free space, or replace it under the same name"
+                "with a safety margin, {forecast}; add a node, free space, or replace {dead} under the same name"
             ),
         ),
         Guard::Low(other) => (
@@ -165,7 +151,7 @@ fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
 }
 
 /// Rounded up, to seconds or minutes.
-pub(crate) fn duration(ms: u64) -> String {
+fn duration(ms: u64) -> String {
     match ms.div_ceil(1000) {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds.div_ceil(60)),

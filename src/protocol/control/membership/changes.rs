@@ -8,6 +8,7 @@ use crate::protocol::control::node_reports::NodeReports;
 use crate::protocol::control::topology::planner::Planner;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::note::Seat;
+use crate::protocol::feature::Capability;
 use crate::protocol::placement::LIVE_MAX;
 use crate::types::NodeName;
 
@@ -21,9 +22,9 @@ pub(crate) struct ChangeContext<'a> {
 }
 
 impl ChangeContext<'_> {
-    /// Whether another version may be planned. Changes run one at a time, unless the running one may
-    /// never end because a node has no room for it.
-    pub(crate) fn may_change_ring(&self) -> bool {
+    /// Whether another version may be planned, with `spare` more left for later. Changes run one at a
+    /// time, unless the running one may never end because a node has no room for it.
+    pub(crate) fn may_change_ring(&self, spare: usize) -> bool {
         let Some((reads, newest)) = self.topology.read_version().zip(self.topology.newest()) else {
             return false;
         };
@@ -31,7 +32,9 @@ impl ChangeContext<'_> {
             return !self.planner.has_plan();
         }
         let disks = self.reports.disks(self.env, self.peers);
-        self.topology.live().len() < LIVE_MAX && low_receiver(reads, newest, &disks).is_some()
+        self.env.supports(Capability::DeferredCopies)
+            && self.topology.live().len() + spare < LIVE_MAX
+            && low_receiver(reads, newest, &disks).is_some()
     }
 
     /// What a member gets back if it returns after its removal. `None` if it is leaving anyway.

@@ -128,7 +128,7 @@ fn validate_change(
     let is_leaving = |member: &Member| {
         newest.member(&member.name).is_none() && cx.topology.is_in_ring(&member.name)
     };
-    if !cx.may_change_ring() || change.joins.iter().any(is_leaving) {
+    if !cx.may_change_ring(0) || change.joins.iter().any(is_leaving) {
         let waits = describe_stragglers(cx.peers, cx.topology);
         return Err(Refusal::UnderWay { newest: newest.tag.number, waits });
     }

@@ -13,6 +13,9 @@ use crate::protocol::control::wire::messages::Descriptor;
 use crate::protocol::placement::{Change, Member};
 use crate::types::{Mono, NodeId, NodeName};
 
+/// A new node that sends no report for this long after it has connected joins unchecked.
+const REPORT_MICROS: u64 = 30_000_000;
+
 #[derive(Default)]
 pub(crate) struct Joins {
     /// Since when each node with a removed name has been reachable again.
@@ -55,7 +58,15 @@ impl Joins {
         let Some(reports) = settled.and_then(|since| cx.reports.since(cx.env, since)) else {
             return;
         };
-        if !cx.may_change_ring() {
+        // The last live version is left to an operator.
+        if !cx.may_change_ring(1) {
+            return;
+        }
+        let is_recent = settled.is_some_and(|since| cx.env.is_within(since, REPORT_MICROS));
+        if is_recent
+            && cx.reports.has_collector()
+            && candidates.iter().any(|it| !reports.contains_key(&it.id))
+        {
             return;
         }
         candidates.retain(|it| {

@@ -11,6 +11,7 @@ use crate::protocol::control::wire::admission::*;
 use crate::protocol::control::wire::encoding::whole;
 use crate::protocol::control::wire::features::{Announcement, Requirement, Steps};
 use crate::protocol::control::wire::messages::*;
+use crate::protocol::control::wire::note::{Note, Policy, Seat};
 use crate::protocol::control::{ConnId, ControlInput, MemberState};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
@@ -148,9 +149,28 @@ prop_compose! {
 }
 
 prop_compose! {
-    fn admission()(number: u64, name in node_name(), id: u128, predecessor: u128) -> Admission {
-        Admission { number, name, id: NodeId(id), predecessor: NodeId(predecessor), note: None }
+    fn admission()(
+        number in 0..1_u64 << 63, name in node_name(), id: u128, predecessor: u128,
+        note in proptest::option::of(note()),
+    ) -> Admission {
+        Admission { number, name, id: NodeId(id), predecessor: NodeId(predecessor), note }
     }
+}
+
+fn note() -> impl Strategy<Value = Note> {
+    let seat = || {
+        (node_name(), "[a-z]{0,9}", any::<u32>())
+            .prop_map(|(name, zone, weight)| Seat::new(&Member { name, zone, weight }, None))
+    };
+    let times = || any::<(u64, u64)>();
+    prop_oneof![
+        times()
+            .prop_map(|(after_ms, end)| Note::Policy(Policy { after_ms, hold_until: Wall(end) })),
+        proptest::option::of(seat()).prop_map(Note::Out),
+        seat().prop_map(Note::Forced),
+        times().prop_map(|(at, last)| Note::Healed { at: Wall(at), last_contact: Wall(last) }),
+        Just(Note::HandedOff),
+    ]
 }
 
 prop_compose! {
@@ -192,6 +212,9 @@ fn message() -> impl Strategy<Value = ControlMessage> {
             ControlMessage::Remember(Mark { generation, boot, number })
         }),
         Just(ControlMessage::Recalled),
+        any::<u64>().prop_map(ControlMessage::WantLog),
+        (proptest::collection::vec(admission(), 0..4), any::<u64>())
+            .prop_map(|(entries, length)| ControlMessage::LogPage { entries, length }),
         any::<u64>().prop_map(|boot| ControlMessage::Challenge(Boot(boot))),
         any::<u64>().prop_map(|boot| ControlMessage::Alive(Boot(boot))),
         digests().prop_map(ControlMessage::Digest),

@@ -179,7 +179,10 @@ impl Planner {
     /// Ends the plan once its version is the oldest, or plans again once another version is.
     pub(crate) fn advance(&mut self, env: &mut Env, topology: &Topology) {
         let Some((plan, newest)) = self.plan.as_ref().zip(topology.newest()) else { return };
-        let is_done = topology.live()[0].tag == plan.tag;
+        // A version with a successor may retire without ever being the oldest one here.
+        let read = topology.read_version().map(|version| version.tag.number);
+        let is_passed = topology.tags().contains(&plan.tag) && read > Some(plan.tag.number);
+        let is_done = topology.live()[0].tag == plan.tag || is_passed;
         if self.writing || (!is_done && topology.is_changing()) {
             return;
         }

@@ -139,6 +139,8 @@ impl Ring {
             return 0;
         }
         let synced = self.all_reached(self.chain.live(), Stage::Sync, disks);
+        // Members that sync a later version may have skipped the full replicas of this one.
+        let synced = if synced < self.acked() { 0 } else { synced };
         let own = self.place_of(self.own.sync_ack).max(self.place_of(self.pledged));
         synced.max(own)
     }

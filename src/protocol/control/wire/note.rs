@@ -106,3 +106,38 @@ impl Note {
 fn hash(node: &Descriptor) -> u64 {
     xxh3_64_with_seed(node.zone.as_bytes(), node.weight.into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+    use crate::protocol::control::wire::encoding::whole;
+
+    #[test]
+    fn notes_keep_their_stored_encoding() {
+        let seat = Seat { zone: "z".into(), weight: 2, configured: Some(3) };
+        let (one, two) = ("\x01\0\0\0\0\0\0\0", "\x02\0\0\0\0\0\0\0");
+        let seated = "\x01z\x02\0\0\0\x01\x03\0\0\0\0\0\0\0";
+        for (note, stored) in [
+            (Note::Policy(Policy { after_ms: 1, hold_until: Wall(2) }), format!("\x01{one}{two}")),
+            (Note::Out(Some(seat.clone())), format!("\x02\x01{seated}")),
+            (Note::Forced(seat), format!("\x03{seated}")),
+            (Note::Healed { at: Wall(2), last_contact: Wall(1) }, format!("\x04{two}{one}")),
+            (Note::HandedOff, "\x05".to_owned()),
+        ] {
+            let mut encoded = Vec::new();
+            note.encode(&mut encoded);
+            assert_eq!(encoded, stored.as_bytes());
+            assert_eq!(whole(&stored.into(), Note::decode), Some(note));
+        }
+    }
+
+    #[test]
+    fn a_changed_configuration_takes_precedence_over_the_seat() {
+        let configured = fixtures::record(1).descriptor;
+        let applied = Member { weight: 7, ..configured.to_member() };
+        let seat = Seat::new(&applied, Some(&configured));
+        assert_eq!(seat.restore(&configured), Some(applied));
+        assert_eq!(seat.restore(&Descriptor { weight: 3, ..configured }), None);
+    }
+}

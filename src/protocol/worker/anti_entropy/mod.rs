@@ -185,10 +185,13 @@ impl AntiEntropy {
     pub fn start_sessions(&mut self, trees: &MerkleTrees, cx: &mut Context) {
         while self.has_room() {
             let running: BTreeSet<Goal> = self.sessions.values().map(Session::goal).collect();
-            // On a full disk, rebuilds fail without end, and only a transfer can make room.
-            let queue = &mut self.schedule.queue;
-            let next = cx.store.is_full.then(|| queue.begin_transfer()).flatten();
-            let next = next.or_else(|| queue.begin(|goal| running.contains(&goal)));
+            // On a full disk, most rebuilds fail. They must not starve the transfers that make room.
+            let is_rebuilding = running.iter().any(|goal| matches!(goal, Goal::Rebuild(_)));
+            let next = if cx.store.is_full && is_rebuilding {
+                self.schedule.queue.begin_other()
+            } else {
+                self.schedule.queue.begin(|goal| running.contains(&goal))
+            };
             let Some((goal, node)) = next else { break };
             if !cx.rpc.peers.should_repair(node, &cx.env) {
                 // Thousands of exchanges may wait for this peer, and each would hold a session
@@ -257,12 +260,14 @@ impl AntiEntropy {
         self.run(id, step, cx);
     }
 
-    /// The peer has no room for a push, and will rebuild the partition instead.
-    pub fn on_deferred(&mut self, id: SessionId, cx: &mut Context) {
+    /// The peer has no room for a push, and will rebuild the partition instead. To anything but a
+    /// transfer, that is a refusal like any other.
+    pub fn on_deferred(&mut self, id: SessionId, trees: &mut MerkleTrees, cx: &mut Context) {
         let Some(session) = self.sessions.get(&id) else { return };
-        if let Goal::Transfer(partition) = session.goal() {
-            cx.env.signal(Signal::PushDeferred(partition, session.peer()));
-        }
+        let Goal::Transfer(partition) = session.goal() else {
+            return self.on_reply(id, SyncAnswer::NotNow, trees, cx);
+        };
+        cx.env.signal(Signal::PushDeferred(partition, session.peer()));
         self.finish(id, End::Stopped("its disk is full"), cx);
     }
 

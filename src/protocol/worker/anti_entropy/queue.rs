@@ -53,16 +53,15 @@ impl Queue {
                 return self.rebuilds.remove(at);
             }
             let Some((partition, nodes)) = self.sweep() else {
-                return self.catch_ups.pop_front().or_else(|| self.others.pop_front());
+                return self.begin_other();
             };
             self.rebuilds.extend(nodes.into_iter().map(|node| (Goal::Rebuild(partition), node)));
         }
     }
 
-    /// Takes the next transfer, ahead of its turn.
-    pub fn begin_transfer(&mut self) -> Option<Exchange> {
-        let at = self.others.iter().position(|(goal, _)| matches!(goal, Goal::Transfer(_)))?;
-        self.others.remove(at)
+    /// Takes the next exchange that is not a rebuild.
+    pub fn begin_other(&mut self) -> Option<Exchange> {
+        self.catch_ups.pop_front().or_else(|| self.others.pop_front())
     }
 
     fn sweep(&mut self) -> Option<(Partition, Vec<NodeId>)> {

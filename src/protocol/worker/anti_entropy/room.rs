@@ -16,14 +16,18 @@ pub enum Intake {
 
 pub fn intake(partition: Partition, cx: &Context) -> Intake {
     let is_short = cx.store.is_low || cx.store.is_full;
-    let Some(view) = cx.env.view().filter(|view| is_short && !view.reads().is_home(partition))
-    else {
+    let Some(view) = cx.env.view().filter(|_| is_short) else { return Intake::Store };
+    let unread = &view.live()[view.reads_place()..];
+    // A replica of the version that is read has its copy, and a former one needs none.
+    let Some(first @ 1..) = unread.iter().position(|version| version.is_home(partition)) else {
         return Intake::Store;
     };
-    let acked = view.live().iter().position(|version| Some(version.tag()) == view.all_acked);
-    if !view.live()[..=acked.unwrap_or(0)].iter().any(|version| version.is_home(partition)) {
-        Intake::Pause
-    } else if cx.store.is_full
+    let Some(acked) = unread[first..].iter().find(|it| Some(it.tag()) == view.all_acked) else {
+        return Intake::Pause;
+    };
+    // If a later version has taken the partition back, the copy would only be deleted again.
+    let is_useless = !acked.is_home(partition);
+    if (cx.store.is_full || is_useless)
         && cx.env.supports(Capability::DeferredCopies)
         && !cx.gc.is_late(partition)
     {

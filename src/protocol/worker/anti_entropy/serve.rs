@@ -70,7 +70,9 @@ impl Responder {
                 let reading = self.begin_page(request, range, None, cx);
                 return cx.store.scan_records(partition, &after, PAGE_BYTES, reading, &mut cx.env);
             }
-            SyncAsk::Push(..) if intake(partition, cx) == Intake::Defer => {
+            SyncAsk::Push(..)
+                if !ask.is_loss_notice() && intake(partition, cx) == Intake::Defer =>
+            {
                 return cx
                     .defer_partition(partition, Waiter::Deferred(partition, sender.from, call));
             }

@@ -217,7 +217,7 @@ impl Worker {
             }
             PeerMessage::Deferred(call) => {
                 if let Some(Purpose::Sync { session }) = answered(call) {
-                    self.anti_entropy.on_deferred(session, cx);
+                    self.anti_entropy.on_deferred(session, &mut self.trees, cx);
                 }
             }
             request => unreachable!("not a reply: {request:?}"),
@@ -231,7 +231,9 @@ impl Worker {
                 coordinator.on_replicate_reply(op, ask, sender.placement, answer, cx);
             }
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(sender.from, &key),
-            Purpose::Replay { delivery } => hints.on_replay_reply(delivery, answer, cx),
+            Purpose::Replay { delivery } => {
+                hints.on_replay_reply(delivery, sender.from, answer, cx)
+            }
             Purpose::Late(ticket) => self.late.on_write_reply(ticket, sender.from, answer, cx),
             _ => {}
         }
@@ -391,7 +393,7 @@ impl Worker {
             }
             Purpose::DiskProbe { .. } | Purpose::TimeCheck { .. } => {}
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
-            Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),
+            Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, call.to, cx),
             Purpose::Late(ticket) => self.late.on_call_failed(ticket, call.to, cx),
             Purpose::Sync { session } => self.anti_entropy.on_call_failed(session, cx),
             Purpose::Quarantine(job) => {

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::placement::Versions;
+use crate::protocol::placement::{Versions, View};
+use crate::protocol::quorum::majority;
 use crate::protocol::record::Sealed;
 use crate::protocol::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
-use crate::protocol::worker::services::{Context, Env, RecordId, Route, Target, write_message};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route, write_message};
 use crate::types::{Mono, NodeId, NodeName, Partition, RecordHash};
 
 /// A hint that has been sent to its recipients.
@@ -15,21 +16,39 @@ pub struct Delivery {
     pub hint: RecordId,
     pub target: NodeName,
     pub hash: RecordHash,
-    /// Whether a recipient did not store the hint or was unreachable.
-    pub failed: bool,
-    /// Whether one of them failed for another reason than a refusal of its store.
-    pub was_missed: bool,
     pub sent: Mono,
-    unanswered: usize,
+    /// What each recipient has answered. `None` while its answer is awaited.
+    answers: Vec<(Option<NodeId>, Option<Answer>)>,
 }
 
 /// What has become of a hint at one recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     Stored,
-    /// Its store has refused the hint, usually because its disk is full.
+    /// It cannot store the hint for now, usually because its disk is full.
     Refused,
+    /// It was unreachable, or has another view of the ring.
     Missed,
+}
+
+impl Delivery {
+    pub fn has(&self, answer: Answer) -> bool {
+        self.answers.iter().any(|(_, it)| *it == Some(answer))
+    }
+
+    /// Whether the hint may be deleted. A leaving node cannot keep it for a replica that refuses it, so a
+    /// majority of the final replicas is enough. Those then repair the others.
+    pub fn is_complete(&self, env: &Env) -> bool {
+        let is_on_majority = |view: &View| {
+            let (newest, stored) = (view.newest(), Some(Answer::Stored));
+            let replicas = newest.homes(self.hint.partition);
+            let holders =
+                replicas.iter().filter(|it| self.answers.contains(&(newest.id(**it), stored)));
+            view.all_acked == Some(newest.tag()) && holders.count() >= majority(replicas.len())
+        };
+        let may_skip = || is_leaving(env) && env.view().is_some_and(|view| is_on_majority(view));
+        !self.has(Answer::Missed) && (!self.has(Answer::Refused) || may_skip())
+    }
 }
 
 /// The hints in flight: at most one replay window for each target.
@@ -41,22 +60,17 @@ pub struct Deliveries {
 
 impl Deliveries {
     /// Sends a hint to its reachable recipients, and adds the others to `away`. Returns whether any
-    /// answer is to be expected. An `heir` is the only recipient, and stores it as a hint again.
+    /// answer is to be expected.
     pub fn send(
         &mut self,
         target: &NodeName,
-        heir: Option<NodeId>,
         hint: RecordId,
         sealed: &Sealed,
         away: &mut BTreeSet<NodeId>,
         cx: &mut Context,
     ) -> bool {
         let (partition, hash) = (hint.partition, sealed.hash());
-        let hint_for = heir.and_then(|heir| inherited_target(partition, target, heir, &mut cx.env));
-        let recipients = match heir {
-            Some(heir) => vec![Some(heir)],
-            None => recipients(partition, target, &mut cx.env),
-        };
+        let recipients = recipients(partition, target, &mut cx.env);
         let me = cx.env.view().map(|view| view.me);
         let is_reachable = |node: &NodeId| cx.rpc.peers.should_ask(*node);
         let reachable: Vec<_> = recipients.iter().copied().flatten().filter(is_reachable).collect();
@@ -69,7 +83,7 @@ impl Deliveries {
         if cx.env.has(SeededDefect::DropHintBeforeAck) {
             cx.store.submit(hint.clone(), Task::DropHint(hash));
         }
-        let mut unanswered = 0;
+        let mut asked = Vec::new();
         for node in reachable {
             if Some(node) == me {
                 // This node has become a replica of a key for which it holds a hint.
@@ -78,21 +92,19 @@ impl Deliveries {
                 let task = Task::Merge(incoming, Waiter::Delivered(id));
                 cx.store.submit(RecordId::own(partition, &hint.key), task);
             } else {
-                let message =
-                    write_message(hint.key.clone(), sealed.clone(), hint_for.clone(), round, true);
+                let message = write_message(hint.key.clone(), sealed.clone(), None, round, true);
                 let purpose = Purpose::Replay { delivery: id };
                 cx.rpc.call(node, purpose, partition, None, message, &mut cx.env);
             }
-            unanswered += 1;
+            asked.push(Some(node));
         }
-        if unanswered > 0 {
-            let (target, failed) = (target.clone(), unanswered < recipients.len());
-            let sent = cx.env.now.mono;
-            let delivery =
-                Delivery { hint, target, hash, failed, was_missed: failed, sent, unanswered };
-            self.in_flight.insert(id, delivery);
+        if !asked.is_empty() {
+            let answer = |node| (node, (!asked.contains(&node)).then_some(Answer::Missed));
+            let answers = recipients.into_iter().map(answer).collect();
+            let (target, sent) = (target.clone(), cx.env.now.mono);
+            self.in_flight.insert(id, Delivery { hint, target, hash, sent, answers });
         }
-        unanswered > 0
+        !asked.is_empty()
     }
 
     pub fn get(&self, id: DeliveryId) -> Option<&Delivery> {
@@ -100,12 +112,11 @@ impl Deliveries {
     }
 
     /// Records one recipient's answer. Returns the delivery after the last answer.
-    pub fn answer(&mut self, id: DeliveryId, answer: Answer) -> Option<Delivery> {
-        let delivery = self.in_flight.get_mut(&id)?;
-        delivery.unanswered -= 1;
-        delivery.failed |= answer != Answer::Stored;
-        delivery.was_missed |= answer == Answer::Missed;
-        if delivery.unanswered > 0 { None } else { self.in_flight.remove(&id) }
+    pub fn answer(&mut self, id: DeliveryId, from: NodeId, answer: Answer) -> Option<Delivery> {
+        let answers = &mut self.in_flight.get_mut(&id)?.answers;
+        answers.iter_mut().find(|(node, _)| *node == Some(from))?.1 = Some(answer);
+        let is_answered = answers.iter().all(|(_, answer)| answer.is_some());
+        is_answered.then(|| self.in_flight.remove(&id)).flatten()
     }
 
     /// Ignores all further answers about the hints for `target`.
@@ -129,39 +140,13 @@ pub fn is_leaving(env: &Env) -> bool {
     env.view().is_some_and(|view| view.newest().my_member().is_none())
 }
 
-/// A random reachable member that stays, other than `target`.
-pub fn choose_heir(target: &NodeName, cx: &mut Context) -> Option<NodeId> {
-    let view = cx.env.view()?;
-    let names = view.newest().placement.members.iter().map(|member| &member.name);
-    let nodes = names.filter(|name| *name != target).filter_map(|name| view.ids.get(name).copied());
-    let nodes: Vec<NodeId> = nodes.filter(|node| cx.rpc.peers.should_ask(*node)).collect();
-    let at = cx.env.random().checked_rem(nodes.len() as u64)?;
-    nodes.get(usize::try_from(at).ok()?).copied()
-}
-
-/// The target under which an heir stores a hint. It must be a member, so another replica takes the
-/// place of one that is gone. `None` if the heir is the only replica.
-fn inherited_target(
-    partition: Partition,
-    target: &NodeName,
-    heir: NodeId,
-    env: &mut Env,
-) -> Option<NodeName> {
-    let route = env.route(partition)?;
-    if !route.view.versions_of(target).is_empty() {
-        return Some(target.clone());
-    }
-    let is_other = |it: &&Target| it.node != Some(heir) && it.node != Some(route.view.me);
-    route.targets.iter().find(is_other).map(|replica| replica.name.clone())
-}
-
 /// The nodes that must store a hint: its target, or all replicas in all live placement versions.
 /// `None` stands for a replica whose node ID is unknown.
 fn recipients(partition: Partition, target: &NodeName, env: &mut Env) -> Vec<Option<NodeId>> {
     let Some(route) = env.route(partition) else { return vec![None] };
     let replicas = || route.targets.iter().filter(|replica| !replica.removed);
     match replicas().find(|replica| replica.name == *target) {
-        Some(replica) if is_unmoved(&route) => vec![replica.node],
+        Some(replica) if is_unmoved(&route) && !is_leaving(env) => vec![replica.node],
         _ => replicas().map(|replica| replica.node).collect(),
     }
 }

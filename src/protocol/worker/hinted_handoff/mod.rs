@@ -6,10 +6,10 @@
 //!
 //! A hint normally goes to its target. If its partition is moving, or the target is no longer a
 //! replica of it, the hint goes to every replica in every live placement version, except those that
-//! were force-removed. A leaving node passes a hint that they refuse to an *heir*: a member that stays.
+//! were force-removed. So do all hints of a leaving node.
 //!
-//! Invariant: a hint is deleted only after all its recipients, or an heir, have stored it durably, and only if it
-//! has not changed since it was sent.
+//! Invariant: a hint is deleted only after all its recipients have stored it durably, and only if it
+//! has not changed since it was sent. For a leaving node, a majority is enough if the others refuse it.
 
 mod delivery;
 mod ledger;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use self::delivery::{Answer, Deliveries, Delivery, must_transfer};
+use self::delivery::{Answer, Deliveries, Delivery};
 use self::ledger::{Ledger, Usage};
 use self::replay::{PAGE_BYTES, Replay};
 use self::transfer::HintTransfer;
@@ -220,57 +220,65 @@ impl HintedHandoff {
         self.advance(target, cx);
     }
 
-    pub fn on_replay_reply(&mut self, id: DeliveryId, answer: WriteAnswer, cx: &mut Context) {
+    pub fn on_replay_reply(
+        &mut self,
+        id: DeliveryId,
+        from: NodeId,
+        answer: WriteAnswer,
+        cx: &mut Context,
+    ) {
         let sent = self.deliveries.get(id).map(|delivery| delivery.hash);
+        if answer == WriteAnswer::Refused(Refusal::Store) {
+            self.back_off(id);
+        }
         let answer = match answer {
             WriteAnswer::Stored(hash) if Some(hash) == sent => Answer::Stored,
-            WriteAnswer::Refused(Refusal::Store) => Answer::Refused,
+            // A replica that has no room to finish its rebuild refuses hints of an older GC round.
+            WriteAnswer::Refused(Refusal::Store | Refusal::RoundOver) => Answer::Refused,
             WriteAnswer::Stored(_) | WriteAnswer::Refused(_) => Answer::Missed,
         };
-        if answer == Answer::Refused {
-            self.back_off(id, cx);
-        }
-        self.on_delivered(id, answer, cx);
+        self.on_delivered(id, from, answer, cx);
     }
 
     /// This node, as a replica, has merged a hint or failed to.
     pub fn on_merged(&mut self, id: DeliveryId, durable: bool, cx: &mut Context) {
-        self.on_delivered(id, if durable { Answer::Stored } else { Answer::Refused }, cx);
+        let Some(me) = cx.env.view().map(|view| view.me) else { return };
+        self.on_delivered(id, me, if durable { Answer::Stored } else { Answer::Refused }, cx);
     }
 
     /// A recipient timed out or became unreachable. The hint stays for a later pass.
-    pub fn on_replay_failed(&mut self, id: DeliveryId, cx: &mut Context) {
+    pub fn on_replay_failed(&mut self, id: DeliveryId, to: NodeId, cx: &mut Context) {
         if let Some(delivery) = self.deliveries.get(id)
             && !self.can_replay(&delivery.target, cx)
             && let Some(replay) = self.replays.get_mut(&delivery.target)
         {
             replay.abort_pass();
         }
-        self.back_off(id, cx);
-        self.on_delivered(id, Answer::Missed, cx);
+        self.back_off(id);
+        self.on_delivered(id, to, Answer::Missed, cx);
     }
 
-    fn on_delivered(&mut self, id: DeliveryId, answer: Answer, cx: &mut Context) {
+    fn on_delivered(&mut self, id: DeliveryId, from: NodeId, answer: Answer, cx: &mut Context) {
         if let Some(delivery) = self.deliveries.get(id).filter(|_| answer != Answer::Stored)
             && let Some(replay) = self.replays.get_mut(&delivery.target)
         {
             replay.note_failure();
         }
-        let Some(delivery) = self.deliveries.answer(id, answer) else { return };
+        let Some(delivery) = self.deliveries.answer(id, from, answer) else { return };
         if let Some(replay) = self.replays.get_mut(&delivery.target) {
             replay.on_delivery_end(&delivery, cx);
         }
-        if !delivery.failed {
+        if delivery.is_complete(&cx.env) {
             cx.store.submit(delivery.hint, Task::DropHint(delivery.hash));
         }
         self.advance(&delivery.target, cx);
     }
 
-    /// Ends the pass of a failed delivery, unless other nodes or a transfer depend on that pass.
-    fn back_off(&mut self, id: DeliveryId, cx: &mut Context) {
+    /// Ends the pass of a failed delivery, unless a transfer or an early copy depends on that pass.
+    fn back_off(&mut self, id: DeliveryId) {
         let Some(Delivery { hint, target, .. }) = self.deliveries.get(id) else { return };
         let Some(replay) = self.replays.get_mut(target) else { return };
-        if self.transfer.needs_pass(target) || must_transfer(hint.partition, target, &mut cx.env) {
+        if self.transfer.needs_pass(target) {
             replay.stop_probing();
         } else {
             replay.back_off(hint);
@@ -384,7 +392,7 @@ mod tests {
     fn a_hint_is_deleted_only_after_its_target_has_stored_it() {
         let (mut hints, hash, mut cx) = replaying();
         assert!(cx.store.next_task().is_none());
-        hints.on_replay_reply(DeliveryId(1), WriteAnswer::Stored(hash), &mut cx);
+        hints.on_replay_reply(DeliveryId(1), node_id(1), WriteAnswer::Stored(hash), &mut cx);
         assert!(matches!(cx.store.next_task(), Some((_, Task::DropHint(of))) if of == hash));
     }
 
@@ -392,7 +400,7 @@ mod tests {
     fn an_acknowledgement_from_a_replaced_node_deletes_no_hint() {
         let (mut hints, hash, mut cx) = replaying();
         hints.on_target_replaced(&node_name(1), &mut cx);
-        hints.on_replay_reply(DeliveryId(1), WriteAnswer::Stored(hash), &mut cx);
+        hints.on_replay_reply(DeliveryId(1), node_id(1), WriteAnswer::Stored(hash), &mut cx);
         assert!(cx.store.next_task().is_none());
     }
 
@@ -400,7 +408,7 @@ mod tests {
     fn a_pass_that_started_before_a_transfer_does_not_count_for_it() {
         let (mut hints, hash, mut cx) = replaying();
         hints.begin_transfer(&mut cx);
-        hints.on_replay_reply(DeliveryId(1), WriteAnswer::Stored(hash), &mut cx);
+        hints.on_replay_reply(DeliveryId(1), node_id(1), WriteAnswer::Stored(hash), &mut cx);
         assert_eq!(hints.continue_transfer(&mut cx), 1);
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
-use super::delivery::{Deliveries, Delivery, choose_heir, is_leaving, must_transfer};
+use super::delivery::{Answer, Deliveries, Delivery, is_leaving, must_transfer};
 use super::transfer::TransferId;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::record::Sealed;
@@ -77,10 +77,6 @@ struct Pass {
     failures: u64,
     /// Whether a hint for the target has changed since the start.
     has_changed: bool,
-    /// Whether a recipient's store has refused a hint. A leaving node then passes it on.
-    needs_heir: bool,
-    /// The member that gets the hints in place of their recipients.
-    heir: Option<NodeId>,
 }
 
 impl Replay {
@@ -122,7 +118,6 @@ impl Replay {
         let Pass { away, failures, has_changed, started_during_commit, .. } = &self.pass;
         let is_target_away = self.node.is_some_and(|node| away.contains(&node));
         !away.is_empty()
-            && self.pass.heir.is_none()
             && !away.iter().any(|node| cx.rpc.peers.should_ask(*node))
             && self.pass.view_epoch == cx.env.view_epoch()
             && *failures == 0
@@ -141,10 +136,7 @@ impl Replay {
     pub fn start_pass(&mut self, transfer: Option<TransferId>, is_whole: bool, cx: &mut Context) {
         let resume_after = self.resume_after.take().filter(|_| !is_whole);
         self.is_probing &= !is_whole;
-        // The recipients and an heir take turns, because either may be full.
-        let needs_heir = self.pass.needs_heir && self.pass.heir.is_none() && is_leaving(&cx.env);
         self.pass = Pass {
-            heir: needs_heir.then(|| choose_heir(&self.target, cx)).flatten(),
             written_before: cx.env.stats.hints_written,
             started_during_commit: self.is_hint_in_use(cx),
             transfer,
@@ -190,8 +182,7 @@ impl Replay {
             }
             let Some((hint, sealed)) = self.unsent.pop_front() else { break };
             let partition = hint.partition;
-            if deliveries.send(&self.target, self.pass.heir, hint, &sealed, &mut self.pass.away, cx)
-            {
+            if deliveries.send(&self.target, hint, &sealed, &mut self.pass.away, cx) {
                 self.in_flight += 1;
             } else {
                 self.note_undelivered(partition, &mut cx.env);
@@ -206,15 +197,7 @@ impl Replay {
     /// Accounts for a hint whose recipients have all answered.
     pub fn on_delivery_end(&mut self, delivery: &Delivery, cx: &mut Context) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        if delivery.failed {
-            // The hint stays, and a recipient that is full may get room only after the transfer.
-            let may_stay = !is_leaving(&cx.env) && !cx.env.has(SeededDefect::WaitForFullDisks);
-            if delivery.was_missed || !may_stay {
-                self.note_undelivered(delivery.hint.partition, &mut cx.env);
-            }
-            self.pass.needs_heir |= !delivery.was_missed;
-            self.window.shrink(PENALTY);
-        } else {
+        if delivery.is_complete(&cx.env) {
             self.delivered += 1;
             self.is_probing = false;
             let distance = self
@@ -223,6 +206,13 @@ impl Replay {
             let is_default = cx.env.config.tuning.replay_window == NEAR_WINDOW;
             let most = if is_default { DISTANT_WINDOW - NEAR_WINDOW } else { 0 };
             self.window.on_response(cx.env.now.mono.micros_since(delivery.sent), distance, most);
+        } else {
+            // The hint stays, and a recipient that is full may get room only after the transfer.
+            let may_stay = !is_leaving(&cx.env) && !cx.env.has(SeededDefect::WaitForFullDisks);
+            if delivery.has(Answer::Missed) || !may_stay {
+                self.note_undelivered(delivery.hint.partition, &mut cx.env);
+            }
+            self.window.shrink(PENALTY);
         }
     }
 

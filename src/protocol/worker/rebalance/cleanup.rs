@@ -156,7 +156,7 @@ impl Cleanup {
             trees.invalidate(partition, cx);
         }
         if durable {
-            // Writes wait for the space of a full disk.
+            // A full disk refuses writes until this space is free.
             let weight = if cx.store.is_low { 0 } else { weight };
             let pause = duration(weight, cx.env.config.tuning.sync_bytes_per_second);
             self.schedule(pause, &mut cx.env);

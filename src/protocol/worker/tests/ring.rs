@@ -439,11 +439,15 @@ fn a_new_home_that_cannot_be_reached_is_waited_for() {
 
 #[test]
 fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
-    let (mut cluster, old, new, key) = moving_value(None, "value");
+    let mut cluster = Cluster::of(5, Placement::found(members(0..3), 3, 64), None);
+    let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..5));
+    let has_both = |key: &Key| [3, 4].iter().all(|node| homes_in(&new, key).contains(node));
+    let key = numbered("key").find(has_both).unwrap();
+    cluster.set(0, &key, "value");
+    cluster.kill(4);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
-    // Node 0 can reach only node 3: it has brought it everything, and waits for node 1.
-    cluster.kill(1);
+    // Node 0 has pushed the key to node 3, and waits for node 4.
     cluster.live(&[&old, &new], 0, 1);
     cluster.pass(5 * SECOND);
     assert!(cluster.stored(3, &key).is_some());
@@ -453,7 +457,7 @@ fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
     ids.insert(name(3), NodeId(99));
     cluster.input(0, WorkerInput::View(Arc::new(view.with_ids(ids).fencing([id(3)]))));
     cluster.input(0, WorkerInput::Tick);
-    cluster.restart(1);
+    cluster.restart(4);
     cluster.pass(10 * SECOND);
     assert!(before > 0 && cluster.progress[0].synced.number == 1, "the new disk has nothing");
 }
