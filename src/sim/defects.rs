@@ -57,7 +57,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         SeededDefect::CutChangedRecord => &[D1],
         SeededDefect::RefuseFarStamps => &[C1, C2, C3, C6],
         SeededDefect::TakeUntold => &[C1, C2, C3, C7, D1],
-        SeededDefect::SkipTooManyReplicas => &[C1, C2, C3, C4, C8, D1, R, S],
+        SeededDefect::SkipTooManyReplicas => &[C1, C2, C3, C4, C8, D1, M, R, S],
         SeededDefect::SkipOlderVersion | SeededDefect::SyncEarly => {
             &[C1, C2, C3, C4, C8, R, S, Z, M]
         }

@@ -8,5 +8,6 @@ mod ranges;
 mod reads;
 mod register;
 pub(super) mod registers;
+mod transfers;
 pub(super) mod ttls;
 mod verdict;

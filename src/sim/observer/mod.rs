@@ -353,6 +353,10 @@ impl Observer {
         self.lost.iter().any(|lost| *lost != node) || !self.ever_damaged.is_empty()
     }
 
+    pub(crate) fn was_damaged(&self, node: usize, key: &Key) -> bool {
+        self.ever_damaged.contains(&(node, key.clone()))
+    }
+
     pub(crate) fn disks_lost(&self) -> usize {
         self.lost.len()
     }

@@ -86,8 +86,9 @@ fn a_join_ends_a_decommission_that_no_member_has_room_for() {
     fill(&mut s, &[0]);
     write(&mut s, 3, "most");
     fill(&mut s, &[1, 2]);
-    s.world.order(Move::Leave(3));
-    assert!(!s.wait(20_000, |s| has_members(s, 3)), "node 3 has copies that nobody can take");
+    s.world.order_change(Move::Leave(3).change(Some(s.world.nodes[3].name.clone())));
+    s.run(20_000);
+    assert_eq!(s.world.observer.live().len(), 2, "node 3 has copies that nobody can take");
     join(&mut s, 4..7);
     assert!(s.wait(60_000, |s| has_members(s, 6) && s.world.nodes[3].process.is_none()));
     assert_readable(&mut s, 4, "most", Consistency::Quorum);

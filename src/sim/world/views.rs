@@ -17,6 +17,9 @@ impl World {
     /// A node's workers are told of the cluster: what is read by one is never overruled by another.
     pub(crate) fn view_seen(&mut self, at: usize, view: &View) {
         let tag = view.reads().tag();
+        if !self.views.read.contains_key(&tag.number) {
+            self.check_transfers(view.reads());
+        }
         let first = *self.views.read.entry(tag.number).or_insert(tag);
         if first != tag {
             let what = format!("node-{at} reads {tag:?}, but another node has read {first:?}");

@@ -342,7 +342,7 @@ fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
     assert_eq!(levels(&world), [NEWEST + 1; 3]);
     let joiner = join(&mut world, Build::Current);
     world.run_ms(SETTLE_MS);
-    let why = "the cluster is at feature level 6, but this build supports only levels up to 5";
+    let why = "the cluster is at feature level 7, but this build supports only levels up to 6";
     assert!(world.control(joiner).not_ready().unwrap().contains(why));
     assert_eq!(world.nodes[joiner].log.iter().filter(|line| line.contains(why)).count(), 1);
     assert_eq!(stored_steps(&world.nodes[joiner].disk), None);
