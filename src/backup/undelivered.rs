@@ -13,7 +13,7 @@ use crate::protocol::record::Record;
 use crate::types::{Key, Partition, Wall};
 
 /// A backup must be sorted, so its records wait in memory, beside the node's own budget.
-const BYTES_MAX: usize = 32 << 20;
+pub(crate) const BYTES_MAX: usize = 32 << 20;
 /// What a record takes in memory beyond its key and its encoding.
 const OVERHEAD_BYTES: usize = 256;
 

@@ -320,8 +320,14 @@ pub(super) fn print(plan: &PlanResponse, space: &Space) -> anyhow::Result<()> {
              rejected. Start it, or run `coterie remove {name} --force`"
         ));
     }
-    if plan.under_way && space.capacity.is_stalled() {
-        term::note("another ring change is short of disk space; this one can start on top of it");
+    if plan.under_way && space.capacity.allows_further_change() {
+        term::note(
+            "another ring change is short of disk space; this one may start before it ends. The \
+             moves above are relative to that unfinished version. If you apply this change now, \
+             its moves and version hash can differ",
+        );
+    } else if let Some(stall) = space.capacity.stall().filter(|_| plan.under_way) {
+        term::note(format_args!("another ring change must finish before this one, and {stall}"));
     } else if plan.under_way {
         term::note("another ring change is in progress; this one can be applied after it finishes");
     }

@@ -123,7 +123,6 @@ impl Config {
         all
     }
 
-    /// Empty where it follows from `[listen]`.
     fn heal_after_literal(&self) -> String {
         if self.heal_after.is_zero() {
             quoted("off")
@@ -132,6 +131,7 @@ impl Config {
         }
     }
 
+    /// Empty where it follows from `[listen]`.
     fn advertise_literals(&self) -> [(&'static str, String); 3] {
         let (ours, listen) = (&self.advertise, &self.listen);
         let literal = |own: String, listen: String| {

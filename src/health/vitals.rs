@@ -196,14 +196,19 @@ impl Disk {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Returned {
-    /// Whether it is still offering the writes of its old engine. It joins afterwards.
+    /// Whether it is still offering the writes of its old engine.
     pub(crate) is_delivering: bool,
+    /// Whether its join must wait. A delivery that stalls goes on without this.
+    pub(crate) holds_join: bool,
     pub(crate) delivered: u64,
     pub(crate) refused: u64,
     /// The backup of the refused writes, while it exists.
     pub(crate) refused_path: Option<String>,
     /// Each quarantined directory, and its size in bytes.
     pub(crate) quarantined: Vec<(String, u64)>,
+    /// Those of them whose delivery is over and complete.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) deletable: Vec<String>,
 }
 
 /// Client calls that have ended.

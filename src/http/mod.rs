@@ -176,8 +176,9 @@ type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 async fn cluster_status<B: NodeApi>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
-            let vitals = backend.vitals();
-            let capacity = Capacity::new(&view, backend.view().as_deref(), &vitals);
+            let (ring, vitals) = (backend.view(), backend.vitals());
+            let judge = move || (Capacity::new(&view, ring.as_deref(), &vitals), view, vitals);
+            let (capacity, view, vitals) = cluster::HEALTH_POOL.run(judge).await;
             let redis_refusals = refusals_in(&view, &vitals);
             let (verdict, availability, zones) =
                 cluster::verdict(&backend, view, vitals.clone()).await;

@@ -520,7 +520,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Administration for NodeHandle<W,
     }
 
     async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
-        // A change may start on top of one that waits for a full disk.
+        // If the running change waits for a full disk, another may start before it ends.
         if self.view().is_some_and(|view| view.is_changing()) {
             node_reports::refresh(self).await;
         }

@@ -269,14 +269,16 @@ async fn settled_surplus(
     }
 }
 
-/// Whether the current change is short of disk space, and `nodes` can leave on top of it. That change
-/// may never end otherwise.
+/// Whether the current change is short of disk space, and `nodes` may leave before it ends. That
+/// change may never end otherwise.
 async fn can_leave_stalled_ring(client: &Client, taker: &Taker, nodes: &[MemberStatus]) -> bool {
     let Ok(ring) = client.ring(&taker.address).await else { return false };
     let stays = |node: &MemberStatus| ring.members.iter().any(|it| it.name == node.name);
     !nodes.is_empty()
         && nodes.iter().all(|node| node.home && stays(node))
-        && Space::ask(client, &taker.address, None).await.is_ok_and(|it| it.capacity.is_stalled())
+        && Space::ask(client, &taker.address, None)
+            .await
+            .is_ok_and(|it| it.capacity.allows_further_change())
 }
 
 /// Runs `remove`.

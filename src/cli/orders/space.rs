@@ -55,9 +55,16 @@ impl SpaceArgs {
         }
     }
 
+    /// Warns of the receivers whose disks are unknown.
+    ///
     /// # Errors
     /// If the change would fill a disk, and the operator has not accepted that.
     pub(super) fn check(&self, space: &Space) -> anyhow::Result<()> {
+        let unchecked = space.capacity.unchecked();
+        if !unchecked.is_empty() && !self.ignore_disk_space {
+            let names = some_of(unchecked, ", ");
+            term::note(format_args!("warning: disk space was not checked on {names}: no report"));
+        }
         match space.refusal() {
             Some(why) if !self.ignore_disk_space => Err(Coded::error(Exit::Error, why)),
             Some(_) | None => Ok(()),
@@ -85,7 +92,7 @@ impl Space {
     /// Why the change is refused, and what to do instead.
     pub(in crate::cli) fn refusal(&self) -> Option<String> {
         let refused = self.outlooks.iter().filter(|it| it.is_refused);
-        let reasons: Vec<String> = refused.map(|it| it.forecast.to_string()).collect();
+        let reasons: Vec<String> = refused.map(Outlook::reason).collect();
         (!reasons.is_empty()).then(|| {
             format!(
                 "this change would fill a disk: {}. First add a node, enlarge the volume, free \

@@ -24,7 +24,8 @@ use super::vitals::{Returned, Vitals};
 use crate::proto::{ClusterView, NodeView};
 use crate::protocol::capacity::{DiskUse, moved};
 use crate::protocol::control::HealingStatus;
-use crate::protocol::placement::{Placement, View};
+use crate::protocol::feature::Capability;
+use crate::protocol::placement::{LIVE_MAX, Placement, View};
 use crate::text::{coarse, count, some_of};
 use crate::types::NodeName;
 
@@ -49,6 +50,12 @@ pub(crate) struct Capacity {
     /// The nodes that are to receive data in the current ring change, but are low on space.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     receivers_low_on_space: Vec<String>,
+    /// How many more changes may start before a stalled one ends. `None` below feature level 6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    further_changes: Option<usize>,
+    /// The nodes that a proposal sends data to, but that have not reported their disks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unchecked: Vec<String>,
     /// Why `coterie remove` would refuse, by the name of the dead member.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     refused_removals: BTreeMap<String, String>,
@@ -77,6 +84,8 @@ pub(crate) struct DiskDocument {
 struct Live<'a> {
     read: &'a Placement,
     newest: &'a Placement,
+    /// How many more versions may be live. `None` below feature level 6, where changes never overlap.
+    spare_versions: Option<usize>,
 }
 
 impl Capacity {
@@ -112,14 +121,14 @@ impl Capacity {
             let low =
                 live.receivers().filter(|name| disks.get(*name).is_some_and(|it| it.is_low()));
             this.receivers_low_on_space = low.map(ToString::to_string).collect();
+            this.further_changes = live.spare_versions.filter(|_| this.is_stalled());
         }
         let members = view.nodes.iter().map(NodeView::member);
         let dead: Vec<_> = members.filter(|it| it.home && !it.reachable).collect();
         for member in dead.iter().take(REMOVALS_MAX) {
             let outlooks = outlook::of(&Proposal::Removal(member.name.clone()), view, live, &disks);
             let refusal = outlooks.iter().find(|it| it.is_refused);
-            this.refused_removals
-                .extend(refusal.map(|it| (member.name.clone(), it.forecast.to_string())));
+            this.refused_removals.extend(refusal.map(|it| (member.name.clone(), it.reason())));
         }
         let is_out = live.read.members.len() > live.newest.members.len();
         this.is_healing = dead.len() == 1
@@ -138,10 +147,37 @@ impl Capacity {
         !self.receivers_low_on_space.is_empty()
     }
 
+    /// Whether the current ring change is stalled, and another may start before it ends.
+    pub(crate) fn allows_further_change(&self) -> bool {
+        self.further_changes.is_some_and(|count| count > 0)
+    }
+
+    pub(crate) fn unchecked(&self) -> &[String] {
+        &self.unchecked
+    }
+
+    /// What relieves a receiver of a stalled change.
+    fn ways_out(&self) -> &'static str {
+        match self.further_changes {
+            None => "free space or enlarge the volume, or finish the upgrade to feature level 6",
+            Some(0) => "free space or enlarge the volume",
+            // Automatic joins leave the last version to an operator.
+            Some(1) => {
+                "free space, enlarge the volume, lower its weight, or add nodes with `coterie \
+                 apply --join`"
+            }
+            Some(_) => WAYS_OUT,
+        }
+    }
+
     /// What to do instead of `coterie remove --force` for the dead member `name`, if anything.
     pub(crate) fn instead_of_removal(&self, name: &str) -> Option<&'static str> {
         if self.refused_removals.contains_key(name) {
-            return Some("add a node first, because its removal would fill a disk");
+            return Some(if self.is_stalled() && !self.allows_further_change() {
+                "free space or enlarge the volumes first, because its removal would fill a disk"
+            } else {
+                "add a node first, because its removal would fill a disk"
+            });
         }
         self.is_healing.then_some("the cluster replaces it automatically")
     }
@@ -163,7 +199,7 @@ impl Capacity {
     pub(crate) fn stall(&self) -> Option<String> {
         self.is_stalled().then(|| {
             let low = some_of(&self.receivers_low_on_space, ", ");
-            format!("the change needs disk space on {low}: {WAYS_OUT}")
+            format!("the change needs disk space on {low}: {}", self.ways_out())
         })
     }
 
@@ -174,7 +210,8 @@ impl Capacity {
             let low = some_of(&self.receivers_low_on_space, ", ");
             notes.push(format!(
                 "Warning: the ring change sends data to nodes that are low on disk space: {low}. \
-                 For each, {WAYS_OUT}."
+                 For each, {}.",
+                self.ways_out()
             ));
         }
         notes.extend(self.refused_removals.iter().map(|(name, why)| {
@@ -208,7 +245,12 @@ impl DiskDocument {
 
 impl<'a> Live<'a> {
     fn of(ring: &'a View) -> Self {
-        Self { read: &ring.reads().placement, newest: &ring.newest().placement }
+        let spare = LIVE_MAX.saturating_sub(ring.live().len());
+        Self {
+            read: &ring.reads().placement,
+            newest: &ring.newest().placement,
+            spare_versions: ring.supports(Capability::DeferredCopies).then_some(spare),
+        }
     }
 
     /// The nodes that the change sends data to. If N shrinks, the replicas that stay get it too.
@@ -259,8 +301,9 @@ fn healing_notes(healing: &HealingStatus) -> Vec<String> {
 fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {
     let mut notes = Vec::new();
     if returned.is_delivering {
+        let then = if returned.holds_join { ", and joins afterwards" } else { "" };
         notes.push(format!(
-            "{name} is delivering the writes that only it has ({} so far), and joins afterwards.",
+            "{name} is delivering the writes that only it has ({} so far){then}.",
             returned.delivered
         ));
     }
@@ -276,15 +319,20 @@ fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {
              the backup."
         ));
     }
-    if !returned.quarantined.is_empty() {
+    let keep = if returned.is_delivering {
+        "Keep it until the delivery ends."
+    } else {
+        "Keep it until you have checked the cluster's data; `coterie salvage` reads it."
+    };
+    for (is_deletable, advice) in [(false, keep), (true, "To free the space, delete it.")] {
         let sized = |(path, bytes): &(String, u64)| format!("{path} ({})", HumanBytes(*bytes));
-        let listed: Vec<String> = returned.quarantined.iter().map(sized).collect();
-        let advice = if returned.is_delivering {
-            "Keep it until the delivery ends."
-        } else {
-            "To free the space, delete it."
-        };
-        notes.push(format!("{name} has quarantined data in {}. {advice}", some_of(&listed, ", ")));
+        let engines = returned.quarantined.iter();
+        let engines = engines.filter(|(path, _)| returned.deletable.contains(path) == is_deletable);
+        let listed: Vec<String> = engines.map(sized).collect();
+        if !listed.is_empty() {
+            let listed = some_of(&listed, ", ");
+            notes.push(format!("{name} has quarantined data in {listed}. {advice}"));
+        }
     }
     notes
 }

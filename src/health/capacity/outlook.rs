@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Disks, Live, losses};
 use crate::proto::{ClusterView, MemberStatus, RingChange};
-use crate::protocol::capacity::{Forecast, forecast};
+use crate::protocol::capacity::{Forecast, forecast, low_receiver};
 use crate::protocol::placement::{Change, Member, Placement};
 use crate::types::NodeName;
 
@@ -27,6 +27,17 @@ pub(crate) struct Outlook {
     pub(crate) is_refused: bool,
 }
 
+impl Outlook {
+    /// Why the change is refused.
+    pub(crate) fn reason(&self) -> String {
+        if self.forecast.fits() {
+            format!("{} is to receive data, but is low on disk space", self.forecast.name)
+        } else {
+            self.forecast.to_string()
+        }
+    }
+}
+
 /// One for each node that has reported. An invalid proposal has none: the command says what is wrong.
 pub(super) fn of(
     proposal: &Proposal,
@@ -34,15 +45,51 @@ pub(super) fn of(
     live: Live<'_>,
     disks: &Disks,
 ) -> Vec<Outlook> {
+    let running = forecast(live.read, live.newest, disks);
+    if is_already_out(proposal, live) {
+        // The copy pauses for a receiver that is low on space. The removal would end that pause.
+        let low = low_receiver(live.read, live.newest, disks);
+        let judge = |it: Forecast| Outlook { is_refused: low == Some(&it.name), forecast: it };
+        return running.into_iter().map(judge).collect();
+    }
     let Some(next) = successor(proposal, &view.asked().members, live) else { return Vec::new() };
     // A node may hold most of what a running change sends to it, and that would count twice.
     // So it objects only to getting more than that change sends anyway.
-    let running = forecast(live.read, live.newest, disks);
     let judge = |forecast: Forecast| {
         let anyway = running.iter().find(|it| it.name == forecast.name).map_or(0, |it| it.gained);
         Outlook { is_refused: forecast.gained > anyway && !forecast.fits(), forecast }
     };
     forecast(live.read, &next, disks).into_iter().map(judge).collect()
+}
+
+/// The known nodes that would receive data, but have not reported their disks.
+pub(super) fn unchecked(
+    proposal: &Proposal,
+    view: &ClusterView,
+    live: Live<'_>,
+    disks: &Disks,
+) -> Vec<String> {
+    if live.spare_versions.is_none() && disks.is_empty() {
+        return Vec::new();
+    }
+    let nodes = &view.asked().members;
+    let next = successor(proposal, nodes, live);
+    let Some(newest) = next.as_deref().or(is_already_out(proposal, live).then_some(live.newest))
+    else {
+        return Vec::new();
+    };
+    let is_known = |name: &NodeName| nodes.iter().any(|it| it.name == name.as_str());
+    let receivers = Live { newest, ..live }.receivers();
+    receivers
+        .filter(|it| !disks.contains_key(*it) && is_known(it))
+        .map(ToString::to_string)
+        .collect()
+}
+
+/// Whether this removes a member that healing or a decommission has taken out of the newest version.
+fn is_already_out(proposal: &Proposal, live: Live<'_>) -> bool {
+    let Proposal::Removal(name) = proposal else { return false };
+    live.newest.members.iter().all(|it| it.name.as_str() != name)
 }
 
 fn successor(
@@ -51,7 +98,6 @@ fn successor(
     live: Live<'_>,
 ) -> Option<Arc<Placement>> {
     match proposal {
-        // There is none if healing has already taken the member out of the newest version.
         Proposal::Removal(name) => losses::without(live.newest, &NodeName::new(name).ok()?),
         Proposal::Change(asked) => {
             live.newest.next_from(live.read, &change(asked, nodes)?).ok().map(Arc::new)

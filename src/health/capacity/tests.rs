@@ -17,6 +17,7 @@ struct Cluster {
     vitals: BTreeMap<String, Vitals>,
     read: Placement,
     newest: Placement,
+    spare_versions: Option<usize>,
 }
 
 fn name(at: usize) -> NodeName {
@@ -46,7 +47,13 @@ impl Cluster {
             let status = Some(StatusResponse { node_id, ..StatusResponse::default() });
             node.report = Some(NodeReport { status, ..NodeReport::default() });
         }
-        let mut this = Self { view, vitals: BTreeMap::new(), newest: read.clone(), read };
+        let mut this = Self {
+            view,
+            vitals: BTreeMap::new(),
+            newest: read.clone(),
+            read,
+            spare_versions: Some(2),
+        };
         (0..size).for_each(|at| this.set_free(at, free_gib));
         this
     }
@@ -79,7 +86,11 @@ impl Cluster {
         wire::ask(&mut request, proposal);
         let view = Some(self.view.clone());
         let mut response = Response::new(ClusterHealth { view, ..ClusterHealth::default() });
-        let live = Some(Live { read: &self.read, newest: &self.newest });
+        let live = Some(Live {
+            read: &self.read,
+            newest: &self.newest,
+            spare_versions: self.spare_versions,
+        });
         for (key, value) in wire::values(&request, &self.view, live, &self.vitals) {
             response.metadata_mut().insert_bin(key, MetadataValue::from_bytes(&value));
         }
@@ -104,6 +115,8 @@ fn a_change_is_refused_only_for_a_reporting_node_that_it_would_fill() {
     assert!(cluster.refusing(&weight(3, 10)).is_empty(), "that relieves it");
     cluster.kill(3);
     assert!(cluster.refusing(&weight(3, 200)).is_empty());
+    assert_eq!(wire::capacity(&cluster.ask(Some(&weight(3, 200)))).unchecked(), ["node-3"]);
+    assert!(cluster.capacity().unchecked().is_empty());
 }
 
 #[test]
@@ -118,6 +131,27 @@ fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
     assert!(remedy.contains("disk space on node-3: free space"), "{remedy}");
     assert!(cluster.refusing(&weight(3, 120)).is_empty());
     assert_eq!(cluster.refusing(&weight(3, 200)), ["node-3"]);
+
+    for (spare, is_allowed, end) in [
+        (Some(2), true, "lower its weight"),
+        (Some(1), true, "`coterie apply --join`"),
+        (Some(0), false, "free space or enlarge the volume"),
+        (None, false, "feature level 6"),
+    ] {
+        cluster.spare_versions = spare;
+        assert_eq!(cluster.capacity().allows_further_change(), is_allowed);
+        assert!(cluster.capacity().stall().unwrap().ends_with(end), "{spare:?}");
+    }
+}
+
+#[test]
+fn only_a_delivered_engine_is_to_be_deleted() {
+    let quarantined = vec![("damaged".to_owned(), GIB), ("delivered".to_owned(), GIB)];
+    let returned =
+        Returned { quarantined, deletable: vec!["delivered".into()], ..Returned::default() };
+    let notes = returned_notes("node-0", &returned);
+    assert!(notes[0].contains("damaged (1.00 GiB). Keep it") && !notes[0].contains("delete"));
+    assert!(notes[1].contains("in delivered (1.00 GiB). To free the space, delete it"));
 }
 
 #[test]
@@ -137,6 +171,9 @@ fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless(
     assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("add a node"));
     cluster.newest = cluster.read.without(vec![name(3)]).unwrap();
     assert!(cluster.refusing(&removal).is_empty(), "the copy has begun");
+    cluster.set_free(0, 1);
+    assert_eq!(cluster.refusing(&removal), ["node-0"], "the copy has paused");
+    assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("fill a disk"));
 }
 
 #[test]

@@ -91,10 +91,12 @@ pub(super) fn values(
     live: Option<Live<'_>>,
     vitals: &BTreeMap<String, Vitals>,
 ) -> [(&'static str, Vec<u8>); 2] {
-    let capacity = Capacity::judge(view, live, vitals);
+    let mut capacity = Capacity::judge(view, live, vitals);
     let members = || (0_u64..).zip(view.nodes.iter().map(crate::proto::NodeView::member));
     let table = if let Some((proposal, live)) = proposal(request).zip(live) {
-        let mut all = outlook::of(&proposal, view, live, &disks_by_name(view, vitals));
+        let disks = disks_by_name(view, vitals);
+        capacity.unchecked = outlook::unchecked(&proposal, view, live, &disks);
+        let mut all = outlook::of(&proposal, view, live, &disks);
         // The refusals must survive the cut.
         all.sort_by_key(|it| !it.is_refused);
         let rows = all.iter().filter_map(|Outlook { forecast, is_refused }| {
@@ -133,6 +135,7 @@ fn findings(mut capacity: Capacity) -> Vec<u8> {
         let is_shorter = harmless.and_then(|name| capacity.returned.remove(&name)).is_some()
             || capacity.healing.as_mut().and_then(|it| it.waiting_joins.pop()).is_some()
             || capacity.returned.pop_last().is_some()
+            || capacity.unchecked.pop().is_some()
             || capacity.receivers_low_on_space.pop().is_some()
             || capacity.refused_removals.pop_last().is_some();
         if !is_shorter {

@@ -69,7 +69,7 @@ fn report(vitals: &Vitals) -> NodeReport {
         is_in_sync: is_serving && is_intact && !vitals.is_brief,
         silent: silent.filter_map(|(name, ms)| Some((NodeName::new(name).ok()?, *ms))).collect(),
         copied: vitals.copied.map(|(number, hash)| PlacementTag { number, hash }),
-        is_delivering: vitals.returned.as_ref().is_some_and(|it| it.is_delivering),
+        is_delivering: vitals.returned.as_ref().is_some_and(|it| it.holds_join),
     }
 }
 

@@ -6,12 +6,13 @@
 //!   then: note the end ──▶ delete the engine, unless an operator removed the node ──▶ join
 //! ```
 //!
-//! The membership coordinator holds the join back while the node reports that it is delivering.
+//! The membership coordinator holds the join back for as long as the node asks it to.
 //! [`removed`] has the durable state.
 //!
 //! Invariants:
 //! - A write may be offered again after a restart, because it keeps its GC round.
-//! - An engine is deleted only if all of it was read, and each refused value is durably in a backup.
+//! - An engine is deleted only if all of it was read, no delete was refused, and each refused value is
+//!   durably in a backup.
 //! - No failure holds the join back for good. The engine is kept instead, and the log says why.
 
 mod offer;
@@ -26,13 +27,14 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::progress::Progress;
 use super::handle::NodeHandle;
-use super::health::collector::LocalNode as _;
+use super::health::collector::{self, LocalNode as _};
 use super::health::healing::Healing as _;
 use super::health::node_reports;
 use super::health::reports::Reports;
 use super::host::hosted::HostedWorker;
 use crate::backup::undelivered::{self, Undelivered};
 use crate::gossip::ControlCore;
+use crate::health::vitals::{DiskFault, Vitals};
 use crate::protocol::control::{Departure, StoredCluster};
 use crate::protocol::feature::Capability;
 use crate::store::removed::{self, Stage};
@@ -48,6 +50,23 @@ const LEVEL_WITHIN: Duration = Duration::from_secs(5);
 /// How often a node checks whether it can delete an engine, and whether an operator has.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
+/// Why a delivery cannot start yet. The engine stays undelivered, so the next start tries again.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Postponed(String);
+
+/// What a ring member means for the deletion of an old engine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    InSync,
+    /// This node, while it is low on space. Its rebuild may wait for the space of the old engine.
+    NeedsOwnSpace,
+    /// Another member that rebuilds while it is low on space. It may wait for this node's join.
+    NeedsRelief,
+    /// It is silent, or out of sync for another reason.
+    Behind,
+}
+
 /// Runs until the data directory has no quarantined engine and no backup of refused writes.
 pub(super) async fn run<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
     let progress = &handle.collector().returned;
@@ -60,6 +79,7 @@ pub(super) async fn run<W: HostedWorker, K: ControlCore + Reports>(handle: NodeH
                 deletable.push(engine.clone());
             }
         }
+        progress.end_deliveries();
         loop {
             if !deletable.is_empty() && is_replicated(&handle).await {
                 for engine in deletable.drain(..) {
@@ -93,6 +113,13 @@ async fn finish_delivery<W: HostedWorker, K: ControlCore + Reports>(
     let reason_to_keep = match deliver(handle, engine).await {
         Ok(Departure::Forced) => Some("an operator force-removed its node".to_owned()),
         Ok(Departure::HandedOff | Departure::Healed { .. }) => None,
+        Err(error) if error.is::<Postponed>() => {
+            tracing::warn!(
+                "keeping the quarantined engine {path}: {error}. This node tries again to deliver \
+                 its writes at the next start"
+            );
+            return false;
+        }
         Err(error) => Some(format!("{error:#}")),
     };
     if let Some(reason) = &reason_to_keep {
@@ -128,9 +155,20 @@ async fn deliver<W: HostedWorker, K: ControlCore + Reports>(
     let now = handle.switchboard().clock.now().wall;
     let saved = on_thread(move || save(&owned, &cluster, refused, now)).await;
     tracing::info!("delivered {} to the cluster", count(progress.delivered(), "record"));
-    saved.context("cannot save the writes that the cluster refused")?;
+    let deletes = saved.context("cannot save the writes that the cluster refused")?;
     read?;
-    ensure!(omitted == 0, "the backup has no room for {}", count(omitted, "refused record"));
+    ensure!(
+        omitted == 0,
+        "the backup of refused writes is limited to {} MiB, and omits {}",
+        undelivered::BYTES_MAX >> 20,
+        count(omitted, "record")
+    );
+    ensure!(
+        deletes == 0,
+        "the cluster refused the deletes or expired values of {}, which a backup cannot hold; \
+         those keys may still exist in the cluster",
+        count(deletes as u64, "key")
+    );
     Ok(departure)
 }
 
@@ -151,33 +189,30 @@ async fn learn_departure<W: HostedWorker, K: ControlCore + Reports>(
             Some(departure) if view.supports(Capability::LateDelivery) => return Ok(departure),
             Some(_) => ensure!(
                 since_departure.get_or_insert_with(Instant::now).elapsed() < LEVEL_WITHIN,
-                "a cluster below feature level 6 does not accept its unsent writes"
+                Postponed(
+                    "a cluster below feature level 6 does not accept its unsent writes".into()
+                )
             ),
             None => ensure!(
                 since_view.get_or_insert_with(Instant::now).elapsed() < LOG_WITHIN,
-                "the membership log does not show that its node ID {id} was removed"
+                Postponed(format!(
+                    "the membership log does not show that its node ID {id} was removed"
+                ))
             ),
         }
     }
 }
 
-/// Writes the backup of the refused writes, if there are any.
+/// Writes the backup of the refused writes, if there are any. Returns the number of refused deletes.
 fn save(
     engine: &Path,
     cluster: &StoredCluster,
     refused: Undelivered,
     now: Wall,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<usize> {
     let (entries, deleted) = refused.into_entries(now);
-    if deleted > 0 {
-        tracing::warn!(
-            "the cluster refused the tombstones or expired values of {}. If only this node had \
-             those deletes, the keys still exist",
-            count(deleted as u64, "key")
-        );
-    }
     if entries.is_empty() {
-        return Ok(());
+        return Ok(deleted);
     }
     let write = |dir: &Path, visibility| undelivered::write(dir, visibility, cluster, &entries);
     let backup = removed::save_backup(engine, write)?;
@@ -188,20 +223,41 @@ fn save(
         count(entries.len() as u64, "key"),
         backup.display()
     );
-    Ok(())
+    Ok(deleted)
 }
 
-/// Whether every ring member answers and is in sync.
+/// Whether the cluster can do without an old engine.
 async fn is_replicated<W: HostedWorker, K: ControlCore + Reports>(
     handle: &NodeHandle<W, K>,
 ) -> bool {
     let reports = node_reports::collect(handle).await;
     let mut members = handle.members();
     members.retain(|member| member.home);
-    // This node's own rebuild may wait for the space that the old engine takes.
-    let is_excused = |id| id == handle.id() && handle.is_disk_low();
-    let is_in_sync = |id| is_excused(id) || reports.get(&id).is_some_and(|it| it.is_in_sync);
-    !members.is_empty() && members.iter().all(|it| it.node_id.parse().is_ok_and(is_in_sync))
+    let vitals = collector::vitals(handle);
+    let standing = |node_id: &String| {
+        let Ok(id) = node_id.parse::<NodeId>() else { return Standing::Behind };
+        match reports.get(&id) {
+            Some(report) if report.is_in_sync => Standing::InSync,
+            _ if id == handle.id() && handle.is_disk_low() => Standing::NeedsOwnSpace,
+            Some(_) if vitals.get(node_id).is_some_and(needs_relief) => Standing::NeedsRelief,
+            Some(_) | None => Standing::Behind,
+        }
+    };
+    allows_deletion(&members.iter().map(|it| standing(&it.node_id)).collect::<Vec<_>>())
+}
+
+fn needs_relief(vitals: &Vitals) -> bool {
+    let is_rebuilding = vitals.replica.as_ref().is_some_and(|it| {
+        it.is_confirmed && !it.rebuilding.is_empty() && it.disk != Some(DiskFault::Unreadable)
+    });
+    is_rebuilding && vitals.disk.is_some_and(|it| it.usage().is_low())
+}
+
+fn allows_deletion(members: &[Standing]) -> bool {
+    let in_sync = members.iter().filter(|it| **it == Standing::InSync).count();
+    !members.is_empty()
+        && !members.contains(&Standing::Behind)
+        && (!members.contains(&Standing::NeedsRelief) || in_sync > members.len() / 2)
 }
 
 async fn delete<W: HostedWorker, K: ControlCore + Reports>(
@@ -244,4 +300,19 @@ async fn on_thread<T: Send + 'static>(
     let thread = std::thread::Builder::new().name("old-engine".into());
     thread.spawn(move || drop(done.send(work()))).context("cannot start a thread")?;
     result.await.context("a thread has failed")?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Standing::{Behind, InSync, NeedsOwnSpace, NeedsRelief};
+    use super::allows_deletion;
+
+    #[test]
+    fn a_full_member_that_rebuilds_is_excused_only_if_a_majority_is_in_sync() {
+        assert!(allows_deletion(&[InSync, InSync, NeedsRelief]));
+        assert!(allows_deletion(&[InSync, NeedsOwnSpace]));
+        assert!(!allows_deletion(&[InSync, NeedsOwnSpace, NeedsRelief]));
+        assert!(!allows_deletion(&[InSync, InSync, Behind]));
+        assert!(!allows_deletion(&[]));
+    }
 }

@@ -25,6 +25,8 @@ pub(crate) struct Progress {
 struct Listing {
     /// With their bytes.
     engines: Vec<(PathBuf, u64)>,
+    /// Those of them at [`Stage::Delivered`].
+    delivered: Vec<PathBuf>,
     /// With their number of keys.
     backups: Vec<(PathBuf, u64)>,
 }
@@ -35,8 +37,9 @@ impl Progress {
         let listing = Listing::default().updated(directory);
         let staged = listing.engines.iter().rev().map(|(path, _)| (path.clone(), Stage::of(path)));
         let unfinished: Vec<_> = staged.filter(|(_, stage)| *stage != Stage::Kept).collect();
-        let is_delivering = !unfinished.is_empty() || !removed::remains(directory).is_empty();
-        let mut state = Returned { is_delivering, ..Returned::default() };
+        let is_delivering = unfinished.iter().any(|(_, stage)| *stage == Stage::Undelivered);
+        let holds_join = !unfinished.is_empty() || !removed::remains(directory).is_empty();
+        let mut state = Returned { is_delivering, holds_join, ..Returned::default() };
         listing.show_in(&mut state);
         Self {
             directory: directory.into(),
@@ -50,7 +53,7 @@ impl Progress {
     pub(crate) fn report(&self) -> Option<Returned> {
         let state = lock(&self.state);
         let has_files = state.refused_path.is_some() || !state.quarantined.is_empty();
-        (state.is_delivering || has_files).then(|| state.clone())
+        (state.is_delivering || state.holds_join || has_files).then(|| state.clone())
     }
 
     pub(super) fn unfinished(&self) -> &[(PathBuf, Stage)] {
@@ -66,6 +69,10 @@ impl Progress {
     }
 
     pub(super) fn release_join(&self) {
+        lock(&self.state).holds_join = false;
+    }
+
+    pub(super) fn end_deliveries(&self) {
         lock(&self.state).is_delivering = false;
     }
 
@@ -85,6 +92,11 @@ impl Listing {
         let engines = quarantined_engines(directory).unwrap_or_default();
         let keys = |path: &Path| Backup::open(path).map_or(0, |it| it.manifest().totals.keys);
         Self {
+            delivered: engines
+                .iter()
+                .filter(|it| Stage::of(it) == Stage::Delivered)
+                .cloned()
+                .collect(),
             engines: measured(engines, &self.engines, removed::bytes_under),
             backups: measured(removed::backups(directory), &self.backups, keys),
         }
@@ -96,6 +108,7 @@ impl Listing {
         let (path, keys) = self.backups.first().map(named).unzip();
         (report.refused_path, report.refused) = (path, keys.unwrap_or(0));
         report.quarantined = self.engines.iter().map(named).collect();
+        report.deletable = self.delivered.iter().map(|it| it.display().to_string()).collect();
     }
 }
 
@@ -128,10 +141,27 @@ mod tests {
 
         let progress = Progress::new(directory.path());
         let report = progress.report().unwrap();
-        assert!(!report.is_delivering);
+        assert!(!report.is_delivering && !report.holds_join && report.deletable.is_empty());
         assert_eq!(report.quarantined, [(engine.display().to_string(), 100)]);
         fs::remove_dir_all(engine).unwrap();
         progress.refresh().await;
         assert!(progress.report().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_delivery_outlasts_its_hold_on_the_join() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = directory.path().join("forgotten-2");
+        fs::create_dir(&engine).unwrap();
+        fs::write(engine.join("UNDELIVERED"), []).unwrap();
+
+        let progress = Progress::new(directory.path());
+        assert!(progress.report().unwrap().holds_join);
+        progress.release_join();
+        let report = progress.report().unwrap();
+        assert!(report.is_delivering && !report.holds_join && report.deletable.is_empty());
+        removed::end_delivery(&engine, true).unwrap();
+        progress.refresh().await;
+        assert_eq!(progress.report().unwrap().deletable, [engine.display().to_string()]);
     }
 }

@@ -67,7 +67,7 @@ fn read(engine: &Path, departure: Departure, out: &mpsc::Sender<LateWrite>) -> a
     ensure!(corrupt == 0, "{} failed the checksum", count(corrupt, "record"));
     ensure!(
         store.scan(Space::Meta, QUARANTINE_PREFIX).next().is_none(),
-        "it has records that missed tombstone GC rounds, and cannot be offered"
+        "some of its records were not sent to the cluster, because they may belong to deleted keys"
     );
     Ok(())
 }
