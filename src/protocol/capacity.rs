@@ -108,7 +108,10 @@ pub(crate) fn forecast(
     };
     let of_member = |(name, moved): (&NodeName, Moved)| {
         let now = *disks.get(name)?;
-        let (gained, freed) = (bytes_of(moved.gained), bytes_of(moved.lost).min(now.data));
+        // All that a new member holds is a part of its share that has already arrived.
+        let received = if from.member(name).is_some() { 0 } else { now.data };
+        let gained = bytes_of(moved.gained).saturating_sub(received);
+        let freed = bytes_of(moved.lost).min(now.data);
         Some(Forecast { name: name.clone(), now, gained, freed })
     };
     moved(from, to).into_iter().filter_map(of_member).collect()
@@ -191,6 +194,15 @@ mod tests {
             assert_eq!((first.gained, first.freed), (data * GIB / 3, 0));
             assert_eq!((first.fits(), first.with_margin().fits()), (fits, fits_with_margin));
         }
+    }
+
+    #[test]
+    fn data_that_a_new_member_has_received_is_not_counted_twice() {
+        let (from, mut disks) = cluster(3, 80);
+        let to = from.next(&Change { joins: vec![member(3)], ..Change::default() }).unwrap();
+        let halfway = DiskUse { data: 30 * GIB, used: 30 * GIB, free: 70 * GIB, min_free: GIB };
+        disks.insert(member(3).name, halfway);
+        assert_eq!(forecast(&from, &to, &disks)[3].used_after(), 60 * GIB);
     }
 
     #[test]

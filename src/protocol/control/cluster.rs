@@ -7,7 +7,6 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::absences::Absences;
-use super::env::Env;
 use super::interface::{ControlError, Identity};
 use super::log_usage::LogUsage;
 use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
@@ -162,8 +161,8 @@ impl Cluster {
     }
 
     /// `None` if the log has no limit.
-    pub(crate) fn log_usage(&self, env: &Env) -> Option<LogUsage> {
-        (!env.supports(Capability::LogPages)).then_some(LogUsage(self.admissions.len()))
+    pub(crate) fn log_usage(&self, level: FeatureLevel) -> Option<LogUsage> {
+        (!level.supports(Capability::LogPages)).then_some(LogUsage(self.admissions.len()))
     }
 
     /// Whether an admission can be appended. It must name the current ID as its predecessor, reuse

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::interface::{ControlConfig, ControlEffect, Identity, Level};
 use super::persistence::{Pending, Persistence};
 use super::rejection::Strangers;
+use super::wire::features::Steps;
 use super::wire::gossip_id::{GossipId, SwimTimer};
 use super::wire::messages::{Descriptor, PeerRecord};
 use crate::protocol::feature::{Capability, FeatureLevel};
@@ -94,7 +95,7 @@ impl Env {
             identity,
             zones_are_detected: false,
             cluster_id: None,
-            level: FeatureLevel::BASE,
+            level: Steps::NONE.active,
             now,
             started_at: now.mono,
             rng: ChaCha8Rng::seed_from_u64(seed),

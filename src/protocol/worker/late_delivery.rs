@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::anti_entropy::CALL_TIMEOUT;
 use super::continuation::Purpose;
 use super::interface::WorkerEffect;
 use super::services::{Context, Route, write_message};
@@ -18,6 +17,9 @@ use crate::protocol::quorum::majority;
 use crate::protocol::record::Record;
 use crate::protocol::step::Ticket;
 use crate::types::{NodeId, RoundNumber};
+
+/// In microseconds. No client waits for an offer, so a slow replica gets time to answer.
+const CALL_TIMEOUT: u64 = 5_000_000;
 
 /// The offers in flight. The driver bounds their number.
 #[derive(Debug, Default)]
@@ -53,7 +55,9 @@ impl LateDelivery {
         };
         let is_relabelled = cx.env.has(SeededDefect::RelabelLateWrites);
         let round = if is_relabelled { RoundNumber(u64::from(u32::MAX)) } else { write.round };
-        let mut replicas = BTreeMap::new();
+        // A node may have joined again before it has offered everything. It does not ask itself.
+        let own = route.own_target.and_then(|at| route.targets[at].node);
+        let mut replicas: BTreeMap<_, _> = own.map(|id| (id, Replica::Lacks)).into_iter().collect();
         for node in route.others().flatten() {
             if cx.rpc.peers.should_ask(node) {
                 let message =

@@ -17,20 +17,6 @@ use crate::types::{Key, NodeName, Partition};
 /// Every report of a process that has been gone for this long is outdated.
 const NOTICED: Time = 13 * SECOND;
 
-#[derive(Debug, Default)]
-pub(crate) struct HealingChecks {
-    /// The number of the last log entry that was checked.
-    last_entry: u64,
-    /// For each member that is out, the records that it shared with the survivors at that time.
-    to_copy: BTreeMap<NodeName, BTreeMap<(Partition, Key), Record>>,
-    /// When each node's last process ended.
-    pub(crate) stopped: BTreeMap<usize, Time>,
-    /// The process that was last seen replacing a member.
-    acting: Option<(usize, u64)>,
-    pub(crate) taken_out: u64,
-    pub(crate) removed: u64,
-}
-
 impl World {
     /// A membership coordinator must not start to replace a member while a second one is dead.
     pub(crate) fn check_guards(&mut self, at: usize) {

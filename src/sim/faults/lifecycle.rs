@@ -7,7 +7,7 @@ use super::inject::{Fault, Shape};
 use super::plan::{Kind, Plan};
 use crate::protocol::defect::SeededDefect;
 use crate::sim::model::clock::SECOND;
-use crate::sim::world::lifecycle::Lifecycle;
+use crate::sim::model::lifecycle::Lifecycle;
 use crate::sim::world::state::World;
 
 /// Enough to hold every replica at the usual replication factor.

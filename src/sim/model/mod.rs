@@ -7,6 +7,7 @@ pub(super) mod describe;
 pub(super) mod disk;
 pub(super) mod event;
 pub(super) mod history;
+pub(super) mod lifecycle;
 pub(super) mod network;
 pub(super) mod node;
 pub(super) mod pipeline;

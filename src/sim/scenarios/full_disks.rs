@@ -4,9 +4,9 @@ use crate::protocol::feature::Capability;
 use crate::protocol::placement::Change;
 use crate::protocol::quorum::Consistency;
 use crate::sim::Scenario;
+use crate::sim::model::lifecycle::Lifecycle;
 use crate::sim::model::ring::Move;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::world::lifecycle::Lifecycle;
 use crate::sim::world::state::{World, WorldConfig};
 
 const KEYS: usize = 48;

@@ -8,9 +8,9 @@ use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
 use crate::sim::defects::assert_caught;
 use crate::sim::faults::inject::Fault;
+use crate::sim::model::lifecycle::Lifecycle;
 use crate::sim::model::ring::Move;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::world::lifecycle::Lifecycle;
 use crate::sim::world::state::{World, WorldConfig};
 use crate::sim::{Preset, Scenario};
 

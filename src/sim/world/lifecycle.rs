@@ -1,49 +1,17 @@
 //! What the driver of a real node does for disk space and healing: it collects reports, and offers the
 //! writes of a quarantined disk.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 
 use super::state::World;
 use crate::protocol::control::{Control, Departure, NodeReport, PolicyChange, goes_on_as};
 use crate::protocol::feature::Capability;
-use crate::protocol::late::{LateOutcome, LateWrite, Selection};
+use crate::protocol::late::{LateOutcome, Selection};
 use crate::protocol::placement::Member;
 use crate::protocol::step::{Space, Ticket};
 use crate::protocol::worker::WorkerInput;
-use crate::sim::model::clock::{SECOND, Time};
-use crate::sim::model::disk::Disk;
+use crate::sim::model::clock::SECOND;
 use crate::sim::model::node::SimNode;
-use crate::types::NodeId;
-
-/// The settings and the drivers' state of a run with sized disks or healing.
-#[derive(Debug, Default)]
-pub(crate) struct Lifecycle {
-    /// `membership.heal_after`. Zero is off.
-    pub(crate) heal_after_ms: u64,
-    /// Replaces the pause of tombstone GC after a removal.
-    pub(crate) gc_pause_ms: Option<u64>,
-    /// The nodes that nothing starts for now: spares, and those that have died.
-    pub(crate) held: BTreeSet<usize>,
-    /// The last nodes of the world. They have large disks, and join to relieve the others.
-    pub(crate) spares: usize,
-    /// When each node's driver last did its periodic work.
-    last_turn: BTreeMap<usize, Time>,
-    returning: BTreeMap<usize, Returning>,
-    pub(crate) delivered: u64,
-    pub(crate) refused: u64,
-}
-
-/// What a node has yet to offer of the disks that it had before its removals.
-#[derive(Debug, Default)]
-struct Returning {
-    /// With their node IDs, until the membership log tells how each one left.
-    disks: Vec<(NodeId, Disk)>,
-    /// Each write, and the process that has offered it and has no answer yet.
-    writes: BTreeMap<Ticket, (LateWrite, Option<u64>)>,
-    last_ticket: u64,
-}
 
 impl World {
     /// Keeps a removed node's disk for late delivery.

@@ -4,7 +4,7 @@ mod brain;
 mod clients;
 mod disks;
 mod dispatch;
-pub(super) mod lifecycle;
+mod lifecycle;
 mod orders;
 mod pipelines;
 mod process;

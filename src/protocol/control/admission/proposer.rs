@@ -255,7 +255,7 @@ impl Admissions {
         }
         let cluster = topology.cluster()?;
         let number = cluster.next_number();
-        if cluster.log_usage(env).is_some_and(|usage| usage.0 >= ADMISSIONS_MAX) {
+        if cluster.log_usage(env.level).is_some_and(|usage| usage.0 >= ADMISSIONS_MAX) {
             return None;
         }
         match topology.standing()? {

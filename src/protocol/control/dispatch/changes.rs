@@ -62,7 +62,7 @@ impl Control {
     pub(super) fn store_cluster(&mut self, cluster: Box<Cluster>) {
         let mut changes = vec![cluster.to_stored(&self.env.config.cluster_name)];
         changes.extend(self.recovery.fencing.on_bootstrap(&self.env, &cluster));
-        changes.extend(self.healer.policy.on_bootstrap(&self.env, &cluster));
+        changes.extend(self.membership.healer.policy.on_bootstrap(&self.env, &cluster));
         self.env.persist(changes, Pending::Bootstrap(cluster));
     }
 
@@ -99,7 +99,7 @@ impl Control {
         self.admissions.on_durable();
         let recipients = self.admissions.recipients(env, peers, &admitted);
         for admission in admitted {
-            self.healer.policy.on_admitted(&admission);
+            self.membership.healer.policy.on_admitted(&admission);
             if topology.admit(env, &admission) {
                 self.discovery.save_later(admission.name);
             }
@@ -119,8 +119,9 @@ impl Control {
         if let Some(why) = self.not_ready() {
             return self.env.emit(ControlEffect::Answer(id, Err(Refusal::NotReady(why))));
         }
-        let Self { env, peers, topology, admissions, planner, reports, .. } = self;
-        self.commands.start(
+        let Self { env, peers, topology, admissions, planner, .. } = self;
+        let reports = &mut self.membership.reports;
+        self.membership.commands.start(
             &mut ChangeContext { env, peers, topology, admissions, planner, reports },
             id,
             command,
@@ -135,9 +136,10 @@ impl Control {
         if self.view.is_stale(&self.topology, self.upgrade.level()) {
             self.refresh_view();
         }
-        let Self { env, peers, topology, admissions, planner, reports, .. } = self;
+        let Self { env, peers, topology, admissions, planner, .. } = self;
+        let reports = &mut self.membership.reports;
         planner.advance(env, topology);
-        self.commands.advance(&mut ChangeContext {
+        self.membership.commands.advance(&mut ChangeContext {
             env,
             peers,
             topology,

@@ -16,23 +16,23 @@ impl Control {
     /// Takes `membership.heal_after`, where zero is off. Call it before the first step. The caller
     /// must then answer [`Self::needs_node_reports`].
     pub(crate) fn configure_healing(&mut self, after_ms: u64) {
-        self.healer.policy.configure(after_ms);
-        self.reports.expect_collector();
+        self.membership.healer.policy.configure(after_ms);
+        self.membership.reports.expect_collector();
     }
 
     /// Shortens the pause of tombstone GC after a removal, for a simulation.
     pub(crate) fn set_gc_pause(&mut self, length_ms: u64) {
-        self.healer.gc_pause_ms = length_ms;
+        self.membership.healer.gc_pause_ms = length_ms;
     }
 
     /// Whether the driver should keep calling [`Self::on_node_reports`].
     pub(crate) fn needs_node_reports(&self) -> bool {
-        self.reports.are_wanted(&self.env)
+        self.membership.reports.are_wanted(&self.env)
     }
 
     /// Takes the reports of this node and of all peers that have answered since `began`.
     pub(crate) fn on_node_reports(&mut self, began: Mono, reports: BTreeMap<NodeId, NodeReport>) {
-        self.reports.replace(began, reports);
+        self.membership.reports.replace(began, reports);
     }
 
     /// The ring members that this node cannot reach, and for how many milliseconds each has been silent.
@@ -49,8 +49,8 @@ impl Control {
         HealingStatus {
             after_ms: policy.after_ms,
             hold_ms: policy.hold_until.0.saturating_sub(time.0),
-            activity: self.healer.activity().cloned(),
-            waiting_joins: self.coordinator.joins.waiting(),
+            activity: self.membership.healer.activity().cloned(),
+            waiting_joins: self.membership.coordinator.joins.waiting(),
         }
     }
 
@@ -81,7 +81,12 @@ impl Control {
                     .into(),
             );
         }
-        Ok(self.healer.policy.request(now.mono, time.unwrap_or(now.wall), current, change))
+        Ok(self.membership.healer.policy.request(
+            now.mono,
+            time.unwrap_or(now.wall),
+            current,
+            change,
+        ))
     }
 
     /// Whether healing has taken a name out, so that it joins again by itself.

@@ -17,11 +17,8 @@ use super::connections::discovery::Discovery;
 use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
-use super::healing::healer::Healer;
 use super::interface::{ControlEffect, ControlInput};
-use super::membership::commands::Commands;
-use super::membership::coordinator::Coordinator;
-use super::node_reports::NodeReports;
+use super::membership::Membership;
 use super::recovery::Recovery;
 use super::topology::planner::Planner;
 use super::topology::state::Topology;
@@ -44,10 +41,7 @@ pub struct Control {
     pub(super) admissions: Admissions,
     recovery: Recovery,
     planner: Planner,
-    coordinator: Coordinator,
-    commands: Commands,
-    healer: Healer,
-    reports: NodeReports,
+    membership: Membership,
     log_pages: LogPages,
     view: ViewPublisher,
     pacing: Pacing,
@@ -203,7 +197,7 @@ impl Control {
             has_old_data: self.recovery.fencing.has_old_data(),
             clock: self.clocks.expiry_clock(),
             level: self.upgrade.level(),
-            gc_pause_ms: self.healer.gc_pause_ms,
+            gc_pause_ms: self.membership.healer.gc_pause_ms,
         };
         if let Some(nodes) = self.view.refresh(&mut self.env, &self.peers, &self.topology, local) {
             self.detector.set_cluster_size(nodes);

@@ -17,12 +17,9 @@ use crate::protocol::control::connections::discovery::{
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::failure_detection::detector::FailureDetector;
-use crate::protocol::control::healing::healer::Healer;
 use crate::protocol::control::healing::policy::HEALS_KEY;
 use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
-use crate::protocol::control::membership::commands::Commands;
-use crate::protocol::control::membership::coordinator::Coordinator;
-use crate::protocol::control::node_reports::NodeReports;
+use crate::protocol::control::membership::Membership;
 use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::EXPIRED_KEY;
 use crate::protocol::control::recovery::fencing::{ANEW_KEY, Replacement};
@@ -69,10 +66,7 @@ impl Control {
             admissions: Admissions::default(),
             recovery: Recovery::new(env.identity.id),
             planner: Planner::default(),
-            coordinator: Coordinator::default(),
-            commands: Commands::default(),
-            healer: Healer::default(),
-            reports: NodeReports::default(),
+            membership: Membership::default(),
             log_pages: LogPages::default(),
             view: ViewPublisher::default(),
             pacing: Pacing::default(),
@@ -104,7 +98,7 @@ impl Control {
         self.bootstrap.seed_defect(defect);
         self.topology.seed_defect(defect);
         self.clocks.defects.insert(defect);
-        self.healer.defects.insert(defect);
+        self.membership.healer.defects.insert(defect);
     }
 
     fn restore(&mut self, durable: Vec<(Bytes, Bytes)>) -> Result<(), ControlError> {
@@ -141,7 +135,7 @@ impl Control {
                 self.upgrade.restore(whole(&value, Steps::decode).ok_or_else(damaged)?)?;
                 env.level = self.upgrade.level();
             } else if key == HEALS_KEY {
-                self.healer.policy.restore_new_cluster();
+                self.membership.healer.policy.restore_new_cluster();
             } else if key == LOCATION_KEY {
                 location = Some(whole(&value, Location::decode).ok_or_else(damaged)?);
             } else if key == PLAN_KEY {

@@ -182,7 +182,8 @@ impl Control {
 
     /// Runs the periodic work, and starts an exchange with a random peer.
     pub(super) fn on_exchange_timer(&mut self) {
-        let Self { env, peers, topology, admissions, planner, reports, .. } = self;
+        let Self { env, peers, topology, admissions, planner, .. } = self;
+        let reports = &mut self.membership.reports;
         env.arm_jittered(EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Timer::Exchange);
         // SWIM does not report every change.
         peers.mark_liveness_changed();
@@ -193,9 +194,9 @@ impl Control {
         self.recovery.rollback.resend_marks(env, peers);
         let time = self.clocks.cluster_time(env.now);
         let cx = &mut ChangeContext { env, peers, topology, admissions, planner, reports };
-        let may_act = Coordinator::is_this_node(cx) && !self.commands.is_running();
-        self.coordinator.tick(cx, may_act);
-        self.healer.tick(cx, may_act, time);
+        let may_act = Coordinator::is_this_node(cx) && !self.membership.commands.is_running();
+        self.membership.coordinator.tick(cx, may_act);
+        self.membership.healer.tick(cx, may_act, time);
         admissions.resolve_held_version(env, topology);
         admissions.resolve_healing_vote(env, peers, topology);
         let connected = peers.connected();

@@ -95,7 +95,8 @@ fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
         Guard::Rebuilding(other) => (
             "rebuilding",
             format!(
-                "{other} is starting or rebuilding, and may need its data; if that does not end, start {dead}"
+                "{other} is starting, or has not received all its data, and may need that of {dead}; \
+                 if that does not end, see the warnings of {other}, or start {dead}"
             ),
         ),
         Guard::Replicas(wanted @ 0..3) => (
@@ -120,7 +121,7 @@ fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
             "shrunk",
             format!(
                 "the ring would lose more than a quarter of its {baseline} members; add a node, or \
-                 confirm the present size with `coterie heal --resume`"
+                 run `coterie heal --resume` to accept its present size"
             ),
         ),
         Guard::RingChange => (

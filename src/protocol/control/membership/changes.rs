@@ -45,6 +45,6 @@ impl ChangeContext<'_> {
         }
         let member = &newest.members[usize::from(newest.member(name)?)];
         let peer = cluster.ids.get(name).and_then(|id| self.peers.get(*id));
-        Some(Seat::new(member, peer.map(|peer| &peer.record.descriptor)))
+        Some(Seat::new(member, peer.map(|peer| peer.record.descriptor.to_member()).as_ref()))
     }
 }

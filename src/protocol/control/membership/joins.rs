@@ -60,6 +60,10 @@ impl Joins {
         };
         // The last live version is left to an operator.
         if !cx.may_change_ring(1) {
+            for Member { name, .. } in candidates.into_iter().map(|it| it.member) {
+                let why = format!("{name} joins when the ring change in progress has ended");
+                self.waiting.insert(name, why);
+            }
             return;
         }
         let is_recent = settled.is_some_and(|since| cx.env.is_within(since, REPORT_MICROS));
@@ -111,7 +115,7 @@ impl Joins {
             {
                 continue;
             }
-            let seat = cluster.absences.seat(name).and_then(|seat| seat.restore(node));
+            let seat = cluster.absences.seat(name).and_then(|seat| seat.restore(&node.to_member()));
             if seat.is_none()
                 && let Some(why) = check_zone(cx.env, cx.peers, cx.topology, name, zone)
             {

@@ -5,3 +5,17 @@ pub(super) mod commands;
 pub(super) mod coordinator;
 pub(super) mod exchange;
 mod joins;
+
+use self::commands::Commands;
+use self::coordinator::Coordinator;
+use super::healing::healer::Healer;
+use super::node_reports::NodeReports;
+
+/// The components that start membership changes, and the reports that they decide on.
+#[derive(Default)]
+pub(super) struct Membership {
+    pub(super) coordinator: Coordinator,
+    pub(super) commands: Commands,
+    pub(super) healer: Healer,
+    pub(super) reports: NodeReports,
+}

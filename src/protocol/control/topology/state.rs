@@ -124,7 +124,7 @@ impl Topology {
         let mut ring = stored.ring(&cluster, &env.identity.name, env.identity.id)?;
         ring.defects = self.defects;
         env.cluster_id = Some(cluster.id);
-        if let Some(warning) = cluster.log_usage(env).and_then(LogUsage::warning) {
+        if let Some(warning) = cluster.log_usage(env.level).and_then(LogUsage::warning) {
             env.log(Level::Warn, warning);
         }
         self.state = Some((cluster, ring));
@@ -264,7 +264,7 @@ impl Topology {
             if is_loss { Level::Warn } else { Level::Info },
             admission.describe(env.identity.id),
         );
-        if let Some(warning) = cluster.log_usage(env).and_then(LogUsage::reminder) {
+        if let Some(warning) = cluster.log_usage(env.level).and_then(LogUsage::reminder) {
             env.log(Level::Warn, warning);
         }
         if !admission.reaffirms() {

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::encoding::{decode_option, encode_option, put_u64, short_text};
-use super::messages::Descriptor;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::placement::{Member, ZONE_BYTES_MAX};
 use crate::types::Wall;
@@ -43,12 +42,12 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    pub(crate) fn new(member: &Member, configured: Option<&Descriptor>) -> Self {
+    pub(crate) fn new(member: &Member, configured: Option<&Member>) -> Self {
         Self { zone: member.zone.clone(), weight: member.weight, configured: configured.map(hash) }
     }
 
     /// The member that `node` becomes again, unless its configuration has changed.
-    pub(crate) fn restore(&self, node: &Descriptor) -> Option<Member> {
+    pub(crate) fn restore(&self, node: &Member) -> Option<Member> {
         let member =
             || Member { name: node.name.clone(), zone: self.zone.clone(), weight: self.weight };
         self.configured.is_none_or(|before| before == hash(node)).then(member)
@@ -103,7 +102,7 @@ impl Note {
     }
 }
 
-fn hash(node: &Descriptor) -> u64 {
+fn hash(node: &Member) -> u64 {
     xxh3_64_with_seed(node.zone.as_bytes(), node.weight.into())
 }
 
@@ -134,10 +133,10 @@ mod tests {
 
     #[test]
     fn a_changed_configuration_takes_precedence_over_the_seat() {
-        let configured = fixtures::record(1).descriptor;
-        let applied = Member { weight: 7, ..configured.to_member() };
+        let configured = fixtures::record(1).descriptor.to_member();
+        let applied = Member { weight: 7, ..configured.clone() };
         let seat = Seat::new(&applied, Some(&configured));
         assert_eq!(seat.restore(&configured), Some(applied));
-        assert_eq!(seat.restore(&Descriptor { weight: 3, ..configured }), None);
+        assert_eq!(seat.restore(&Member { weight: 3, ..configured }), None);
     }
 }

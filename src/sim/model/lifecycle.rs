@@ -1,0 +1,53 @@
+//! The state of a run with sized disks or healing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::clock::Time;
+use super::disk::Disk;
+use crate::protocol::late::LateWrite;
+use crate::protocol::record::Record;
+use crate::protocol::step::Ticket;
+use crate::types::{Key, NodeId, NodeName, Partition};
+
+/// The settings and the drivers' state of a run with sized disks or healing.
+#[derive(Debug, Default)]
+pub(crate) struct Lifecycle {
+    /// `membership.heal_after`. Zero is off.
+    pub(crate) heal_after_ms: u64,
+    /// Replaces the pause of tombstone GC after a removal.
+    pub(crate) gc_pause_ms: Option<u64>,
+    /// The nodes that nothing starts for now: spares, and those that have died.
+    pub(crate) held: BTreeSet<usize>,
+    /// The last nodes of the world. They have large disks, and join to relieve the others.
+    pub(crate) spares: usize,
+    /// When each node's driver last did its periodic work.
+    pub(crate) last_turn: BTreeMap<usize, Time>,
+    pub(crate) returning: BTreeMap<usize, Returning>,
+    pub(crate) delivered: u64,
+    pub(crate) refused: u64,
+}
+
+/// What a node has yet to offer of the disks that it had before its removals.
+#[derive(Debug, Default)]
+pub(crate) struct Returning {
+    /// With their node IDs, until the membership log tells how each one left.
+    pub(crate) disks: Vec<(NodeId, Disk)>,
+    /// Each write, and the process that has offered it and has no answer yet.
+    pub(crate) writes: BTreeMap<Ticket, (LateWrite, Option<u64>)>,
+    pub(crate) last_ticket: u64,
+}
+
+/// What the checks of healing remember.
+#[derive(Debug, Default)]
+pub(crate) struct HealingChecks {
+    /// The number of the last log entry that was checked.
+    pub(crate) last_entry: u64,
+    /// For each member that is out, the records that it shared with the survivors at that time.
+    pub(crate) to_copy: BTreeMap<NodeName, BTreeMap<(Partition, Key), Record>>,
+    /// When each node's last process ended.
+    pub(crate) stopped: BTreeMap<usize, Time>,
+    /// The process that was last seen replacing a member.
+    pub(crate) acting: Option<(usize, u64)>,
+    pub(crate) taken_out: u64,
+    pub(crate) removed: u64,
+}
