@@ -10,6 +10,7 @@
 //!
 //! Each step of a pass is a compaction whose result is kept, and ordinary compaction runs between steps.
 
+mod active_journal;
 mod activity;
 mod garbage;
 mod pass;

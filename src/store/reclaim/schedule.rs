@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree as _, Keyspace};
 
+use super::active_journal;
 use super::activity::Load;
 use super::garbage::{self, Scope};
 use super::pass::Pass;
@@ -70,6 +71,11 @@ impl Schedule {
                 .for_each(|it| (it.rest_until, it.backoff) = Default::default());
         }
         // Journals first: they free space without needing much.
+        if policy == FULL
+            && let Err(reason) = active_journal::seal_if_it_pays(trees, disk)
+        {
+            tracing::debug!(%reason, "postponed sealing the journal");
+        }
         if policy != BUSY || headroom < SEALED_JOURNALS_BYTES {
             let results = [trees.drop_sealed_journals(), trees.release_old_versions()];
             for reason in results.into_iter().filter_map(Result::err) {

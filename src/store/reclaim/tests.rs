@@ -37,6 +37,20 @@ fn a_full_volume_accepts_values_again_after_scattered_deletes_of_large_values() 
 }
 
 #[test]
+fn a_full_volume_gets_the_space_of_its_active_journal_back() {
+    let volume = Volume::new(1 << 40);
+    volume.put(0..170, 300_000, 0).unwrap();
+    volume.store.write_tables();
+    step(&volume, Load::Quiet);
+    let limit = (volume.store.trees().take_turn(), volume.leave_free(MIN_FREE - MIB)).1;
+    let accepts = || volume.put(0..1, 10, 1).is_ok();
+    assert!(!accepts());
+    let most = peak(|| allocated(volume.path()), || volume.until("values are accepted", accepts));
+    assert!(most <= limit, "{most} of {limit} bytes were in use");
+    volume.reopen().assert_intact(170);
+}
+
+#[test]
 fn tables_shrink_to_nothing_after_a_restart_without_further_writes() {
     let volume = Volume::new(128 * MIB);
     volume.load(100_000, 100);

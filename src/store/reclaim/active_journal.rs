@@ -1,0 +1,44 @@
+//! Frees the active journal of a full disk.
+//!
+//! The engine seals a journal only at a flush, and only once it has reached a fixed size. A node that
+//! refuses values never gets there, so it would keep a journal whose writes are all in tables. Filling
+//! the rest of the journal gets it sealed, and then it is deleted like any other.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use crate::store::journal::journals;
+use crate::store::space::Reading;
+use crate::store::trees::{Halt, Trees};
+
+/// The size above which the engine seals a journal.
+const SEALED_AT: u64 = 64_000_000;
+/// The filler removes this key, which no metadata has. That leaves almost nothing in a table.
+const FILLER_KEY: [u8; 1 << 10] = [0; 1 << 10];
+/// The filler is flushed in steps of this size, so that it takes little memory.
+const STEP_BYTES: u64 = 4 << 20;
+
+/// Seals the active journal if that would make room for values, and if it frees more than it writes.
+pub fn seal_if_it_pays(trees: &Trees, disk: Reading) -> Result<(), Halt> {
+    let active = || journals(trees.disk.directory()).ok()?.pop();
+    let Some(journal) = active() else { return Ok(()) };
+    // The file is sparse, so its length says nothing.
+    let bytes = journal.path.metadata()?.blocks() * 512;
+    let missing = SEALED_AT.saturating_sub(bytes);
+    let fits = disk.free >= missing + 3 * STEP_BYTES + trees.usage().unflushed;
+    if !fits || missing > bytes || disk.free + bytes < disk.min_free + STEP_BYTES {
+        return Ok(());
+    }
+    let [_, _, metadata] = &trees.keyspaces;
+    for _ in 0..=missing / STEP_BYTES + 1 {
+        trees.write_own(|batch| {
+            for _ in (0..STEP_BYTES).step_by(FILLER_KEY.len()) {
+                batch.remove(metadata, FILLER_KEY);
+            }
+        })?;
+        trees.flush(metadata)?;
+        if active().is_none_or(|it| it.id != journal.id) {
+            break;
+        }
+    }
+    Ok(())
+}
