@@ -15,6 +15,7 @@ use crate::protocol::worker::ReplicaLag;
 /// One node's counters since it started, and its recent membership events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a message")]
 pub struct Vitals {
     /// When the counters were read. Rates are relative to this clock.
     pub(crate) uptime_ms: u64,

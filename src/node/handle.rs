@@ -522,7 +522,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Administration for NodeHandle<W,
     async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
         // If the running change waits for a full disk, another may start before it ends.
         if self.view().is_some_and(|view| view.is_changing()) {
-            node_reports::refresh(self).await;
+            node_reports::refresh(self, &self.0.node).await;
         }
         self.0.node.orders.give(order, &self.0.node.mailbox).await
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use super::Disks;
+use super::inputs::Disks;
 use crate::protocol::capacity::{DiskUse, Forecast, forecast};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Member, Placement};

@@ -7,6 +7,7 @@
 //!
 //! Only a node knows the placement version that is read, so it does the arithmetic for the CLI.
 
+mod inputs;
 mod losses;
 mod outlook;
 #[cfg(test)]
@@ -18,14 +19,14 @@ use std::collections::BTreeMap;
 use indicatif::HumanBytes;
 use serde::{Deserialize, Serialize};
 
+use self::inputs::{Disks, Live};
 pub(crate) use self::losses::needed_after_loss;
 pub(crate) use self::outlook::{Outlook, Proposal};
 use super::vitals::{Returned, Vitals};
 use crate::proto::{ClusterView, NodeView};
-use crate::protocol::capacity::{DiskUse, moved};
+use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::HealingStatus;
-use crate::protocol::feature::Capability;
-use crate::protocol::placement::{LIVE_MAX, Placement, View};
+use crate::protocol::placement::View;
 use crate::text::{coarse, count, some_of};
 use crate::types::NodeName;
 
@@ -34,8 +35,6 @@ pub(crate) const WAYS_OUT: &str = "free space, enlarge the volume, add nodes, or
 
 /// Each forecast of a removal costs a placement, so only this many dead members get one.
 const REMOVALS_MAX: usize = 4;
-
-type Disks = BTreeMap<NodeName, DiskUse>;
 
 /// The disks of a cluster, and what follows from them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -77,15 +76,6 @@ pub(crate) struct DiskDocument {
     pub(crate) used_bytes: u64,
     pub(crate) free_bytes: u64,
     min_free_bytes: u64,
-}
-
-/// The two placement versions that a forecast depends on. They are the same in a stable ring.
-#[derive(Clone, Copy)]
-struct Live<'a> {
-    read: &'a Placement,
-    newest: &'a Placement,
-    /// How many more versions may be live. `None` below feature level 6, where changes never overlap.
-    spare_versions: Option<usize>,
 }
 
 impl Capacity {
@@ -240,25 +230,6 @@ impl DiskDocument {
     pub(crate) fn percent(self, used: u64) -> String {
         let size = (u128::from(self.used_bytes) + u128::from(self.free_bytes)).max(1);
         format!("{}%", (u128::from(used) * 100).div_ceil(size))
-    }
-}
-
-impl<'a> Live<'a> {
-    fn of(ring: &'a View) -> Self {
-        let spare = LIVE_MAX.saturating_sub(ring.live().len());
-        Self {
-            read: &ring.reads().placement,
-            newest: &ring.newest().placement,
-            spare_versions: ring.supports(Capability::DeferredCopies).then_some(spare),
-        }
-    }
-
-    /// The nodes that the change sends data to. If N shrinks, the replicas that stay get it too.
-    fn receivers(self) -> impl Iterator<Item = &'a NodeName> {
-        let shrinks = self.newest.replicas < self.read.replicas;
-        moved(self.read, self.newest).into_iter().filter_map(move |(name, moved)| {
-            (moved.gained > 0 || (shrinks && self.newest.member(name).is_some())).then_some(name)
-        })
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Disks, Live, losses};
+use super::inputs::{Disks, Live};
+use super::losses;
 use crate::proto::{ClusterView, MemberStatus, RingChange};
 use crate::protocol::capacity::{Forecast, forecast, low_receiver};
 use crate::protocol::placement::{Change, Member, Placement};

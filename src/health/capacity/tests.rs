@@ -7,7 +7,7 @@ use crate::proto::{
     ClusterHealth, MemberStatus, NewWeight, NodeReport, RingChange, StatusResponse,
 };
 use crate::protocol::control::Activity;
-use crate::protocol::placement::{Change, Member};
+use crate::protocol::placement::{Change, Member, Placement};
 
 const GIB: u64 = 1 << 30;
 
@@ -200,7 +200,7 @@ fn a_large_cluster_tries_few_losses_and_fits_into_metadata() {
         let quarantined = vec![("/var/lib/coterie/forgotten-1".to_owned(), GIB)];
         let refused_path = (at == 99).then(|| "/refused".to_owned());
         cluster.own(at).returned =
-            Some(Returned { quarantined, refused_path, ..Returned::default() });
+            Some(Returned { refused_path, quarantined, ..Returned::default() });
     }
     assert!(cluster.capacity().disk("node-99").is_some());
     assert!(cluster.capacity().notes().concat().contains("restore /refused --missing-only"));

@@ -20,7 +20,7 @@ use crate::gossip::Outlet;
 use crate::health::refusals::RecentRefusals;
 use crate::health::vitals::Vitals;
 use crate::health::{self, ANSWER_WITHIN, Reply};
-use crate::node::returning::Progress;
+use crate::node::returning::progress::Progress;
 use crate::node::telemetry::membership_log::Timeline;
 use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::collector;
+use super::collector::{self, LocalNode};
 use super::healing::Healing as _;
 use super::reports::Reports;
-use crate::gossip::ControlCore;
 use crate::health::vitals::{Disk, DiskFault, Vitals};
-use crate::node::handle::NodeHandle;
-use crate::node::host::hosted::HostedWorker;
+use crate::node::lifecycle::wires::Switchboard;
 use crate::protocol::control::{Cause, Control, ControlInput, NodeReport};
 use crate::protocol::message::PlacementTag;
+use crate::sync::lock;
 use crate::types::{NodeId, NodeName};
 
 /// How often the core is asked whether it needs reports. That sends no message.
@@ -20,11 +19,14 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 const COLLECT_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs for as long as the node does.
-pub(crate) async fn supply<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+pub(crate) async fn supply<W, K: Reports + 'static>(
+    node: &impl LocalNode,
+    wires: &Switchboard<W, K>,
+) {
     loop {
-        let is_needed = handle.core().control().is_some_and(Control::needs_node_reports);
+        let is_needed = lock(&wires.core).control().is_some_and(Control::needs_node_reports);
         if is_needed {
-            tokio::join!(refresh(&handle), tokio::time::sleep(COLLECT_EVERY));
+            tokio::join!(refresh(node, wires), tokio::time::sleep(COLLECT_EVERY));
         } else {
             tokio::time::sleep(POLL_EVERY).await;
         }
@@ -32,23 +34,23 @@ pub(crate) async fn supply<W: HostedWorker, K: ControlCore + Reports>(handle: No
 }
 
 /// Collects the reports once, and gives them to the control core.
-pub(crate) async fn refresh<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
-    let node = handle.switchboard();
-    let began = node.clock.mono();
-    let reports = collect(handle).await;
-    if let Some(control) = handle.core().control_mut() {
+pub(crate) async fn refresh<W, K: Reports + 'static>(
+    node: &impl LocalNode,
+    wires: &Switchboard<W, K>,
+) {
+    let began = wires.clock.mono();
+    let reports = collect(node).await;
+    if let Some(control) = lock(&wires.core).control_mut() {
         control.on_node_reports(began, reports);
     }
-    node.mailbox.input(ControlInput::Tick);
+    wires.mailbox.input(ControlInput::Tick);
 }
 
 /// Asks this node and every connected one, whether it is a member or not.
-pub(crate) async fn collect<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
-) -> BTreeMap<NodeId, NodeReport> {
-    let view = collector::connected_view(handle).await;
+pub(crate) async fn collect(node: &impl LocalNode) -> BTreeMap<NodeId, NodeReport> {
+    let view = collector::connected_view(node).await;
     // The vitals of a node that has not answered just now are from an earlier call.
-    let vitals = collector::vitals(handle);
+    let vitals = collector::vitals(node);
     let answered = view.statuses().map(|status| &status.node_id);
     answered.filter_map(|id| Some((id.parse().ok()?, report(vitals.get(id)?)))).collect()
 }

@@ -144,7 +144,10 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     admin.spawn(peer_answers::answer_peers(node.handle.clone(), close.clone()).boxed());
     admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());
     admin.spawn(hint_age::watch(node.handle.clone(), close.clone()).boxed());
-    let reports = admin.spawn(node_reports::supply(node.handle.clone()).boxed());
+    let reports = admin.spawn({
+        let handle = node.handle.clone();
+        async move { node_reports::supply(&handle, handle.switchboard()).await }.boxed()
+    });
     let delivery = admin.spawn(returning::run(node.handle.clone()).boxed());
     let metrics = logs.as_ref().and_then(telemetry::Guard::metrics).map(|metrics| {
         let handle = node.handle.clone();

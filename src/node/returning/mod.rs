@@ -16,16 +16,16 @@
 //! - No failure holds the join back for good. The engine is kept instead, and the log says why.
 
 mod offer;
-mod progress;
+pub(super) mod progress;
 mod source;
+mod thread;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use tokio::sync::oneshot;
 
-pub(crate) use self::progress::Progress;
+use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
 use super::health::healing::Healing as _;
@@ -290,16 +290,6 @@ fn delete_remains(directory: &Path) -> anyhow::Result<()> {
             .inspect_err(|error| tracing::warn!(%error, "failed to delete {}", path.display()))?;
     }
     Ok(())
-}
-
-/// Runs disk work on a thread of its own. It can take hours, and a shutdown does not wait for it.
-async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
-) -> anyhow::Result<T> {
-    let (done, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("old-engine".into());
-    thread.spawn(move || drop(done.send(work()))).context("cannot start a thread")?;
-    result.await.context("a thread has failed")?
 }
 
 #[cfg(test)]

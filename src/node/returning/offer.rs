@@ -6,7 +6,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-use super::Progress;
+use super::progress::Progress;
 use crate::backup::undelivered::Undelivered;
 use crate::protocol::late::{LateOutcome, LateWrite};
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use super::on_thread;
+use super::thread::on_thread;
 use crate::backup::Backup;
 use crate::health::vitals::Returned;
 use crate::store::quarantined_engines;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::on_thread;
+use super::thread::on_thread;
 use crate::protocol::control::{self, Departure, META_PREFIX, StoredCluster};
 use crate::protocol::late::{LateWrite, Selection};
 use crate::protocol::record::Sealed;

@@ -303,10 +303,8 @@ impl Cluster {
                 self.messages.push_back((node, to, partition, message));
             }
             WorkerEffect::Reply(ticket, outcome) => {
-                assert!(
-                    self.replies.insert(ticket, outcome).is_none(),
-                    "{ticket:?} answered twice"
-                );
+                let earlier = self.replies.insert(ticket, outcome);
+                assert!(earlier.is_none(), "{ticket:?} answered twice");
             }
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.unchecked.push(node);

@@ -117,11 +117,11 @@ impl Runner {
                         || change.joins.is_empty()
                         || looks > STALLED_LOOKS =>
                 {
-                    world.order_change(change)
+                    world.order_change(change);
                 }
                 (None, Some(leave)) if is_hopeless => world.order_change(leave),
                 (None, None) if is_hopeless && world.has_too_few_large_disks() => {
-                    world.enlarge_disks()
+                    world.enlarge_disks();
                 }
                 _ => {}
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::protocol::control::PolicyChange;
+use crate::protocol::control::{Control, PolicyChange};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
@@ -117,7 +117,7 @@ fn change_membership(changes: usize) {
         Scenario::made(WorldConfig { founders: 3, ..WorldConfig::new(1, 4, TraceMode::Hash) });
     s.put(0, "key", "value").unwrap();
     let length = |s: &Scenario, at: usize| {
-        s.world.nodes[at].control().map_or(0, |it| it.membership_changes())
+        s.world.nodes[at].control().map_or(0, Control::membership_changes)
     };
     while length(&s, 0) < changes {
         let before = length(&s, 0);

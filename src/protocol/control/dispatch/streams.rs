@@ -266,7 +266,7 @@ impl Control {
         match fetch {
             Fetch::From(number) => peers.send(env, from, ControlMessage::WantLog(number)),
             Fetch::Learn(log) => {
-                self.admissions.on_log(env, cluster, log, &peer.record.descriptor.name)
+                self.admissions.on_log(env, cluster, log, &peer.record.descriptor.name);
             }
             Fetch::Ignore => {}
         }

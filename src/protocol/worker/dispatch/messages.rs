@@ -174,9 +174,8 @@ impl Worker {
                 }
             }
             PeerMessage::OfferReply(call, answer) => {
-                if let Some(&Purpose::Replicate { op, ask }) =
-                    cx.rpc.on_first_answer(from, call, &cx.env)
-                {
+                let purpose = cx.rpc.on_first_answer(from, call, &cx.env);
+                if let Some(&Purpose::Replicate { op, ask }) = purpose {
                     if !answer.is_match() {
                         cx.rpc.cancel(call, &mut cx.env);
                     }
@@ -232,7 +231,7 @@ impl Worker {
             }
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(sender.from, &key),
             Purpose::Replay { delivery } => {
-                hints.on_replay_reply(delivery, sender.from, answer, cx)
+                hints.on_replay_reply(delivery, sender.from, answer, cx);
             }
             Purpose::Late(ticket) => self.late.on_write_reply(ticket, sender.from, answer, cx),
             _ => {}

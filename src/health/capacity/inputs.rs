@@ -1,0 +1,38 @@
+//! What the forecasts of disk use are made from.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::capacity::{DiskUse, moved};
+use crate::protocol::feature::Capability;
+use crate::protocol::placement::{LIVE_MAX, Placement, View};
+use crate::types::NodeName;
+
+pub(super) type Disks = BTreeMap<NodeName, DiskUse>;
+
+/// The two placement versions that a forecast depends on. They are the same in a stable ring.
+#[derive(Clone, Copy)]
+pub(super) struct Live<'a> {
+    pub(super) read: &'a Placement,
+    pub(super) newest: &'a Placement,
+    /// How many more versions may be live. `None` below feature level 6, where changes never overlap.
+    pub(super) spare_versions: Option<usize>,
+}
+
+impl<'a> Live<'a> {
+    pub(super) fn of(ring: &'a View) -> Self {
+        let spare = LIVE_MAX.saturating_sub(ring.live().len());
+        Self {
+            read: &ring.reads().placement,
+            newest: &ring.newest().placement,
+            spare_versions: ring.supports(Capability::DeferredCopies).then_some(spare),
+        }
+    }
+
+    /// The nodes that the change sends data to. If N shrinks, the replicas that stay get it too.
+    pub(super) fn receivers(self) -> impl Iterator<Item = &'a NodeName> {
+        let shrinks = self.newest.replicas < self.read.replicas;
+        moved(self.read, self.newest).into_iter().filter_map(move |(name, moved)| {
+            (moved.gained > 0 || (shrinks && self.newest.member(name).is_some())).then_some(name)
+        })
+    }
+}
