@@ -91,22 +91,25 @@ fn every_defect_is_hunted_or_has_a_schedule() {
 
 /// Where the search for a rare defect starts, to save time. It wraps around, so a stale seed cannot
 /// fail the test. Run the test with `--nocapture` to see the current ones.
-const KNOWN_SEEDS: [(SeededDefect, u64); 16] = [
+const KNOWN_SEEDS: [(SeededDefect, u64); 19] = [
     (SeededDefect::AcceptOverRound, 76),
     (SeededDefect::BareTrackers, 29),
     (SeededDefect::ConfirmWithoutBarrier, 75),
     (SeededDefect::CountHomeAndHint, 48),
     (SeededDefect::CountRebuilding, 213),
+    (SeededDefect::HealWithTwoDown, 29),
     (SeededDefect::IgnorePeerTime, 177),
     (SeededDefect::KeepActorAfterLoss, 1003),
     (SeededDefect::KeepActorAfterRefusal, 170),
     (SeededDefect::KeepActorAfterRestart, 126),
     (SeededDefect::KeepLateRead, 451),
     (SeededDefect::MinorityConfirmsTime, 173),
+    (SeededDefect::RelabelLateWrites, 19),
     (SeededDefect::RunPassedTwice, 149),
     (SeededDefect::ScanFirstHome, 61),
     (SeededDefect::ShortReadBackward, 92),
     (SeededDefect::ShortReadForward, 88),
+    (SeededDefect::SkipTooManyReplicas, 29),
     (SeededDefect::TakeUntold, 978),
 ];
 

@@ -349,7 +349,7 @@ fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
 
     restart_as(&mut world, 2, Build::Current);
     let error = world.nodes[2].error.as_ref().unwrap().to_string();
-    assert!(error.contains("the data directory is at feature level 6"), "{error}");
+    assert!(error.contains("the data directory is at feature level 7"), "{error}");
 }
 
 #[test]
