@@ -28,6 +28,10 @@ pub fn seal_if_it_pays(trees: &Trees, disk: Reading) -> Result<(), Halt> {
     if !fits || missing > bytes || disk.free + bytes < disk.min_free + STEP_BYTES {
         return Ok(());
     }
+    // The filler takes the place of a merge, so that the two do not count on the same free space.
+    let _turn = trees.take_turn();
+    let room = missing + 2 * STEP_BYTES;
+    let _claim = trees.disk.claim(room..=room, trees.usage()).ok_or(Halt::NoRoom(room))?;
     let [_, _, metadata] = &trees.keyspaces;
     for _ in 0..=missing / STEP_BYTES + 1 {
         trees.write_own(|batch| {

@@ -40,7 +40,7 @@ fn a_full_volume_accepts_values_again_after_scattered_deletes_of_large_values() 
 fn a_full_volume_gets_the_space_of_its_active_journal_back() {
     let volume = Volume::new(1 << 40);
     volume.put(0..170, 300_000, 0).unwrap();
-    volume.store.write_tables();
+    volume.store.trees().flush(volume.records()).unwrap();
     step(&volume, Load::Quiet);
     let limit = (volume.store.trees().take_turn(), volume.leave_free(MIN_FREE - MIB)).1;
     let accepts = || volume.put(0..1, 10, 1).is_ok();
