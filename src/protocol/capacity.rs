@@ -135,19 +135,26 @@ pub(crate) fn moved<'a>(from: &'a Placement, to: &'a Placement) -> BTreeMap<&'a 
     moved
 }
 
-/// A member that is low on space, and that must store data for the change from `from` to `to`.
+/// The members that may have to store data before the change from `from` to `to` can end.
+pub(crate) fn receivers<'a>(
+    from: &'a Placement,
+    to: &'a Placement,
+) -> impl Iterator<Item = &'a NodeName> {
+    // Any replica may get a leaving member's hints. With fewer replicas, it gets what it has missed.
+    let has_leaver = from.members.iter().any(|it| to.member(&it.name).is_none());
+    let all_receive = has_leaver || to.replicas < from.replicas;
+    moved(from, to).into_iter().filter_map(move |(name, moved)| {
+        (moved.gained > 0 || all_receive && to.member(name).is_some()).then_some(name)
+    })
+}
+
+/// One of the [`receivers`] that is low on space.
 pub(crate) fn low_receiver<'a>(
     from: &'a Placement,
     to: &'a Placement,
     disks: &BTreeMap<NodeName, DiskUse>,
 ) -> Option<&'a NodeName> {
-    // With fewer replicas, those that stay must receive what they have missed.
-    let receives = |name, moved: Moved| {
-        moved.gained > 0 || to.replicas < from.replicas && to.member(name).is_some()
-    };
-    let is_low = |name| disks.get(name).is_some_and(|disk: &DiskUse| disk.is_low());
-    let mut members = moved(from, to).into_iter();
-    members.find(|&(name, moved)| receives(name, moved) && is_low(name)).map(|(name, _)| name)
+    receivers(from, to).find(|name| disks.get(*name).is_some_and(|disk| disk.is_low()))
 }
 
 fn size(bytes: u64) -> String {

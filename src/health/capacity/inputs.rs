@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::capacity::{DiskUse, moved};
+use crate::protocol::capacity::DiskUse;
 use crate::protocol::feature::Capability;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
 use crate::types::NodeName;
@@ -26,13 +26,5 @@ impl<'a> Live<'a> {
             newest: &ring.newest().placement,
             spare_versions: ring.supports(Capability::DeferredCopies).then_some(spare),
         }
-    }
-
-    /// The nodes that the change sends data to. If N shrinks, the replicas that stay get it too.
-    pub(super) fn receivers(self) -> impl Iterator<Item = &'a NodeName> {
-        let shrinks = self.newest.replicas < self.read.replicas;
-        moved(self.read, self.newest).into_iter().filter_map(move |(name, moved)| {
-            (moved.gained > 0 || (shrinks && self.newest.member(name).is_some())).then_some(name)
-        })
     }
 }

@@ -24,7 +24,7 @@ pub(crate) use self::losses::needed_after_loss;
 pub(crate) use self::outlook::{Outlook, Proposal};
 use super::vitals::{Returned, Vitals};
 use crate::proto::{ClusterView, NodeView};
-use crate::protocol::capacity::DiskUse;
+use crate::protocol::capacity::{DiskUse, receivers};
 use crate::protocol::control::HealingStatus;
 use crate::protocol::placement::View;
 use crate::text::{coarse, count, some_of};
@@ -108,8 +108,8 @@ impl Capacity {
         if live.read.tag == live.newest.tag {
             this.headroom_warning = losses::headroom_warning(live.newest, &disks);
         } else {
-            let low =
-                live.receivers().filter(|name| disks.get(*name).is_some_and(|it| it.is_low()));
+            let low = receivers(live.read, live.newest)
+                .filter(|name| disks.get(*name).is_some_and(|it| it.is_low()));
             this.receivers_low_on_space = low.map(ToString::to_string).collect();
             this.further_changes = live.spare_versions.filter(|_| this.is_stalled());
         }

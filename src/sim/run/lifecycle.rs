@@ -14,7 +14,7 @@ use crate::protocol::control::Activity;
 use crate::protocol::feature::Capability;
 use crate::protocol::op::Op;
 use crate::protocol::placement::{Change, LIVE_MAX, Member};
-use crate::protocol::quorum::Consistency;
+use crate::protocol::quorum::{Consistency, majority};
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
@@ -66,6 +66,7 @@ impl Runner {
                 return;
             }
             let is_blocked = match self.world.healing_activity() {
+                _ if self.world.lacks_majority() => true,
                 // With one dead member and no other fault, these guards must not last.
                 Some(it) if ["members_down", "heard"].contains(&&*it.guard) => {
                     dead.len() > 1 || self.world.is_removing()
@@ -159,6 +160,14 @@ impl World {
             .iter()
             .filter_map(|it| Some(it.control()?.healing_status(it.clock.now(self.time))));
         statuses.find_map(|status| status.activity)
+    }
+
+    /// Whether too many members are dead, or have lost their disks, for any membership change.
+    fn lacks_majority(&self) -> bool {
+        let nodes = self.nodes[..self.config.nodes].iter();
+        let members: Vec<_> = nodes.filter(|it| self.observer.is_member(&it.name)).collect();
+        let controls = members.iter().filter_map(|it| it.control());
+        controls.filter(|it| it.conditions().confirmed).count() < majority(members.len())
     }
 
     /// Whether a member that an operator has removed is still in the ring.

@@ -78,6 +78,11 @@ fn a_search_that_reads_an_unreported_commit_leaves_no_older_copy_cached() {
 }
 
 #[test]
+fn a_leaver_whose_hint_needs_full_replicas_does_not_block_their_relief() {
+    assert_eq!(run(9_100_191, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");
