@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::inputs::{Disks, Live};
 use super::losses;
 use crate::proto::{ClusterView, MemberStatus, RingChange};
-use crate::protocol::capacity::{Forecast, forecast, low_receiver};
+use crate::protocol::capacity::{Forecast, forecast, low_receiver, receivers};
 use crate::protocol::placement::{Change, Member, Placement};
 use crate::types::NodeName;
 
@@ -80,8 +80,7 @@ pub(super) fn unchecked(
         return Vec::new();
     };
     let is_known = |name: &NodeName| nodes.iter().any(|it| it.name == name.as_str());
-    let receivers = Live { newest, ..live }.receivers();
-    receivers
+    receivers(live.read, newest)
         .filter(|it| !disks.contains_key(*it) && is_known(it))
         .map(ToString::to_string)
         .collect()
