@@ -56,7 +56,6 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
         | SeededDefect::ConfirmWithoutBarrier => &[C7],
         SeededDefect::CutChangedRecord => &[D1],
         SeededDefect::RefuseFarStamps => &[C1, C2, C3, C6],
-        SeededDefect::TakeUntold => &[C1, C2, C3, C7, D1],
         SeededDefect::SkipTooManyReplicas => &[C1, C2, C3, C4, C8, D1, M, R, S],
         SeededDefect::SkipOlderVersion | SeededDefect::SyncEarly => {
             &[C1, C2, C3, C4, C8, R, S, Z, M]
@@ -69,6 +68,7 @@ fn meant_for(defect: SeededDefect) -> &'static [Check] {
 fn every_defect_is_hunted_or_has_a_schedule() {
     // The files in `scenarios/` and the worker's tests have the schedules for these.
     let scenarios = [
+        SeededDefect::TakeUntold,
         SeededDefect::SkipSecondPass,
         SeededDefect::HintStaysInZone,
         SeededDefect::MajorityInOneZone,
@@ -91,7 +91,7 @@ fn every_defect_is_hunted_or_has_a_schedule() {
 
 /// Where the search for a rare defect starts, to save time. It wraps around, so a stale seed cannot
 /// fail the test. Run the test with `--nocapture` to see the current ones.
-const KNOWN_SEEDS: [(SeededDefect, u64); 19] = [
+const KNOWN_SEEDS: [(SeededDefect, u64); 18] = [
     (SeededDefect::AcceptOverRound, 76),
     (SeededDefect::BareTrackers, 29),
     (SeededDefect::ConfirmWithoutBarrier, 75),
@@ -110,7 +110,6 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 19] = [
     (SeededDefect::ShortReadBackward, 92),
     (SeededDefect::ShortReadForward, 88),
     (SeededDefect::SkipTooManyReplicas, 29),
-    (SeededDefect::TakeUntold, 978),
 ];
 
 /// Runs seeds until a checker that is meant for the mistake catches it: the seed, and every
