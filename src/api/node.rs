@@ -16,6 +16,7 @@ use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
+use crate::protocol::control::PolicyRefused;
 use crate::protocol::control::{Agreed, FeatureReport, Order, PolicyChange, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
@@ -36,15 +37,9 @@ pub(crate) type Scanned = Result<(MergedPage, bool), Failure>;
 #[derive(Debug)]
 pub(crate) enum PolicyFailure {
     /// Nothing has changed.
-    Refused(String),
+    Refused(PolicyRefused),
     /// The cluster has not agreed in time, but still may.
     Undecided,
-}
-
-impl PolicyFailure {
-    pub(crate) fn unsupported() -> Self {
-        Self::Refused("this node does not support healing".to_owned())
-    }
 }
 
 /// What a node knows about the cluster without asking a peer.
@@ -169,7 +164,7 @@ pub(crate) trait Administration: ClusterState {
         &self,
         _: PolicyChange,
     ) -> impl Future<Output = Result<(), PolicyFailure>> + Send {
-        std::future::ready(Err(PolicyFailure::unsupported()))
+        std::future::ready(Err(PolicyFailure::Refused(PolicyRefused::UpgradeRequired)))
     }
     /// Collects every node's report. With `max_age`, callers of the default request share one.
     fn cluster_view(

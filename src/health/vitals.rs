@@ -160,6 +160,13 @@ pub(crate) struct ReplicaState {
     pub(crate) disk: Option<DiskFault>,
 }
 
+impl ReplicaState {
+    /// Whether its disk is readable, and is known not to have been rolled back.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.is_confirmed && self.disk != Some(DiskFault::Unreadable)
+    }
+}
+
 /// Why a disk fails requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -40,9 +40,9 @@ pub(crate) struct Forecast {
 
 /// How many partitions a node gains and loses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Moved {
-    pub gained: u64,
-    pub lost: u64,
+struct Moved {
+    gained: u64,
+    lost: u64,
 }
 
 impl DiskUse {
@@ -118,7 +118,7 @@ pub(crate) fn forecast(
 }
 
 /// What each member of either version gains and loses.
-pub(crate) fn moved<'a>(from: &'a Placement, to: &'a Placement) -> BTreeMap<&'a NodeName, Moved> {
+fn moved<'a>(from: &'a Placement, to: &'a Placement) -> BTreeMap<&'a NodeName, Moved> {
     let members = from.members.iter().chain(&to.members);
     let mut moved: BTreeMap<_, _> = members.map(|it| (&it.name, Moved::default())).collect();
     for partition in (0..from.partitions.min(to.partitions)).map(Partition) {
@@ -148,13 +148,13 @@ pub(crate) fn receivers<'a>(
     })
 }
 
-/// One of the [`receivers`] that is low on space.
-pub(crate) fn low_receiver<'a>(
+/// The [`receivers`] that are low on space.
+pub(crate) fn low_receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
     disks: &BTreeMap<NodeName, DiskUse>,
-) -> Option<&'a NodeName> {
-    receivers(from, to).find(|name| disks.get(*name).is_some_and(|disk| disk.is_low()))
+) -> impl Iterator<Item = &'a NodeName> {
+    receivers(from, to).filter(|name| disks.get(*name).is_some_and(|disk| disk.is_low()))
 }
 
 fn size(bytes: u64) -> String {
@@ -219,8 +219,8 @@ mod tests {
         let forecasts = forecast(&from, &to, &disks);
         assert!(forecasts.len() == 10 && forecasts.iter().all(Forecast::fits));
         assert!(forecasts.iter().all(|it| it.used_after() < 90 * GIB));
-        assert_eq!(low_receiver(&from, &to, &disks), None);
+        assert_eq!(low_receivers(&from, &to, &disks).next(), None);
         let fewer = from.without(vec![member(8).name]).unwrap();
-        assert_eq!(low_receiver(&from, &fewer, &disks), Some(&member(0).name));
+        assert_eq!(low_receivers(&from, &fewer, &disks).next(), Some(&member(0).name));
     }
 }

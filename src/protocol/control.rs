@@ -62,8 +62,8 @@ pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
 pub use self::env::Traffic;
 pub use self::failure_detection::views::{Difference, Says};
-pub(crate) use self::healing::policy::PolicyChange;
-pub(crate) use self::healing::status::{Activity, HealingStatus};
+pub(crate) use self::healing::policy::{PolicyChange, PolicyRefused};
+pub(crate) use self::healing::status::{Activity, HealingState, HealingStatus};
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };

@@ -41,6 +41,7 @@ pub(crate) struct Selection {
     gc: GcState,
     /// The node may have been cut off since this time.
     last_contact: Wall,
+    corrupt: u64,
 }
 
 impl Selection {
@@ -64,27 +65,35 @@ impl Selection {
             Departure::Healed { last_contact } => last_contact.min(clock.wall()),
             Departure::HandedOff | Departure::Forced => clock.wall(),
         };
-        Self { gc, last_contact }
+        Self { gc, last_contact, corrupt: 0 }
+    }
+
+    /// How many entries it has skipped because they are damaged.
+    pub(crate) fn corrupt(&self) -> u64 {
+        self.corrupt
     }
 
     /// Takes an entry of the hints. All of them must precede the records, because a hint shows that
     /// the node could not reach a replica at that time.
     pub(crate) fn hint(&mut self, key: &Bytes, value: Bytes) -> Option<LateWrite> {
-        let (write, written) = self.open(RecordId::from_hint_key(key)?, value)?;
+        let (write, written) = self.open(RecordId::from_hint_key(key), value)?;
         self.last_contact = self.last_contact.min(written);
         Some(write)
     }
 
     /// Takes an entry of the records.
-    pub(crate) fn record(&self, key: &Bytes, value: Bytes) -> Option<LateWrite> {
-        let (write, written) = self.open(RecordId::from_record_key(key)?, value)?;
+    pub(crate) fn record(&mut self, key: &Bytes, value: Bytes) -> Option<LateWrite> {
+        let (write, written) = self.open(RecordId::from_record_key(key), value)?;
         (written.0.saturating_add(RECENT_MS) >= self.last_contact.0).then_some(write)
     }
 
     /// The write and its time. A majority has every acknowledged state of a register.
-    fn open(&self, id: RecordId, value: Bytes) -> Option<(LateWrite, Wall)> {
-        let RecordId { partition, key, .. } = id;
-        let record = Sealed::from_stored(value).ok().filter(|_| !partition.holds_registers())?;
+    fn open(&mut self, id: Option<RecordId>, value: Bytes) -> Option<(LateWrite, Wall)> {
+        let entry = id.zip(Sealed::from_stored(value).ok());
+        let intact = entry.filter(|(id, record)| record.verify(id.partition, &id.key).is_ok());
+        self.corrupt += u64::from(intact.is_none());
+        let (RecordId { partition, key, .. }, record) =
+            intact.filter(|(id, _)| !id.partition.holds_registers())?;
         let written = record.open(partition, &key).ok()?.seen().highest().wall();
         // Not the last round that it opened: if no other member opened that one, they may have used
         // its number for another cut since.
@@ -115,16 +124,16 @@ mod tests {
     #[test]
     fn a_hint_widens_the_window_of_recent_records() {
         let mut selection = Selection::new(&[], Stamp::at(Wall(9 * HOUR)), Departure::Forced);
-        let offers = |selection: &Selection, partition, at| {
+        let offers = |selection: &mut Selection, partition, at| {
             let (key, value) = entry(None, partition, at);
             selection.record(&key, value).is_some()
         };
-        assert!(offers(&selection, Partition(1), 9 * HOUR - RECENT_MS));
-        assert!(!offers(&selection, Partition(1), 5 * HOUR));
-        assert!(!offers(&selection, Partition(1).registers(), 9 * HOUR));
+        assert!(offers(&mut selection, Partition(1), 9 * HOUR - RECENT_MS));
+        assert!(!offers(&mut selection, Partition(1), 5 * HOUR));
+        assert!(!offers(&mut selection, Partition(1).registers(), 9 * HOUR));
         let (key, value) = entry(Some("a"), Partition(2), 5 * HOUR);
         assert!(selection.hint(&key, value).is_some());
-        assert!(offers(&selection, Partition(1), 5 * HOUR));
+        assert!(offers(&mut selection, Partition(1), 5 * HOUR));
     }
 
     #[test]
@@ -134,7 +143,7 @@ mod tests {
         let rounds =
             Rounds { number, drained, closed, id: cut.id(), cut: Some(cut), ..Rounds::default() };
         let meta = [(partition_key(ROUNDS_PREFIX, Partition(1)), rounds.encode())];
-        let selection = Selection::new(&meta, Stamp::default(), Departure::Forced);
+        let mut selection = Selection::new(&meta, Stamp::default(), Departure::Forced);
         let (key, value) = entry(None, Partition(1), HOUR);
         assert_eq!(selection.record(&key, value).unwrap().round, drained);
     }

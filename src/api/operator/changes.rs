@@ -14,14 +14,11 @@ use crate::api::error;
 use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::control::Order;
-use crate::protocol::placement::{Change, MEMBERS_MAX, Member, Placement, Plan, Stage, View};
+use crate::protocol::placement::{Change, MEMBERS_MAX, Placement, Plan, Stage, View};
 use crate::types::NodeName;
 
 /// Names in one change: each member may leave or be changed twice, and as many may join.
 const NAMES_MAX: usize = 4 * MEMBERS_MAX;
-
-/// What a node that was not heard of is taken to weigh: as much as one whose configuration says nothing of it.
-const WEIGHT_UNHEARD: u32 = 100;
 
 /// A change, and the names that join in it without having been heard of.
 struct Asked {
@@ -141,25 +138,17 @@ fn parse(
         .filter(|member| member.weight > 0)
         .map(|member| (member.name.as_str(), member))
         .collect();
-    let (mut joins, mut unheard) = (Vec::new(), Vec::new());
-    for name in joining {
-        let said = heard.get(name.as_str());
-        let zone = take(&mut rezoned, &name).or(said.map(|said| said.zone.clone()));
-        let weight = take(&mut reweighed, &name).or(said.map(|said| said.weight));
-        if said.is_none() {
-            unheard.push(name.clone());
-        }
-        joins.push(Member {
-            name,
-            zone: zone.unwrap_or_default(),
-            weight: weight.unwrap_or(WEIGHT_UNHEARD),
-        });
-    }
     let replicas = match asked.replicas {
         0 => None,
         n => Some(u8::try_from(n).unwrap_or(u8::MAX)),
     };
-    let change = Change { joins, leaves, reweighed, rezoned, replicas };
+    let mut change = Change { joins: Vec::new(), leaves, reweighed, rezoned, replicas };
+    let unheard =
+        joining.iter().filter(|name| !heard.contains_key(name.as_str())).cloned().collect();
+    for name in joining {
+        let reported = heard.get(name.as_str()).map(|it| (it.zone.as_str(), it.weight));
+        change.add_join(name, reported);
+    }
     refuse_unknown_zones(&mut fields, &change, parent, &asked.new_zones);
     if fields.any_refused() { Err(fields.into_status()) } else { Ok(Asked { change, unheard }) }
 }
@@ -170,13 +159,6 @@ fn names(fields: &mut Fields, field: &str, texts: Vec<String>) -> Vec<NodeName> 
         Err(invalid) => fields.refuse(field, invalid.to_string()),
     };
     texts.into_iter().filter_map(name).collect()
-}
-
-/// Takes what is said of a name out of a list. Said twice, the second stays, and is refused with
-/// the plan.
-fn take<T>(list: &mut Vec<(NodeName, T)>, name: &NodeName) -> Option<T> {
-    let at = list.iter().position(|(other, _)| other == name)?;
-    Some(list.remove(at).1)
 }
 
 fn refuse_unknown_zones(

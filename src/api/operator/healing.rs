@@ -9,9 +9,10 @@ use crate::api::error;
 use crate::api::node::{Administration, ClusterState, PolicyFailure};
 use crate::api::request::Fields;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
+use crate::consistency::majority;
 use crate::proto::healing_server::Healing;
 use crate::proto::{CollectRequest, GetPolicyRequest, HealingReport, SetPolicyRequest};
-use crate::protocol::control::PolicyChange;
+use crate::protocol::control::{PolicyChange, PolicyRefused};
 use crate::protocol::feature::Capability;
 
 pub(crate) struct HealingService<B>(pub(crate) B);
@@ -31,26 +32,25 @@ impl<B: Administration> Healing for HealingService<B> {
     ) -> Result<Response<HealingReport>, Status> {
         Grant::of(&request).describe(request.get_ref());
         let change = parse(request.get_ref())?;
-        if !is_supported(&self.0)? {
-            let message = "healing needs feature level 6: upgrade every node, and check \
-                           upgrade.max_feature_level";
-            return Err(error::not_begun("UPGRADE_REQUIRED", Code::FailedPrecondition, message));
-        }
-        if !has_majority(&self.0) {
-            let message = "the policy cannot change, because this node reaches no majority of the \
-                           members: start the members that are down";
-            return Err(error::not_begun("NO_MAJORITY", Code::Unavailable, message));
-        }
         match self.0.change_policy(change).await {
             Ok(()) => report(&self.0).await.map(Response::new),
-            Err(PolicyFailure::Refused(why)) => {
-                Err(error::not_begun("NOT_READY", Code::Unavailable, why))
-            }
+            Err(PolicyFailure::Refused(why)) => Err(refusal(why)),
             Err(PolicyFailure::Undecided) => {
                 Err(error::order_unknown("no majority of the members has agreed in time"))
             }
         }
     }
+}
+
+fn refusal(why: PolicyRefused) -> Status {
+    let (reason, code) = match why {
+        PolicyRefused::UpgradeRequired => ("UPGRADE_REQUIRED", Code::FailedPrecondition),
+        PolicyRefused::NoMajority => ("NO_MAJORITY", Code::Unavailable),
+        PolicyRefused::NotConfirmed | PolicyRefused::NoClusterTime => {
+            ("NOT_READY", Code::Unavailable)
+        }
+    };
+    error::not_begun(reason, code, why.to_string())
 }
 
 fn parse(request: &SetPolicyRequest) -> Result<PolicyChange, Status> {
@@ -83,7 +83,7 @@ async fn report(backend: &impl Administration) -> Result<HealingReport, Status> 
         has_majority: has_majority(backend),
         after_ms: own.map_or(0, |it| it.after_ms),
         hold_ms: own.map_or(0, |it| it.hold_ms),
-        state: activity.map(|it| it.state.clone()).unwrap_or_default(),
+        state: activity.map(|it| it.state.name().to_owned()).unwrap_or_default(),
         guard: activity.map(|it| it.guard.clone()).unwrap_or_default(),
         activity: activity.map(|it| it.text.clone()).unwrap_or_default(),
         waiting_joins: fresh().flat_map(|status| status.waiting_joins.clone()).collect(),
@@ -101,7 +101,7 @@ fn is_supported(backend: &impl ClusterState) -> Result<bool, Status> {
 fn has_majority(backend: &impl ClusterState) -> bool {
     let mut members = backend.status().members;
     members.retain(|member| member.home);
-    2 * members.iter().filter(|member| member.reachable).count() > members.len()
+    members.iter().filter(|member| member.reachable).count() >= majority(members.len())
 }
 
 #[cfg(test)]

@@ -21,11 +21,12 @@ use serde::{Deserialize, Serialize};
 
 use self::inputs::{Disks, Live};
 pub(crate) use self::losses::needed_after_loss;
+use self::outlook::Preview;
 pub(crate) use self::outlook::{Outlook, Proposal};
 use super::vitals::{Returned, Vitals};
 use crate::proto::{ClusterView, NodeView};
-use crate::protocol::capacity::{DiskUse, receivers};
-use crate::protocol::control::HealingStatus;
+use crate::protocol::capacity::{DiskUse, low_receivers};
+use crate::protocol::control::{HealingState, HealingStatus};
 use crate::protocol::placement::View;
 use crate::text::{coarse, count, some_of};
 use crate::types::NodeName;
@@ -108,16 +109,15 @@ impl Capacity {
         if live.read.tag == live.newest.tag {
             this.headroom_warning = losses::headroom_warning(live.newest, &disks);
         } else {
-            let low = receivers(live.read, live.newest)
-                .filter(|name| disks.get(*name).is_some_and(|it| it.is_low()));
+            let low = low_receivers(live.read, live.newest, &disks);
             this.receivers_low_on_space = low.map(ToString::to_string).collect();
             this.further_changes = live.spare_versions.filter(|_| this.is_stalled());
         }
         let members = view.nodes.iter().map(NodeView::member);
         let dead: Vec<_> = members.filter(|it| it.home && !it.reachable).collect();
         for member in dead.iter().take(REMOVALS_MAX) {
-            let outlooks = outlook::of(&Proposal::Removal(member.name.clone()), view, live, &disks);
-            let refusal = outlooks.iter().find(|it| it.is_refused);
+            let preview = Preview::new(&Proposal::Removal(member.name.clone()), view, live, &disks);
+            let refusal = preview.outlooks.iter().find(|it| it.is_refused);
             this.refused_removals.extend(refusal.map(|it| (member.name.clone(), it.reason())));
         }
         let is_out = live.read.members.len() > live.newest.members.len();
@@ -255,7 +255,7 @@ fn disks_by_name(view: &ClusterView, vitals: &BTreeMap<String, Vitals>) -> Disks
 }
 
 fn is_under_way(healing: &HealingStatus) -> bool {
-    let is_stopped = healing.activity.as_ref().is_some_and(|it| it.state == "blocked");
+    let is_stopped = healing.activity.as_ref().is_some_and(|it| it.state == HealingState::Blocked);
     healing.after_ms > 0 && healing.hold_ms == 0 && !is_stopped
 }
 

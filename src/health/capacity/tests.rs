@@ -6,7 +6,7 @@ use crate::health::vitals::Disk;
 use crate::proto::{
     ClusterHealth, MemberStatus, NewWeight, NodeReport, RingChange, StatusResponse,
 };
-use crate::protocol::control::Activity;
+use crate::protocol::control::{Activity, HealingState};
 use crate::protocol::placement::{Change, Member, Placement};
 
 const GIB: u64 = 1 << 30;
@@ -73,8 +73,8 @@ impl Cluster {
         self.view.nodes[at].member.as_mut().unwrap().reachable = false;
     }
 
-    fn heal(&mut self, state: &str) {
-        let activity = Activity { state: state.into(), guard: String::new(), text: "why".into() };
+    fn heal(&mut self, state: HealingState) {
+        let activity = Activity { state, guard: String::new(), text: "why".into() };
         self.own(0).healing = Some(HealingStatus { after_ms: 1, ..HealingStatus::default() });
         self.own(1).healing =
             Some(HealingStatus { after_ms: 1, activity: Some(activity), ..Default::default() });
@@ -159,10 +159,10 @@ fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless(
     let mut cluster = Cluster::new(4, 1, 1000);
     cluster.kill(3);
     assert_eq!(cluster.capacity().instead_of_removal("node-3"), None);
-    cluster.heal("waiting");
+    cluster.heal(HealingState::Waiting);
     assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("automatically"));
     assert_eq!(cluster.capacity().notes(), ["Healing: why."]);
-    cluster.heal("blocked");
+    cluster.heal(HealingState::Blocked);
     assert_eq!(cluster.capacity().instead_of_removal("node-3"), None);
 
     cluster.set_free(0, 10);

@@ -11,7 +11,7 @@ use prost::Message as _;
 use tonic::Response;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::{Capacity, Live, Outlook, Proposal, disks_by_name, outlook};
+use super::{Capacity, Live, Outlook, Preview, Proposal, disks_by_name};
 use crate::health::vitals::Vitals;
 use crate::proto::{ClusterHealth, ClusterView, RingChange};
 use crate::protocol::capacity::{DiskUse, Forecast};
@@ -94,12 +94,12 @@ pub(super) fn values(
     let mut capacity = Capacity::judge(view, live, vitals);
     let members = || (0_u64..).zip(view.nodes.iter().map(crate::proto::NodeView::member));
     let table = if let Some((proposal, live)) = proposal(request).zip(live) {
-        let disks = disks_by_name(view, vitals);
-        capacity.unchecked = outlook::unchecked(&proposal, view, live, &disks);
-        let mut all = outlook::of(&proposal, view, live, &disks);
+        let Preview { mut outlooks, unchecked } =
+            Preview::new(&proposal, view, live, &disks_by_name(view, vitals));
+        capacity.unchecked = unchecked;
         // The refusals must survive the cut.
-        all.sort_by_key(|it| !it.is_refused);
-        let rows = all.iter().filter_map(|Outlook { forecast, is_refused }| {
+        outlooks.sort_by_key(|it| !it.is_refused);
+        let rows = outlooks.iter().filter_map(|Outlook { forecast, is_refused }| {
             let (at, _) = members().find(|(_, it)| it.name == forecast.name.as_str())?;
             let DiskUse { data, used, free, min_free } = forecast.now;
             let flag = u64::from(*is_refused);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::reports::Reports;
 use crate::api::node::PolicyFailure;
 use crate::node::lifecycle::wires::Switchboard;
-use crate::protocol::control::{Control, ControlInput, PolicyChange};
+use crate::protocol::control::{Control, ControlInput, PolicyChange, PolicyRefused};
 use crate::sync::lock;
 
 /// A little longer than the control core proposes a policy.
@@ -38,7 +38,7 @@ pub(crate) async fn change_policy<W, K: Reports + 'static>(
     let now = node.clock.now();
     let requested = lock(&node.core).control_mut().map(|it| it.request_policy(now, change));
     let target =
-        requested.ok_or_else(PolicyFailure::unsupported)?.map_err(PolicyFailure::Refused)?;
+        requested.unwrap_or(Err(PolicyRefused::UpgradeRequired)).map_err(PolicyFailure::Refused)?;
     node.mailbox.input(ControlInput::Tick);
     let start = Instant::now();
     while lock(&node.core).control().map(Control::policy) != Some(target) {

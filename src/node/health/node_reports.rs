@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::collector::{self, LocalNode};
 use super::healing::Healing as _;
 use super::reports::Reports;
-use crate::health::vitals::{Disk, DiskFault, Vitals};
+use crate::health::vitals::{Disk, Vitals};
 use crate::node::lifecycle::wires::Switchboard;
 use crate::protocol::control::{Cause, Control, ControlInput, NodeReport};
 use crate::protocol::message::PlacementTag;
@@ -59,11 +59,8 @@ fn report(vitals: &Vitals) -> NodeReport {
     // A node that is full, joining or leaving still serves its replicas.
     let cause = vitals.not_ready.as_ref().map(|why| why.cause);
     let is_serving = matches!(cause, None | Some(Cause::DiskFull | Cause::RingChange));
-    let is_intact = vitals.replica.as_ref().is_some_and(|replica| {
-        replica.is_confirmed
-            && replica.rebuilding.is_empty()
-            && replica.disk != Some(DiskFault::Unreadable)
-    });
+    let is_intact =
+        vitals.replica.as_ref().is_some_and(|it| it.is_sound() && it.rebuilding.is_empty());
     let silent = vitals.silent.iter();
     NodeReport {
         disk: vitals.disk.map(Disk::usage),
@@ -71,14 +68,14 @@ fn report(vitals: &Vitals) -> NodeReport {
         is_in_sync: is_serving && is_intact && !vitals.is_brief,
         silent: silent.filter_map(|(name, ms)| Some((NodeName::new(name).ok()?, *ms))).collect(),
         copied: vitals.copied.map(|(number, hash)| PlacementTag { number, hash }),
-        is_delivering: vitals.returned.as_ref().is_some_and(|it| it.holds_join),
+        holds_join: vitals.returned.as_ref().is_some_and(|it| it.holds_join),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::vitals::ReplicaState;
+    use crate::health::vitals::{DiskFault, ReplicaState};
     use crate::protocol::control::NotReady;
 
     #[test]

@@ -33,8 +33,9 @@ use super::health::node_reports;
 use super::health::reports::Reports;
 use super::host::hosted::HostedWorker;
 use crate::backup::undelivered::{self, Undelivered};
+use crate::consistency::majority;
 use crate::gossip::ControlCore;
-use crate::health::vitals::{DiskFault, Vitals};
+use crate::health::vitals::Vitals;
 use crate::protocol::control::{Departure, StoredCluster};
 use crate::protocol::feature::Capability;
 use crate::store::removed::{self, Stage};
@@ -247,9 +248,8 @@ async fn is_replicated<W: HostedWorker, K: ControlCore + Reports>(
 }
 
 fn needs_relief(vitals: &Vitals) -> bool {
-    let is_rebuilding = vitals.replica.as_ref().is_some_and(|it| {
-        it.is_confirmed && !it.rebuilding.is_empty() && it.disk != Some(DiskFault::Unreadable)
-    });
+    let is_rebuilding =
+        vitals.replica.as_ref().is_some_and(|it| it.is_sound() && !it.rebuilding.is_empty());
     is_rebuilding && vitals.disk.is_some_and(|it| it.usage().is_low())
 }
 
@@ -257,7 +257,7 @@ fn allows_deletion(members: &[Standing]) -> bool {
     let in_sync = members.iter().filter(|it| **it == Standing::InSync).count();
     !members.is_empty()
         && !members.contains(&Standing::Behind)
-        && (!members.contains(&Standing::NeedsRelief) || in_sync > members.len() / 2)
+        && (!members.contains(&Standing::NeedsRelief) || in_sync >= majority(members.len()))
 }
 
 async fn delete<W: HostedWorker, K: ControlCore + Reports>(

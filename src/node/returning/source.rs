@@ -3,14 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::thread::on_thread;
 use crate::protocol::control::{self, Departure, META_PREFIX, StoredCluster};
 use crate::protocol::late::{LateWrite, Selection};
-use crate::protocol::record::Sealed;
-use crate::protocol::worker::{QUARANTINE_PREFIX, RecordId};
+use crate::protocol::worker::QUARANTINE_PREFIX;
 use crate::store::Space;
 use crate::store::offline::OfflineStore;
 use crate::text::count;
@@ -47,12 +45,10 @@ fn read(engine: &Path, departure: Departure, out: &mpsc::Sender<LateWrite>) -> a
     }
     let mut selection = Selection::new(&meta, store.clock, departure);
     drop(meta);
-    let mut corrupt = 0;
     for (space, name) in [(Space::Hints, "hints"), (Space::Records, "records")] {
         let mut entries = store.scan(space, b"");
         while let Some((key, value)) = entries.next().filter(|_| !entries.is_damaged()) {
             ensure!(!out.is_closed(), "the node is stopping");
-            corrupt += u64::from(!is_intact(space, &key, value.clone()));
             let write = if space == Space::Hints {
                 selection.hint(&key, value)
             } else {
@@ -64,21 +60,11 @@ fn read(engine: &Path, departure: Departure, out: &mpsc::Sender<LateWrite>) -> a
         }
         ensure!(!entries.is_damaged(), "some of its {name} are unreadable");
     }
+    let corrupt = selection.corrupt();
     ensure!(corrupt == 0, "{} failed the checksum", count(corrupt, "record"));
     ensure!(
         store.scan(Space::Meta, QUARANTINE_PREFIX).next().is_none(),
         "some of its records were not sent to the cluster, because they may belong to deleted keys"
     );
     Ok(())
-}
-
-/// The selection skips a corrupt record as it skips an old one.
-fn is_intact(space: Space, key: &Bytes, value: Bytes) -> bool {
-    let id = if space == Space::Hints {
-        RecordId::from_hint_key(key)
-    } else {
-        RecordId::from_record_key(key)
-    };
-    let record = id.zip(Sealed::from_stored(value).ok());
-    record.is_some_and(|(id, record)| record.verify(id.partition, &id.key).is_ok())
 }

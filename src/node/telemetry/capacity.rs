@@ -37,7 +37,7 @@ fn disk(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
 fn healing(vitals: &Vitals, page: &mut Page) {
     let healing = vitals.healing.clone().unwrap_or_default();
     let labels = match &healing.activity {
-        Some(activity) => [("state", activity.state.as_str()), ("guard", activity.guard.as_str())],
+        Some(activity) => [("state", activity.state.name()), ("guard", activity.guard.as_str())],
         None => [("state", "idle"), ("guard", "")],
     };
     let help = "1 for what healing is doing, and the guard that blocks it. Only the membership \
@@ -58,12 +58,15 @@ mod tests {
     use super::*;
     use crate::health::vitals::Returned;
     use crate::metrics;
-    use crate::protocol::control::{Activity, HealingStatus};
+    use crate::protocol::control::{Activity, HealingState, HealingStatus};
 
     #[test]
     fn a_guard_a_hold_and_refused_writes_are_exported() {
-        let activity =
-            Some(Activity { state: "blocked".into(), guard: "hold".into(), text: String::new() });
+        let activity = Some(Activity {
+            state: HealingState::Blocked,
+            guard: "hold".into(),
+            text: String::new(),
+        });
         let refused_path = Some("refused".to_owned());
         let vitals = Vitals {
             healing: Some(HealingStatus { hold_ms: 1_500, activity, ..HealingStatus::default() }),

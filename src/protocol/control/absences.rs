@@ -24,13 +24,18 @@ pub(crate) struct Absences {
     /// The members that new placement versions omit, and that have not been removed yet.
     out: BTreeSet<NodeName>,
     /// The zone and weight of each name that was taken out or force-removed.
-    seats: BTreeMap<NodeName, Seat>,
-    /// The names that healing has taken out. They rejoin without `membership.auto_join`.
-    invited: BTreeSet<NodeName>,
+    seats: BTreeMap<NodeName, KeptSeat>,
     /// When healing removed each name that has not returned.
     healed: BTreeMap<NodeName, Wall>,
     /// The most members since the last removal or policy change by an operator.
     baseline: usize,
+}
+
+#[derive(Clone, Debug)]
+struct KeptSeat {
+    seat: Seat,
+    /// Whether healing took the name out, so that it rejoins without `membership.auto_join`.
+    is_invited: bool,
 }
 
 impl Departure {
@@ -62,11 +67,11 @@ impl Absences {
     }
 
     pub(crate) fn seat(&self, name: &NodeName) -> Option<&Seat> {
-        self.seats.get(name)
+        self.seats.get(name).map(|it| &it.seat)
     }
 
     pub(crate) fn is_invited(&self, name: &NodeName) -> bool {
-        self.invited.contains(name)
+        self.seats.get(name).is_some_and(|it| it.is_invited)
     }
 
     pub(crate) fn baseline(&self) -> usize {
@@ -120,10 +125,12 @@ impl Absences {
     }
 
     fn set_seat(&mut self, name: &NodeName, seat: Option<&Seat>, is_invited: bool) {
-        self.seats.remove(name);
-        self.invited.remove(name);
-        self.seats.extend(seat.map(|seat| (name.clone(), seat.clone())));
-        self.invited.extend((is_invited && seat.is_some()).then(|| name.clone()));
+        match seat {
+            Some(seat) => {
+                self.seats.insert(name.clone(), KeptSeat { seat: seat.clone(), is_invited })
+            }
+            None => self.seats.remove(name),
+        };
     }
 }
 

@@ -23,8 +23,8 @@ pub(crate) struct NodeReport {
     pub silent: BTreeMap<NodeName, u64>,
     /// The newest version, if its replicas have everything that this node must copy.
     pub copied: Option<PlacementTag>,
-    /// Whether it is still offering the writes of the engine that it had before its removal.
-    pub is_delivering: bool,
+    /// Whether it must not join yet, because it still works on the data from before its removal.
+    pub holds_join: bool,
 }
 
 /// The last collection.

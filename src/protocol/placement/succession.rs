@@ -10,6 +10,9 @@ use super::table::{MEMBERS_MAX, Placement, REPLICAS_MAX, ZONE_BYTES_MAX, met};
 use crate::protocol::message::PlacementTag;
 use crate::types::NodeName;
 
+/// The default of `node.weight`, which a plan assumes for a node that has not been discovered.
+const DEFAULT_WEIGHT: u32 = 100;
+
 /// What the successor of a version has different. Lists may be in any order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
@@ -23,6 +26,20 @@ pub struct Change {
     pub rezoned: Vec<(NodeName, String)>,
     /// A new N.
     pub replicas: Option<u8>,
+}
+
+impl Change {
+    /// Adds a joining node, with the zone and weight that it has `reported` unless this change
+    /// already gives it others. If it gives two, the second stays listed, and the plan is refused.
+    pub(crate) fn add_join(&mut self, name: NodeName, reported: Option<(&str, u32)>) {
+        fn take<T>(list: &mut Vec<(NodeName, T)>, name: &NodeName) -> Option<T> {
+            list.extract_if(.., |(other, _)| other == name).next().map(|(_, value)| value)
+        }
+        let (zone, weight) = reported.unwrap_or(("", DEFAULT_WEIGHT));
+        let zone = take(&mut self.rezoned, &name).unwrap_or_else(|| zone.to_owned());
+        let weight = take(&mut self.reweighed, &name).unwrap_or(weight);
+        self.joins.push(Member { name, zone, weight });
+    }
 }
 
 /// Why a version has no such successor. Nothing was changed.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::protocol::control::HealingState;
 use crate::protocol::control::{HealingStep, healing_step};
 use crate::protocol::record::Record;
 use crate::protocol::step::Space;
@@ -23,7 +24,9 @@ impl World {
         let node = &self.nodes[at];
         let Some((control, process)) = node.control().zip(node.process.as_ref()) else { return };
         let activity = control.healing_status(node.clock.now(self.time)).activity;
-        if !activity.is_some_and(|it| ["copying", "removing"].contains(&&*it.state)) {
+        if !activity
+            .is_some_and(|it| matches!(it.state, HealingState::Copying | HealingState::Removing))
+        {
             self.healing.acting.take_if(|(node, _)| *node == at);
             return;
         }

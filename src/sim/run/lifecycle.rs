@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 
 use super::runner::Runner;
-use crate::protocol::capacity::{DiskUse, low_receiver};
-use crate::protocol::control::Activity;
+use crate::protocol::capacity::{DiskUse, low_receivers};
+use crate::protocol::control::{Activity, HealingState};
 use crate::protocol::feature::Capability;
 use crate::protocol::op::Op;
 use crate::protocol::placement::{Change, LIVE_MAX, Member};
@@ -71,7 +71,7 @@ impl Runner {
                 Some(it) if ["members_down", "heard"].contains(&&*it.guard) => {
                     dead.len() > 1 || self.world.is_removing()
                 }
-                Some(it) => ["blocked", "off"].contains(&&*it.state),
+                Some(it) => matches!(it.state, HealingState::Blocked | HealingState::Off),
                 None => dead.len() > 1 || self.world.may_lack(Capability::Healing),
             };
             blocked = if is_blocked { blocked + 1 } else { 0 };
@@ -205,7 +205,7 @@ impl World {
         let disks: BTreeMap<NodeName, DiskUse> =
             nodes.map(|it| (it.name.clone(), it.disk.usage())).collect();
         let live = self.observer.live();
-        live[1..].iter().any(|version| low_receiver(&live[0], version, &disks).is_some())
+        live[1..].iter().any(|version| low_receivers(&live[0], version, &disks).next().is_some())
     }
 
     fn enlarge_disks(&mut self) {

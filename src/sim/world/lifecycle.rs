@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    fn report_of(&self, node: &SimNode, is_delivering: bool) -> Option<NodeReport> {
+    fn report_of(&self, node: &SimNode, holds_join: bool) -> Option<NodeReport> {
         let (control, workers) = (node.control()?, &node.process.as_ref()?.workers);
         let copied = workers[0].copied_version();
         Some(NodeReport {
@@ -92,7 +92,7 @@ impl World {
                 && workers.iter().all(|it| it.serves() && it.incomplete_partitions().is_empty()),
             silent: control.silent_members(node.clock.now(self.time)),
             copied: copied.filter(|_| workers.iter().all(|it| it.copied_version() == copied)),
-            is_delivering,
+            holds_join,
         })
     }
 

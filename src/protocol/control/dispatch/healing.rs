@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Control;
 use crate::protocol::control::absences::Departure;
 use crate::protocol::control::healing::healer::silent_members;
-use crate::protocol::control::healing::policy::PolicyChange;
+use crate::protocol::control::healing::policy::{PolicyChange, PolicyRefused};
 use crate::protocol::control::healing::status::HealingStatus;
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::wire::note::Policy;
@@ -59,27 +59,22 @@ impl Control {
         &mut self,
         now: Now,
         change: PolicyChange,
-    ) -> Result<Policy, String> {
-        if !self.topology.is_voter() || !self.env.conditions().confirmed {
-            return Err(
-                "this node is not a confirmed member: send the command to one that is ready".into(),
-            );
+    ) -> Result<Policy, PolicyRefused> {
+        if !self.topology.is_voter() {
+            return Err(PolicyRefused::NotConfirmed);
         }
         if !self.env.supports(Capability::Healing) {
-            return Err(format!(
-                "healing needs feature level {}: upgrade all nodes first",
-                Capability::Healing.level()
-            ));
+            return Err(PolicyRefused::UpgradeRequired);
         }
         if !self.topology.reaches_majority(&self.peers) {
-            return Err("a majority of members must agree, but too few are reachable".into());
+            return Err(PolicyRefused::NoMajority);
+        }
+        if !self.env.conditions().confirmed {
+            return Err(PolicyRefused::NotConfirmed);
         }
         let (current, time) = (self.policy(), self.clocks.cluster_time(now));
         if time.is_none() && change.hold_ms.is_some_and(|ms| ms > 0) {
-            return Err(
-                "a hold needs the cluster time, which this node does not know yet: try again"
-                    .into(),
-            );
+            return Err(PolicyRefused::NoClusterTime);
         }
         Ok(self.membership.healer.policy.request(
             now.mono,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::protocol::capacity::{Forecast, forecast, low_receiver};
+use crate::protocol::capacity::{Forecast, forecast, low_receivers};
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::{Defects, SeededDefect};
@@ -80,14 +80,24 @@ pub(crate) enum Guard {
 }
 
 pub(crate) fn judge(facts: &Facts<'_>) -> Verdict {
-    if facts.policy.after_ms == 0 {
-        return Verdict::Off;
-    }
-    next_step(facts).unwrap_or_else(Verdict::Blocked)
+    let verdict = judge_locally(facts).and_then(|verdict| match (verdict, &facts.reports) {
+        (Verdict::NeedsReports, Some(reports)) => judge_reports(facts, reports),
+        (verdict, _) => Ok(verdict),
+    });
+    verdict.unwrap_or_else(Verdict::Blocked)
 }
 
-fn next_step(facts: &Facts<'_>) -> Result<Verdict, Guard> {
-    let Facts { policy, dead, .. } = *facts;
+/// Whether the verdict depends on the reports of the other members.
+pub(crate) fn needs_reports(facts: &Facts<'_>) -> bool {
+    judge_locally(facts) == Ok(Verdict::NeedsReports)
+}
+
+/// The guards that need no report.
+fn judge_locally(facts: &Facts<'_>) -> Result<Verdict, Guard> {
+    let policy = facts.policy;
+    if policy.after_ms == 0 {
+        return Ok(Verdict::Off);
+    }
     if policy.hold_until > facts.time.unwrap_or_default() {
         return Err(Guard::Hold);
     }
@@ -95,13 +105,20 @@ fn next_step(facts: &Facts<'_>) -> Result<Verdict, Guard> {
     if let Some(&other) = facts.others_down.first().filter(|_| !ignores_others) {
         return Err(Guard::SecondMember(other.clone()));
     }
-    let newest = &facts.live[facts.live.len() - 1];
-    check_ring(facts, newest)?;
+    check_ring(facts, &facts.live[facts.live.len() - 1])?;
     if facts.silent_ms < policy.after_ms {
         return Ok(Verdict::Wait(policy.after_ms - facts.silent_ms));
     }
-    let Some(reports) = &facts.reports else { return Ok(Verdict::NeedsReports) };
+    Ok(Verdict::NeedsReports)
+}
 
+fn judge_reports(
+    facts: &Facts<'_>,
+    reports: &BTreeMap<&NodeName, &NodeReport>,
+) -> Result<Verdict, Guard> {
+    let Facts { policy, dead, .. } = *facts;
+    let newest = &facts.live[facts.live.len() - 1];
+    let ignores_others = facts.defects.has(SeededDefect::HealWithTwoDown);
     let members = facts.live.iter().flat_map(|version| &version.members).map(|it| &it.name);
     let survivors: BTreeSet<&NodeName> =
         members.filter(|name| *name != dead && !facts.others_down.contains(name)).collect();
@@ -139,7 +156,8 @@ fn next_step(facts: &Facts<'_>) -> Result<Verdict, Guard> {
     if is_copied || facts.defects.has(SeededDefect::FenceBeforeCopy) {
         return Ok(Verdict::Remove);
     }
-    low_receiver(facts.reads, newest, &disks)
+    low_receivers(facts.reads, newest, &disks)
+        .next()
         .map_or(Ok(Verdict::Copying), |it| Err(Guard::Low(it.clone())))
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::guards::{Facts, Verdict, judge};
+use super::guards::{Facts, Verdict, judge, needs_reports};
 use super::policy::PolicyRequests;
-use super::status::Activity;
+use super::status::{Activity, HealingState};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -26,7 +26,7 @@ pub(crate) struct Healer {
     pub(crate) defects: Defects,
     activity: Option<Activity>,
     /// The state and guard that were last logged.
-    logged: Option<(String, String)>,
+    logged: Option<(HealingState, String)>,
 }
 
 impl Default for Healer {
@@ -100,12 +100,14 @@ impl Healer {
         };
         let verdict = judge(&facts);
         // A guard that needs no reports, such as a hold, may block for days.
-        if judge(&Facts { reports: None, ..facts }) == Verdict::NeedsReports {
+        if needs_reports(&facts) {
             cx.reports.want(cx.env.now.mono);
         }
         let activity = self.activity.insert(Activity::of(&verdict, dead));
-        let news = (activity.state.clone(), activity.guard.clone());
-        if is_due && activity.state != "waiting" && self.logged.replace(news.clone()) != Some(news)
+        let news = (activity.state, activity.guard.clone());
+        if is_due
+            && activity.state != HealingState::Waiting
+            && self.logged.replace(news.clone()) != Some(news)
         {
             cx.env.log(Level::Warn, format!("healing: {}", activity.text));
         }

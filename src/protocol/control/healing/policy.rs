@@ -23,6 +23,24 @@ pub(crate) struct PolicyChange {
     pub hold_ms: Option<u64>,
 }
 
+/// Why a node does not propose a policy. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PolicyRefused {
+    #[error(
+        "healing needs feature level 6: upgrade every node, and check upgrade.max_feature_level"
+    )]
+    UpgradeRequired,
+    #[error(
+        "the policy cannot change, because this node reaches no majority of the members: start \
+         the members that are down"
+    )]
+    NoMajority,
+    #[error("this node is not a confirmed member: send the command to one that is ready")]
+    NotConfirmed,
+    #[error("a hold needs the cluster time, which this node does not know yet: try again")]
+    NoClusterTime,
+}
+
 #[derive(Default)]
 pub(crate) struct PolicyRequests {
     /// `membership.heal_after`.

@@ -21,47 +21,76 @@ pub struct HealingStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Activity {
-    /// `off`, `waiting`, `blocked`, `copying`, `removing` or `returning`.
-    pub state: String,
+    pub state: HealingState,
     /// The name of the guard if it is blocked, and otherwise empty.
     pub guard: String,
     pub text: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum HealingState {
+    Off,
+    Waiting,
+    Blocked,
+    Copying,
+    Removing,
+    Returning,
+    /// Reported by a later build.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl HealingState {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Waiting => "waiting",
+            Self::Blocked => "blocked",
+            Self::Copying => "copying",
+            Self::Removing => "removing",
+            Self::Returning => "returning",
+            Self::Unknown => "unknown",
+        }
+    }
 }
 
 impl Activity {
     pub(super) fn of(verdict: &Verdict, dead: &NodeName) -> Self {
         match verdict {
             Verdict::Off => Self::new(
-                "off",
+                HealingState::Off,
                 format!(
                     "healing is off, so {dead} stays a member; `coterie heal --after 30m` turns it on"
                 ),
             ),
             Verdict::Wait(ms) => Self::new(
-                "waiting",
+                HealingState::Waiting,
                 format!(
                     "the other members replace {dead} if it stays down for another {}",
                     duration(*ms)
                 ),
             ),
-            Verdict::NeedsReports => {
-                Self::new("waiting", format!("checking whether {dead} can be replaced safely"))
-            }
+            Verdict::NeedsReports => Self::new(
+                HealingState::Waiting,
+                format!("checking whether {dead} can be replaced safely"),
+            ),
             Verdict::Blocked(guard) => {
                 let (guard, why) = explain(guard, dead);
                 Self {
                     guard: guard.to_owned(),
-                    ..Self::new("blocked", format!("{dead} is not replaced: {why}"))
+                    ..Self::new(HealingState::Blocked, format!("{dead} is not replaced: {why}"))
                 }
             }
             Verdict::TakeOut | Verdict::Copying => Self::new(
-                "copying",
+                HealingState::Copying,
                 format!(
                     "the other members are restoring the copies that {dead} held, and then remove it"
                 ),
             ),
             Verdict::Remove => Self::new(
-                "removing",
+                HealingState::Removing,
                 format!("the copies that {dead} held are restored; removing it"),
             ),
         }
@@ -70,11 +99,11 @@ impl Activity {
     pub(super) fn returning(name: &NodeName) -> Self {
         let text =
             format!("{name} has returned while it was being replaced, and is handing off its data");
-        Self::new("returning", text)
+        Self::new(HealingState::Returning, text)
     }
 
-    fn new(state: &str, text: String) -> Self {
-        Self { state: state.to_owned(), guard: String::new(), text }
+    fn new(state: HealingState, text: String) -> Self {
+        Self { state, guard: String::new(), text }
     }
 }
 

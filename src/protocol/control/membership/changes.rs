@@ -1,6 +1,6 @@
 //! What a membership change needs: it admits or removes names, and then plans a placement version.
 
-use crate::protocol::capacity::low_receiver;
+use crate::protocol::capacity::low_receivers;
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -34,7 +34,7 @@ impl ChangeContext<'_> {
         let disks = self.reports.disks(self.env, self.peers);
         self.env.supports(Capability::DeferredCopies)
             && self.topology.live().len() + spare < LIVE_MAX
-            && low_receiver(reads, newest, &disks).is_some()
+            && low_receivers(reads, newest, &disks).next().is_some()
     }
 
     /// What a member gets back if it returns after its removal. `None` if it is leaving anyway.

@@ -76,7 +76,7 @@ impl Joins {
         candidates.retain(|it| {
             let is_early =
                 self.returned.get(&it.id).is_some_and(|at| is_too_soon_to_rejoin(cx.env, *at));
-            !is_early && reports.get(&it.id).is_none_or(|report| !report.is_delivering)
+            !is_early && reports.get(&it.id).is_none_or(|report| !report.holds_join)
         });
         while self.drop_those_without_room(cx, &mut candidates) {}
         for (_, why) in self.waiting.iter().filter(|(name, _)| !self.logged.contains(*name)) {
