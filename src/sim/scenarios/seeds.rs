@@ -83,6 +83,11 @@ fn a_leaver_whose_hint_needs_full_replicas_does_not_block_their_relief() {
 }
 
 #[test]
+fn a_member_that_missed_the_return_of_a_removed_name_waits_for_that_node() {
+    assert_eq!(run(9_103_461, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");

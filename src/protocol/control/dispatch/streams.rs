@@ -251,6 +251,12 @@ impl Control {
             self.detector.on_digests(from, theirs, env.now.mono);
         }
         if let Some((log, cluster)) = push.admissions.take().zip(topology.cluster()) {
+            let is_behind = log.last().is_some_and(|last| last.number >= cluster.next_number());
+            if is_behind && !push.tables.is_empty() {
+                // A later exchange brings the versions, once the log that they depend on is durable.
+                push.tables.clear();
+                push.placements.clear();
+            }
             let fetch = self.log_pages.on_push(cluster, log);
             self.fetch_log(from, fetch);
         }

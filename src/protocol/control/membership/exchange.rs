@@ -79,6 +79,7 @@ impl Sections<'_> {
             }
         }
         (answer.tables, answer.wanted) = (ring.tables, ring.wanted);
+        answer.admissions = answer.admissions.or(ring.admissions);
         if answer.placements.is_empty() {
             answer.placements = ring.placements;
         }

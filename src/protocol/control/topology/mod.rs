@@ -13,7 +13,8 @@
 //!
 //! The live versions form one chain. A tracker *reaches* v if its nearest ancestor on the chain is v
 //! or later. Only the trackers of a name's current node ID count, and only the membership log can
-//! mark a name as removed. `reads` never falls below this node's own `sync_ack`, even after a restart.
+//! mark a name as removed. A node takes a version in which a removed name has returned only after the
+//! log entry of that return. `reads` never falls below this node's own `sync_ack`, even after a restart.
 //! Once a node has acked a version, it does not start to read an older one.
 //!
 //! *Rivals* are concurrent versions with one parent. A sync-acked rival wins, then a synced one, then

@@ -170,7 +170,8 @@ impl Planner {
         );
         env.log(Level::Info, sentence);
         topology.add_own_version(version);
-        peers.broadcast(env, &Push { placements: topology.tags(), tables, ..Push::default() });
+        let (placements, admissions) = (topology.tags(), topology.log_for_versions(env));
+        peers.broadcast(env, &Push { admissions, placements, tables, ..Push::default() });
         if let Some(id) = command {
             env.emit(ControlEffect::Answer(id, Ok(Agreed { placement: Some(tag) })));
         }

@@ -288,6 +288,15 @@ impl Topology {
         all
     }
 
+    /// The membership log, if it must travel with the live versions. A peer that knows of a member's
+    /// removal, but not of its return, would not wait for that member.
+    pub(crate) fn log_for_versions(&self, env: &Env) -> Option<Vec<Admission>> {
+        let cluster = self.cluster()?;
+        let has_returned = |it: &Admission| it.removes() && self.is_in_ring(&it.name);
+        let is_needed = cluster.admissions.iter().any(has_returned);
+        is_needed.then(|| cluster.log_to_push(env.level).admissions).flatten()
+    }
+
     /// Takes the versions and trackers in a peer's message. Returns the ring's part of the reply.
     pub(crate) fn on_push(&mut self, env: &mut Env, push: &Push, by: &NodeName) -> Push {
         let Some((cluster, ring)) = &mut self.state else { return Push::default() };
@@ -320,6 +329,9 @@ impl Topology {
         }
         let tables = push.wanted.iter().filter_map(|tag| chain.get(*tag)).chain(news);
         reply.tables = tables.take(LIVE_MAX).map(|version| version.encode().into()).collect();
+        if !reply.tables.is_empty() {
+            reply.admissions = self.log_for_versions(env);
+        }
         reply
     }
 
