@@ -6,6 +6,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
+use crate::store::compaction::{Backlog, Pace};
 use crate::store::journal::journals;
 use crate::store::space::Reading;
 use crate::store::trees::{Halt, Trees};
@@ -32,8 +33,15 @@ pub fn seal_if_it_pays(trees: &Trees, disk: Reading) -> Result<(), Halt> {
     let _turn = trees.take_turn();
     let room = missing + 2 * STEP_BYTES;
     let _claim = trees.disk.claim(room..=room, trees.usage()).ok_or(Halt::NoRoom(room))?;
-    let [_, _, metadata] = &trees.keyspaces;
+    // The engine keeps a sealed journal until these have flushed what it holds.
+    let [records, hints, metadata] = &trees.keyspaces;
+    trees.flush(records)?;
+    trees.flush(hints)?;
     for _ in 0..=missing / STEP_BYTES + 1 {
+        // More tables would delay commits. The next call continues after a merge.
+        if Backlog::of(metadata, disk.reserve).pace() != Pace::Full {
+            break;
+        }
         trees.write_own(|batch| {
             for _ in (0..STEP_BYTES).step_by(FILLER_KEY.len()) {
                 batch.remove(metadata, FILLER_KEY);
