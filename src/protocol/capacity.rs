@@ -140,9 +140,26 @@ pub(crate) fn receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
 ) -> impl Iterator<Item = &'a NodeName> {
-    // Any replica may get a leaving member's hints. With fewer replicas, it gets what it has missed.
-    let has_leaver = from.members.iter().any(|it| to.member(&it.name).is_none());
-    let all_receive = has_leaver || to.replicas < from.replicas;
+    // Any replica may get a leaving member's hints.
+    receivers_of(from, to, from.members.iter().any(|it| to.member(&it.name).is_none()))
+}
+
+/// A receiver that is low on space, in a change whose leaving member is dead and so delivers no hints.
+pub(crate) fn low_copy_receiver<'a>(
+    from: &'a Placement,
+    to: &'a Placement,
+    disks: &BTreeMap<NodeName, DiskUse>,
+) -> Option<&'a NodeName> {
+    receivers_of(from, to, false).find(|name| disks.get(*name).is_some_and(|disk| disk.is_low()))
+}
+
+fn receivers_of<'a>(
+    from: &'a Placement,
+    to: &'a Placement,
+    delivers_hints: bool,
+) -> impl Iterator<Item = &'a NodeName> {
+    // With fewer replicas, each gets what it has missed.
+    let all_receive = delivers_hints || to.replicas < from.replicas;
     moved(from, to).into_iter().filter_map(move |(name, moved)| {
         (moved.gained > 0 || all_receive && to.member(name).is_some()).then_some(name)
     })
@@ -210,6 +227,17 @@ mod tests {
         let halfway = DiskUse { data: 30 * GIB, used: 30 * GIB, free: 70 * GIB, min_free: GIB };
         disks.insert(member(3).name, halfway);
         assert_eq!(forecast(&from, &to, &disks)[3].used_after(), 60 * GIB);
+    }
+
+    #[test]
+    fn a_full_node_in_another_zone_gets_the_hints_of_a_leaver_but_no_copy() {
+        let zoned = |number| Member { zone: format!("z{}", number % 3), ..member(number) };
+        let from = Placement::found((0..6).map(zoned).collect(), 3, 240);
+        let to = from.without(vec![member(0).name]).unwrap();
+        let full = DiskUse { data: GIB, used: GIB, free: 0, min_free: GIB };
+        let disks = BTreeMap::from([(member(1).name, full)]);
+        assert_eq!(low_receivers(&from, &to, &disks).next(), Some(&member(1).name));
+        assert_eq!(low_copy_receiver(&from, &to, &disks), None);
     }
 
     #[test]

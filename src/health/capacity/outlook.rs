@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::inputs::{Disks, Live};
 use super::losses;
 use crate::proto::{ClusterView, MemberStatus, RingChange};
-use crate::protocol::capacity::{Forecast, forecast, low_receivers, receivers};
+use crate::protocol::capacity::{Forecast, forecast, low_copy_receiver, receivers};
 use crate::protocol::placement::{Change, Placement};
 use crate::types::NodeName;
 
@@ -73,7 +73,7 @@ impl Preview {
 
 /// The copy pauses for a receiver that is low on space. A removal would end that pause.
 fn of_running(live: Live<'_>, disks: &Disks) -> Vec<Outlook> {
-    let low = low_receivers(live.read, live.newest, disks).next();
+    let low = low_copy_receiver(live.read, live.newest, disks);
     let judge = |it: Forecast| Outlook { is_refused: low == Some(&it.name), forecast: it };
     forecast(live.read, live.newest, disks).into_iter().map(judge).collect()
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::protocol::capacity::{Forecast, forecast, low_receivers};
+use crate::protocol::capacity::{Forecast, forecast, low_copy_receiver};
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::{Defects, SeededDefect};
@@ -156,8 +156,7 @@ fn judge_reports(
     if is_copied || facts.defects.has(SeededDefect::FenceBeforeCopy) {
         return Ok(Verdict::Remove);
     }
-    low_receivers(facts.reads, newest, &disks)
-        .next()
+    low_copy_receiver(facts.reads, newest, &disks)
         .map_or(Ok(Verdict::Copying), |it| Err(Guard::Low(it.clone())))
 }
 
