@@ -97,16 +97,13 @@ impl Direction {
 }
 
 impl RangeScan {
-    /// The page, given all entries of the range in ascending order. It reads one more than it returns.
+    /// The page, given all entries of the range in its direction. It reads one more than it returns.
     pub(crate) fn try_page_of<E>(
         &self,
-        mut entries: impl DoubleEndedIterator<Item = Result<(Bytes, Bytes), E>>,
+        entries: impl Iterator<Item = Result<(Bytes, Bytes), E>>,
     ) -> Result<Page, E> {
         let (mut page, mut bytes) = (Page::default(), 0);
-        while let Some(entry) = match self.direction {
-            Direction::Forward => entries.next(),
-            Direction::Backward => entries.next_back(),
-        } {
+        for entry in entries {
             let (key, value) = entry?;
             bytes += key.len() + value.len();
             let count = page.entries.len();
@@ -118,9 +115,13 @@ impl RangeScan {
         Ok(Page { done: true, ..page })
     }
 
-    /// The same for entries that cannot fail.
+    /// The same for entries in ascending order that cannot fail.
     pub(crate) fn page_of(&self, entries: impl DoubleEndedIterator<Item = (Bytes, Bytes)>) -> Page {
-        let Ok(page) = self.try_page_of(entries.map(Ok::<_, Infallible>));
+        let entries = entries.map(Ok::<_, Infallible>);
+        let Ok(page) = match self.direction {
+            Direction::Forward => self.try_page_of(entries),
+            Direction::Backward => self.try_page_of(entries.rev()),
+        };
         page
     }
 

@@ -25,8 +25,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use ::fjall::{
-    AbstractTree as _, CompressionType, Database, Error as EngineError, Keyspace, OwnedWriteBatch,
-    PersistMode, Readable, Slice,
+    AbstractTree as _, CompressionType, Database, Error as EngineError, Guard, Keyspace, KvPair,
+    OwnedWriteBatch, PersistMode, Readable, Slice,
 };
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
@@ -43,11 +43,12 @@ use super::folder::sync_folder_of;
 use super::layout::{KEYSPACES, index};
 use super::lookup::Reach;
 use super::paths::KEYSPACES_DIRECTORY;
+use super::range::{Bounds, Live};
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout, space};
-use crate::protocol::scan::RangeScan;
+use crate::protocol::scan::{Direction, RangeScan};
 use crate::sync::lock;
 
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
@@ -72,6 +73,8 @@ const CORRUPT: &str = "corrupt";
 /// A longer value is shared with the engine: copying it would cost more than the block that it may keep
 /// alive, most of which it fills.
 const COPIED_BYTES_MAX: usize = 4 << 10;
+
+type Entries<'a> = dyn Iterator<Item = Result<KvPair, EngineError>> + 'a;
 
 /// What an operator may set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,6 +183,32 @@ impl FjallStore {
 
     pub(super) fn keyspace(&self, space: Space) -> &Keyspace {
         &self.trees.keyspaces[index(space)]
+    }
+
+    /// Makes a page from the entries of a range, on a snapshot.
+    fn read_range(
+        &self,
+        space: Space,
+        bounds: Bounds,
+        direction: Direction,
+        page_of: impl FnOnce(&mut Entries<'_>) -> Result<Page, EngineError>,
+    ) -> Result<Page, StoreError> {
+        let Trees { views, gaps, database, .. } = &*self.trees;
+        let visible = || database.supervisor.snapshot_tracker.get();
+        let begin = || gaps[index(space)].begin_read(&bounds, visible);
+        let page = if let Some((view, reading)) = views.covering(index(space), begin) {
+            Live::new(view.sources(), bounds, direction, reading)
+                .map_err(EngineError::from)
+                .and_then(|live| page_of(&mut live.map(|it| Ok(it?))))
+        } else {
+            let snapshot = database.snapshot();
+            let mut entries = snapshot.range(self.keyspace(space), bounds).map(Guard::into_inner);
+            match direction {
+                Direction::Forward => page_of(&mut entries),
+                Direction::Backward => page_of(&mut entries.rev()),
+            }
+        };
+        page.map_err(|error| self.read_failed(error))
     }
 
     /// The engine refuses everything once its background thread has failed.
@@ -374,32 +403,31 @@ impl Store for FjallStore {
         // No key is empty: "behind the empty key" is "from the start", and needs no bound.
         let start = if matches!(start, Bound::Excluded([])) { Bound::Unbounded } else { start };
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let snapshot = self.trees.database.snapshot();
-        let mut page = Page::default();
-        let mut bytes = 0;
-        for entry in snapshot.range::<&[u8], _>(self.keyspace(space), (start, end)) {
-            let (key, value) = entry.into_inner().map_err(|error| self.read_failed(error))?;
-            bytes += key.len() + value.len();
-            if bytes > bytes_max && !page.entries.is_empty() {
-                return Ok(page);
+        self.read_range(space, Bounds::new(start, end), Direction::Forward, |entries| {
+            let (mut page, mut bytes) = (Page::default(), 0);
+            for entry in entries {
+                let (key, value) = entry?;
+                bytes += key.len() + value.len();
+                if bytes > bytes_max && !page.entries.is_empty() {
+                    return Ok(page);
+                }
+                page.entries.push((to_bytes(key), to_bytes(value)));
             }
-            page.entries.push((to_bytes(key), to_bytes(value)));
-        }
-        page.done = true;
-        Ok(page)
+            Ok(Page { done: true, ..page })
+        })
     }
 
     fn scan_range(&self, space: Space, scan: &RangeScan) -> Result<Page, StoreError> {
         if scan.keys.is_empty() {
             return Ok(Page { entries: Vec::new(), done: true });
         }
-        let (snapshot, keys) = (self.trees.database.snapshot(), &scan.keys);
-        let entries =
-            snapshot.range::<&[u8], _>(self.keyspace(space), &keys.start[..]..&keys.end[..]);
-        scan.try_page_of(entries.map(|entry| {
-            let (key, value) = entry.into_inner().map_err(|error| self.read_failed(error))?;
-            Ok((to_bytes(key), to_bytes(value)))
-        }))
+        let bounds =
+            Bounds::new(Bound::Included(&scan.keys.start), Bound::Excluded(&scan.keys.end));
+        self.read_range(space, bounds, scan.direction, |entries| {
+            scan.try_page_of(
+                entries.map(|it| it.map(|(key, value)| (to_bytes(key), to_bytes(value)))),
+            )
+        })
     }
 
     fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {
@@ -423,11 +451,15 @@ impl Store for FjallStore {
         };
         let mut batch = OwnedWriteBatch::with_capacity(self.trees.database.clone(), changes.len())
             .durability(Some(mode));
-        for change in last_of_each(changes) {
+        // Copied: what came over the network is a slice of a larger buffer, which a memtable
+        // would keep alive without counting it.
+        let keyed: Vec<_> = last_of_each(changes).map(|it| (Slice::new(&it.key), it)).collect();
+        let _writing = layout::SPACES.map(|space| {
+            let values = keyed.iter().filter(|(_, it)| it.space == space && it.value.is_some());
+            trees.gaps[index(space)].begin_write(values.map(|(key, _)| key))
+        });
+        for (key, change) in keyed {
             let keyspace = self.keyspace(change.space);
-            // Copied: what came over the network is a slice of a larger buffer, which a memtable
-            // would keep alive without counting it.
-            let key = Slice::new(&change.key);
             match &change.value {
                 Some(value) => batch.insert(keyspace, key, Slice::new(value)),
                 None => batch.remove(keyspace, key),
@@ -486,13 +518,12 @@ impl Store for FjallStore {
 
 /// Of several changes of one key, the last. The engine gives all that is in a batch one sequence number, and of two
 /// with the same key it shows neither for a moment, but what was there before.
-fn last_of_each(changes: &[Change]) -> Vec<&Change> {
+fn last_of_each(changes: &[Change]) -> impl Iterator<Item = &Change> {
     let mut seen = FxHashSet::with_capacity_and_hasher(changes.len(), FxBuildHasher);
     let backwards = changes.iter().rev();
-    let mut last: Vec<&Change> =
+    let last: Vec<&Change> =
         backwards.filter(|change| seen.insert((index(change.space), &change.key))).collect();
-    last.reverse();
-    last
+    last.into_iter().rev()
 }
 
 pub(super) fn to_bytes(slice: Slice) -> Bytes {

@@ -50,6 +50,7 @@ mod paths;
 pub(crate) mod point;
 mod quarantine;
 mod queue;
+mod range;
 mod reclaim;
 mod recover;
 pub(crate) mod removed;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode};
 
+use super::range::Gaps;
 use super::space::{Disk, Usage};
 use super::view::Views;
 use crate::sync::lock;
@@ -47,6 +48,8 @@ pub(super) struct Trees {
     pub database: Database,
     /// Records, hints and metadata.
     pub keyspaces: [Keyspace; 3],
+    /// Those of each keyspace. Every write of a value must tell them.
+    pub gaps: [Gaps; 3],
     pub disk: Disk,
     /// Why compaction has stopped for good. No commit succeeds afterwards.
     pub failure: OnceLock<String>,
@@ -66,6 +69,7 @@ impl Trees {
             views: Views::new(&keyspaces)?,
             database,
             keyspaces,
+            gaps: Default::default(),
             disk: Disk::new(directory, min_free),
             failure: OnceLock::new(),
             turn: Default::default(),

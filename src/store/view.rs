@@ -1,7 +1,7 @@
-//! Point reads that take none of the engine's locks.
+//! Reads that take none of the engine's locks.
 //!
 //! Every call into the engine takes the lock on its list of memtables and tables. Flushes and
-//! compactions hold that lock across several fsyncs. Point reads therefore use a *view*: a copy of
+//! compactions hold that lock across several fsyncs. Reads therefore use a *view*: a copy of
 //! that list.
 //!
 //! A view shares the active memtable, so it sees new commits. Flushes and compactions move data
@@ -21,6 +21,7 @@ use lsm_tree::{AbstractTree as _, AnyTree, Memtable, SeqNo, Slice, Table, Tree};
 
 use super::lookup::{Lookup, Reach};
 use super::memtables::Memtables;
+use super::range::Source;
 use super::seek;
 use crate::sync::lock;
 
@@ -37,7 +38,7 @@ pub(super) struct Views {
     _disposer: Disposer,
 }
 
-struct View {
+pub(super) struct View {
     /// The active memtable, then the sealed ones from newest to oldest.
     memtables: Vec<Arc<Memtable>>,
     /// The ID of the next memtable. `None` if a sealed one is missing: the engine does not hand
@@ -97,6 +98,19 @@ impl Views {
         view.is_valid(tree).then(|| seek::occupied(tree, &view.memtables, &view.runs, prefixes))
     }
 
+    /// Calls `begin` to choose what a read sees, and returns a view that has all of that. `None` if the
+    /// keyspace's view is stale.
+    pub fn covering<T>(
+        &self,
+        keyspace: usize,
+        begin: impl FnOnce() -> T,
+    ) -> Option<(Arc<View>, T)> {
+        let (tree, view) = &self.keyspaces[keyspace];
+        let view = lock(view).clone();
+        let begun = begin();
+        view.is_valid(tree).then_some((view, begun))
+    }
+
     /// The size of all tables at the last refresh.
     pub fn table_bytes(&self) -> u64 {
         self.keyspaces.iter().map(|(_, view)| lock(view).table_bytes).sum()
@@ -145,6 +159,11 @@ impl View {
             table_bytes: version.iter_tables().map(|table| table.metadata.file_size).sum(),
             disposal: disposal.clone(),
         }
+    }
+
+    pub fn sources(&self) -> Vec<Source<'_>> {
+        let memtables = self.memtables.iter().map(|it| Source::Memtable(it));
+        memtables.chain(self.runs.iter().map(|it| Source::Run(it))).collect()
     }
 
     fn is_valid(&self, tree: &Tree) -> bool {

@@ -1,0 +1,68 @@
+//! The part of a range of keys that is still to be read.
+
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::RangeBounds;
+
+use lsm_tree::Slice;
+
+use crate::protocol::scan::Direction;
+
+#[derive(Clone, Debug)]
+pub struct Bounds {
+    pub start: Bound<Slice>,
+    pub end: Bound<Slice>,
+}
+
+impl Bounds {
+    pub fn new(start: Bound<&[u8]>, end: Bound<&[u8]>) -> Self {
+        Self { start: start.map(Slice::new), end: end.map(Slice::new) }
+    }
+
+    pub fn only(key: &Slice) -> Self {
+        Self { start: Included(key.clone()), end: Included(key.clone()) }
+    }
+
+    /// Whether the start lies beyond the end.
+    pub fn is_empty(&self) -> bool {
+        match (&self.start, &self.end) {
+            (Unbounded, _) | (_, Unbounded) => false,
+            (Included(start), Included(end)) => start > end,
+            (Included(start) | Excluded(start), Included(end) | Excluded(end)) => start >= end,
+        }
+    }
+
+    pub fn starts_after(&self, key: &Slice) -> bool {
+        !RangeBounds::<Slice>::contains(&(self.start.as_ref(), Unbounded), key)
+    }
+
+    pub fn ends_before(&self, key: &Slice) -> bool {
+        !RangeBounds::<Slice>::contains(&(Unbounded, self.end.as_ref()), key)
+    }
+
+    /// Drops the keys that are read before `key`.
+    pub fn skip_before(&mut self, key: Slice, direction: Direction) {
+        *self.near_end(direction) = Included(key);
+    }
+
+    /// Drops those and `key` itself.
+    pub fn skip_through(&mut self, key: Slice, direction: Direction) {
+        *self.near_end(direction) = Excluded(key);
+    }
+
+    fn near_end(&mut self, direction: Direction) -> &mut Bound<Slice> {
+        match direction {
+            Direction::Forward => &mut self.start,
+            Direction::Backward => &mut self.end,
+        }
+    }
+}
+
+impl RangeBounds<Slice> for Bounds {
+    fn start_bound(&self) -> Bound<&Slice> {
+        self.start.as_ref()
+    }
+
+    fn end_bound(&self) -> Bound<&Slice> {
+        self.end.as_ref()
+    }
+}

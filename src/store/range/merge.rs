@@ -1,0 +1,82 @@
+//! Merges the sources of a keyspace into the newest version of each key.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+use lsm_tree::{InternalValue, Result, SeqNo};
+
+use super::bounds::Bounds;
+use super::versions::{Newest, Source};
+use crate::protocol::scan::Direction;
+
+pub struct Merge<'a> {
+    sources: Vec<Newest<'a>>,
+    /// The next entry of each source that has one.
+    heads: BinaryHeap<Head>,
+}
+
+/// The greatest is the next in the direction, and the newest of its key.
+struct Head {
+    entry: InternalValue,
+    source: usize,
+    direction: Direction,
+}
+
+impl<'a> Merge<'a> {
+    pub fn new(
+        sources: &[Source<'a>],
+        bounds: &Bounds,
+        direction: Direction,
+        seqno: SeqNo,
+    ) -> Result<Self> {
+        let open = |source: &Source<'a>| Newest::new(*source, bounds.clone(), direction, seqno);
+        let mut sources: Vec<_> = sources.iter().map(open).collect();
+        let mut heads = BinaryHeap::with_capacity(sources.len());
+        for (source, entries) in sources.iter_mut().enumerate() {
+            heads.extend(entries.next()?.map(|entry| Head { entry, source, direction }));
+        }
+        Ok(Self { sources, heads })
+    }
+
+    pub fn next(&mut self) -> Result<Option<InternalValue>> {
+        let Some(newest) = self.pop()? else { return Ok(None) };
+        while self.heads.peek().is_some_and(|it| it.entry.key.user_key == newest.key.user_key) {
+            self.pop()?;
+        }
+        Ok(Some(newest))
+    }
+
+    fn pop(&mut self) -> Result<Option<InternalValue>> {
+        let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
+        Ok(Some(match self.sources[head.source].next()? {
+            Some(next) => std::mem::replace(&mut head.entry, next),
+            None => PeekMut::pop(head).entry,
+        }))
+    }
+}
+
+impl Ord for Head {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let (own, other) = (&self.entry.key, &other.entry.key);
+        let by_key = match self.direction {
+            Direction::Forward => other.user_key.cmp(&own.user_key),
+            Direction::Backward => own.user_key.cmp(&other.user_key),
+        };
+        by_key.then(own.seqno.cmp(&other.seqno))
+    }
+}
+
+impl PartialOrd for Head {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Head {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Head {}

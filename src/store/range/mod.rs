@@ -1,0 +1,105 @@
+//! Range reads whose cost follows what they return.
+//!
+//! The engine's iterator steps over every old version of a key, and over every delete marker, until a
+//! compaction drops them. This one reads a [view](super::view) instead:
+//!
+//! ```text
+//!  memtable ─▶ newest versions ─┐
+//!  run ──────▶ newest versions ─┼─▶ merge ─▶ drop delete markers ─▶ live entries
+//!  run ──────▶ newest versions ─┘
+//!              seeks past a key's old ones   jumps over the gaps that earlier reads found
+//! ```
+
+mod bounds;
+mod gaps;
+mod merge;
+#[cfg(test)]
+mod tests;
+mod versions;
+
+use lsm_tree::{InternalValue, KvPair, Result, Slice};
+
+pub(super) use self::bounds::Bounds;
+pub(super) use self::gaps::{Gaps, Reading};
+use self::merge::Merge;
+pub(super) use self::versions::Source;
+use crate::protocol::scan::Direction;
+
+/// A jump seeks in every source, which costs about as much as stepping over this many markers.
+const JUMP_AFTER: u32 = 8;
+/// Fewer consecutive markers are not worth the memory of a gap.
+const GAP_MARKERS_MIN: u32 = 32;
+
+/// The live entries of a range, as of the sequence number of a [`Reading`].
+pub(super) struct Live<'a> {
+    sources: Vec<Source<'a>>,
+    bounds: Bounds,
+    direction: Direction,
+    reading: Reading<'a>,
+    merge: Merge<'a>,
+}
+
+/// Consecutive delete markers, in the order of reading.
+struct Markers {
+    first: Slice,
+    last: Slice,
+    count: u32,
+}
+
+impl<'a> Live<'a> {
+    /// `sources` must hold every entry that the reading can see.
+    pub fn new(
+        sources: Vec<Source<'a>>,
+        bounds: Bounds,
+        direction: Direction,
+        reading: Reading<'a>,
+    ) -> Result<Self> {
+        let merge = Merge::new(&sources, &bounds, direction, reading.seqno())?;
+        Ok(Self { sources, bounds, direction, reading, merge })
+    }
+
+    fn next_live(&mut self) -> Result<Option<InternalValue>> {
+        let mut markers: Option<Markers> = None;
+        let live = loop {
+            let key = match self.merge.next()? {
+                Some(entry) if entry.is_tombstone() => entry.key.user_key,
+                live => break live,
+            };
+            let seen = markers.get_or_insert_with(|| Markers::at(&key));
+            seen.last = key;
+            seen.count += 1;
+            if seen.count >= JUMP_AFTER
+                && let Some(edge) = self.reading.far_edge(&seen.last, self.direction)
+            {
+                self.jump_to(edge)?;
+            }
+        };
+        if let Some(Markers { first, last, .. }) = markers.filter(|it| it.count >= GAP_MARKERS_MIN)
+        {
+            self.reading.found_gap(&first, &last);
+        }
+        Ok(live)
+    }
+
+    fn jump_to(&mut self, key: Slice) -> Result<()> {
+        self.bounds.skip_before(key, self.direction);
+        self.merge = Merge::new(&self.sources, &self.bounds, self.direction, self.reading.seqno())?;
+        Ok(())
+    }
+}
+
+/// It must not be used after an error.
+impl Iterator for Live<'_> {
+    type Item = Result<KvPair>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let entry = self.next_live().transpose()?;
+        Some(entry.map(|it| (it.key.user_key, it.value)))
+    }
+}
+
+impl Markers {
+    fn at(key: &Slice) -> Self {
+        Self { first: key.clone(), last: key.clone(), count: 0 }
+    }
+}
