@@ -35,6 +35,8 @@ class FakeNode(grpc.GenericRpcHandler):
         if name in self.admin:
             response = self.admin[name].SerializeToString()
             return grpc.unary_unary_rpc_method_handler(lambda *_: response)
+        if service.endswith("Admin"):
+            return None
         prefix = "Register" if service.endswith("Registers") else ""
         handler = grpc.unary_unary_rpc_method_handler
         if name == "Scan":

@@ -1,7 +1,7 @@
 """Client for Coterie, a leaderless replicated key-value store.
 
 `Client` and `AsyncClient` only perform I/O. They share the operations in `_keys` and `_groups`,
-generators that yield the requests and pauses of `_retry` and receive the replies.
+generators that yield the requests and pauses of `_steps` and receive the replies.
 """
 
 from ._async import AsyncClient, AsyncGroup

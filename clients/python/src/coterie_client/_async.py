@@ -10,7 +10,8 @@ from ._async_driver import AsyncDriver
 from ._async_registers import AsyncRegisters
 from ._groups import GroupOperations
 from ._keys import KeyOperations
-from ._retry import R, Steps
+from ._retry import R
+from ._steps import Steps
 from ._types import (
     Data,
     Delete,
@@ -131,6 +132,7 @@ class AsyncClient(AsyncDriver, AsyncKeys):
     async def close(self) -> None:
         """Closes the connections. Attempts in flight finish first, but are not retried."""
         self._pool.close()
+        await self._stop_background()
         await self._close_unused()
 
     async def __aenter__(self) -> Self:

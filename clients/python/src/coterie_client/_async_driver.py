@@ -13,7 +13,7 @@ from . import _methods as methods
 from ._failure import STALLED, Failure
 from ._operations import Operations
 from ._pool import ChannelOptions
-from ._retry import Pause, Send, Steps, Stream, TakeSlot
+from ._steps import Pause, Send, Spawn, Steps, Stream, TakeSlot
 
 R = TypeVar("R")
 
@@ -23,6 +23,7 @@ class AsyncDriver(Operations[grpc.aio.Channel, asyncio.Semaphore]):
 
     _slots_type = asyncio.Semaphore
     _loop: asyncio.AbstractEventLoop | None = None
+    _background: asyncio.Task[None] | None = None  # At most one runs at a time.
 
     async def _pages(
         self, page: Callable[[Stream, bytes], Steps[methods.Page[R]]]
@@ -56,6 +57,8 @@ class AsyncDriver(Operations[grpc.aio.Channel, asyncio.Semaphore]):
                     await self._slots.acquire()
                 elif isinstance(step, Pause):
                     await asyncio.sleep(step.seconds)
+                elif isinstance(step, Spawn):
+                    self._background = asyncio.create_task(self._run(step.steps))
                 elif step.stream:
                     await _read(step, step.stream)
                 else:
@@ -63,6 +66,10 @@ class AsyncDriver(Operations[grpc.aio.Channel, asyncio.Semaphore]):
         finally:
             steps.close()
             await self._close_unused()
+
+    async def _stop_background(self) -> None:
+        if self._background is not None and self._background.cancel():
+            await asyncio.wait([self._background])
 
     async def _close_unused(self) -> None:
         for link in self._pool.take_unused():

@@ -5,10 +5,12 @@ from typing import Any, cast
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
+from ._batches import BATCH_KEYS
 from ._errors import BatchError, CoterieError, OutcomeUnknownError
-from ._keys import BATCH_KEYS, KeyOperations
+from ._keys import KeyOperations
 from ._operations import Operations
-from ._retry import Call, Steps
+from ._retry import Call
+from ._steps import Steps
 from ._types import Data, Delete, Item, Options, Page, QueryOptions, RangeOptions
 
 BOUNDS = ("prefix", "gte", "gt", "lte", "lt")
@@ -34,7 +36,9 @@ class GroupOperations(KeyOperations):
         return self._group
 
     def _begin(self, options: Options) -> tuple[arguments.Settings, Call]:
-        return self._client._begin(options)
+        settings, call = self._client._begin(options)
+        call.replicas = call.router.replicas(self._group, is_group=True)
+        return settings, call
 
     def _query(self, limit: int | None, options: QueryOptions) -> "Cursor":
         given: dict[str, Any] = dict(options)

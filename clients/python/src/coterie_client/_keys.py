@@ -1,25 +1,23 @@
 """Reads and writes by name, shared by keys and items, and by both clients."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TypeVar
 
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
+from ._batches import choose_replica, split
 from ._errors import BatchError, CoterieError, RefusedError, UnavailableError
-from ._retry import Call, Method, Steps, conflict_pauses
+from ._retry import Call, Method, conflict_pauses
+from ._steps import Steps
 from ._types import DELETE, Data, Delete, Duration, Merge, Options, Put, Writes, Written
 
 T = TypeVar("T")
 A = TypeVar("A")
 R = TypeVar("R")
 
-# A node takes 1,000 keys and 4 MiB in a request. Smaller requests finish within an attempt's time
-# on a busy node. A larger entry is sent alone, so that it cannot make others fail.
-BATCH_KEYS = 256
-BATCH_BYTES = 2 << 20
 # A write is refused for these reasons when concurrent writes have filled the key's record.
 CONFLICTS = ("TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE")
 # The context of a read that saw nothing. A write with it replaces no value.
@@ -32,15 +30,23 @@ class KeyOperations:
     def _begin(self, options: Options) -> tuple[arguments.Settings, Call]:
         raise NotImplementedError
 
+    def _routed(self, call: Call, key: bytes) -> Call:
+        """Directs a call to the replicas of a key. A group's calls go to its own replicas."""
+        if self._group is None:
+            call.replicas = call.router.replicas(key)
+        return call
+
     def _get(self, key: Data, options: Options, *, siblings: bool) -> Steps[proto.GetResponse]:
         settings, call = self._begin(options)
         method = methods.get(settings, self._group, siblings=siblings)
-        return call.one(method, arguments.key(key, self._group))
+        name = arguments.key(key, self._group)
+        return self._routed(call, name).one(method, name)
 
     def _write(self, write: Put | Delete, options: Options) -> Steps[Written]:
         entry = arguments.entry(write, self._group)
         settings, call = self._begin(options)
-        return call.one(methods.write(settings, self._group, delete=entry.message.delete), entry)
+        method = methods.write(settings, self._group, delete=entry.message.delete)
+        return self._routed(call, entry.message.key).one(method, entry)
 
     def _update(
         self,
@@ -93,8 +99,9 @@ class KeyOperations:
         for level in (options, weakest):
             settings, call = self._begin(level)
             get = replace(methods.get(settings, self._group, siblings=True), waits_for_quorum=False)
+            name = arguments.key(key, self._group)
             try:
-                return (yield from call.one(get, arguments.key(key, self._group))), None
+                return (yield from self._routed(call, name).one(get, name)), None
             except UnavailableError as error:
                 # A node that waits for dead replicas refuses only just before the deadline.
                 is_late = level is options and call.timed_out
@@ -111,19 +118,52 @@ class KeyOperations:
         *,
         siblings: bool,
     ) -> Steps[list[R]]:
-        requests = list(_split(arguments.keys(keys, self._group), len))
+        names = arguments.keys(keys, self._group)
         settings, call = self._begin(options)
         method = methods.batch_get(settings, self._group, siblings=siblings)
-        return _batch(call, method, requests, convert)
+        return self._batch(call, method, names, convert, key=bytes, size=len)
 
     def _set_many(self, writes: Writes, options: Options) -> Steps[list[Written]]:
         entries = arguments.entries(writes, self._group)
-        requests = list(_split(entries, lambda entry: entry.message.ByteSize()))
         settings, call = self._begin(options)
-        return _batch(call, methods.batch_set(settings, self._group), requests, lambda it: it)
+        return self._batch(
+            call,
+            methods.batch_set(settings, self._group),
+            entries,
+            lambda it: it,
+            key=lambda it: it.message.key,
+            size=lambda it: it.message.ByteSize(),
+        )
 
     def _delete_many(self, keys: Iterable[Data], options: Options) -> Steps[list[Written]]:
         return self._set_many([Delete(key) for key in arguments.keys(keys, self._group)], options)
+
+    def _batch(
+        self,
+        call: Call,
+        method: Method[T, A],
+        entries: list[T],
+        convert: Callable[[A], R],
+        *,
+        key: Callable[[T], bytes],
+        size: Callable[[T], int],
+    ) -> Steps[list[R]]:
+        def replica(entry: T) -> str | None:
+            is_item = self._group is not None
+            return None if is_item else choose_replica(call.router, key(entry), len(entries))
+
+        answers: dict[int, A | CoterieError] = {}
+        otherwise = call.replicas
+        for request in split(entries, size, replica):
+            call.replicas = [request.replica] if request.replica else otherwise
+            answered = yield from call.many(method, list(request.entries.values()))
+            answers.update(zip(request.entries, answered, strict=True))
+        ordered = (answers[at] for at in range(len(entries)))
+        results = [it if isinstance(it, CoterieError) else convert(it) for it in ordered]
+        succeeded = [it for it in results if not isinstance(it, CoterieError)]
+        if len(succeeded) < len(results):
+            raise BatchError(results)
+        return succeeded
 
 
 def _time_left(expires_ms: int) -> float | None:
@@ -131,30 +171,3 @@ def _time_left(expires_ms: int) -> float | None:
     if not expires_ms:
         return None
     return min(max(expires_ms / 1000 - time.time(), arguments.SECONDS_MIN), arguments.SECONDS_MAX)
-
-
-def _split(entries: list[T], size: Callable[[T], int]) -> Iterator[list[T]]:
-    request: list[T] = []
-    total = 0
-    for entry in entries:
-        entry_bytes = size(entry)
-        if request and (len(request) == BATCH_KEYS or total + entry_bytes > BATCH_BYTES):
-            yield request
-            request, total = [], 0
-        request.append(entry)
-        total += entry_bytes
-    if request:
-        yield request
-
-
-def _batch(
-    call: Call, method: Method[T, A], requests: list[list[T]], convert: Callable[[A], R]
-) -> Steps[list[R]]:
-    results: list[R | CoterieError] = []
-    for entries in requests:
-        answers = yield from call.many(method, entries)
-        results += [it if isinstance(it, CoterieError) else convert(it) for it in answers]
-    succeeded = [it for it in results if not isinstance(it, CoterieError)]
-    if len(succeeded) < len(results):
-        raise BatchError(results)
-    return succeeded

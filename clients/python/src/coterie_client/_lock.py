@@ -13,7 +13,8 @@ from . import _proto as proto
 from ._errors import CoterieError, LockLostError, LockTimeoutError, OutcomeUnknownError
 from ._node_clock import CLOCK_RATE_RATIO
 from ._registers import RegisterOperations, encode_key, end_of, ttl_ms, write
-from ._retry import PAUSE_SECONDS_MAX, Pause, Resend, Steps
+from ._retry import PAUSE_SECONDS_MAX, Resend
+from ._steps import Pause, Steps
 from ._types import Data, Duration, Outcome
 
 # After a renewal that fails, over 60% of the TTL is left for retries.

@@ -10,7 +10,8 @@ from google.protobuf.message import Message
 from . import _proto as proto
 from ._arguments import Settings, Write
 from ._failure import Failure
-from ._retry import Method, Send, Stream
+from ._retry import Method
+from ._steps import Send, Stream
 from ._types import Entry, Item, Record, RegisterEntry, Sibling, Written
 
 R = TypeVar("R")

@@ -12,7 +12,9 @@ from . import _methods as methods
 from . import _proto as proto
 from ._credentials import Credentials
 from ._pool import ChannelOptions, ChannelT, Pool
-from ._retry import Call, Slots, Steps, Stream
+from ._retry import Call
+from ._routing import Router
+from ._steps import Slots, Steps, Stream
 from ._types import Data, Duration, Entry, Options
 
 if TYPE_CHECKING:
@@ -30,6 +32,7 @@ class Operations(Generic[ChannelT, SlotsT]):
         *,
         credentials: Credentials | None = None,
         zone: str | None = None,
+        pinned: bool = False,
         attempt_timeout: Duration = 1.5,
         max_in_flight: int = 64,
         channel_options: Mapping[str, int | str] | None = None,
@@ -41,6 +44,7 @@ class Operations(Generic[ChannelT, SlotsT]):
             addresses: The client addresses of some nodes, as a list or separated by commas.
             credentials: TLS, and a token or a client certificate. The default is plaintext.
             zone: Prefers the nodes in this zone, unless they are down or cut off.
+            pinned: Connects only to `addresses`, and not to the replicas of each key.
             attempt_timeout: How long to wait for one node before trying another.
             max_in_flight: How many requests run at once. Others wait before their timeout starts.
             channel_options: gRPC channel arguments, which override the client's own.
@@ -56,6 +60,7 @@ class Operations(Generic[ChannelT, SlotsT]):
         self._pool: Pool[ChannelT] = Pool(
             arguments.addresses(addresses), credentials, channel_options or {}, self._dial, zone
         )
+        self._router = Router(self._pool, self._attempt_timeout, enabled=not pinned)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({list(self._pool.addresses)})"
@@ -68,7 +73,9 @@ class Operations(Generic[ChannelT, SlotsT]):
 
     def _begin(self, options: Options) -> tuple[arguments.Settings, Call]:
         settings = self._defaults.override(options)
-        return settings, Call(self._pool, self._slots, settings.timeout, self._attempt_timeout)
+        return settings, Call(
+            self._pool, self._router, self._slots, settings.timeout, self._attempt_timeout
+        )
 
     def _scan_page(
         self, stream: Stream, prefix: Data, token: bytes, options: Options, *, keys_only: bool

@@ -4,7 +4,7 @@ import random
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 from weakref import WeakSet
@@ -93,11 +93,14 @@ class Pool(Generic[ChannelT]):
         self._cluster = "any"
         self._closed = False
 
-    def acquire(self, tried: Counter[str]) -> Link[ChannelT]:
-        """Returns the link for a call's next attempt. The caller must release it."""
+    def acquire(self, tried: Counter[str], replicas: Sequence[str] = ()) -> Link[ChannelT]:
+        """Returns the link for a call's next attempt. The caller must release it.
+
+        The first attempt goes to one of the `replicas`, unless they have all failed.
+        """
         with self._lock:
-            if self._closed:
-                raise ClientClosedError("the client is closed")
+            if not tried and (usable := [it for it in replicas if it not in self._avoid_seconds]):
+                return self._use(random.choice(usable))
             now = time.monotonic()
             # Retries alternate between the zone and the others, as either side may be cut off.
             wants_distant = 2 * sum(map(self._is_distant, tried)) < len(tried)
@@ -112,10 +115,23 @@ class Pool(Generic[ChannelT]):
             if address in self._avoid_seconds:
                 # One call finds out whether the node is back. The others keep avoiding it.
                 self._avoid_until[address] = now + self._avoid_seconds[address]
-            if address not in self._links:
-                self._links[address] = self._open(address)
-            self._links[address].users += 1
-            return self._links[address]
+            return self._use(address)
+
+    def acquire_at(self, address: str) -> Link[ChannelT]:
+        """Returns the link to any address. The caller must release it."""
+        with self._lock:
+            return self._use(address)
+
+    def is_avoided(self, address: str) -> bool:
+        """Whether the last attempt at an address has failed."""
+        with self._lock:
+            return address in self._avoid_seconds
+
+    def retain(self, discovered: Collection[str]) -> None:
+        """Retires the links to all other addresses, except those that the caller gave."""
+        with self._lock:
+            gone = self._links.keys() - {*discovered, *self.addresses}
+            self._retired += [self._links.pop(address) for address in gone]
 
     def has_untried(self, tried: Counter[str]) -> bool:
         """Whether a call has an address left whose last attempt did not fail."""
@@ -215,6 +231,14 @@ class Pool(Generic[ChannelT]):
             unused = [link for link in self._retired if not link.users]
             self._retired = [link for link in self._retired if link.users]
             return unused
+
+    def _use(self, address: str) -> Link[ChannelT]:
+        if self._closed:
+            raise ClientClosedError("the client is closed")
+        if address not in self._links:
+            self._links[address] = self._open(address)
+        self._links[address].users += 1
+        return self._links[address]
 
     def _open(self, address: str) -> Link[ChannelT]:
         secrets = self._credentials._current() if self._credentials else None

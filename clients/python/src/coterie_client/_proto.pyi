@@ -674,7 +674,7 @@ class Delay(_message.Message):
     def __init__(self, seconds: _Optional[int] = ..., nanos: _Optional[int] = ...) -> None: ...
 
 class RingResponse(_message.Message):
-    __slots__ = ("name", "members")
+    __slots__ = ("name", "hash", "replicas", "partitions", "members", "homes")
     class Member(_message.Message):
         __slots__ = ("name", "zone")
         NAME_FIELD_NUMBER: _ClassVar[int]
@@ -683,22 +683,40 @@ class RingResponse(_message.Message):
         zone: str
         def __init__(self, name: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    HOMES_FIELD_NUMBER: _ClassVar[int]
     name: str
+    hash: str
+    replicas: int
+    partitions: int
     members: _containers.RepeatedCompositeFieldContainer[RingResponse.Member]
-    def __init__(self, name: _Optional[str] = ..., members: _Optional[_Iterable[_Union[RingResponse.Member, _Mapping]]] = ...) -> None: ...
+    homes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, name: _Optional[str] = ..., hash: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., members: _Optional[_Iterable[_Union[RingResponse.Member, _Mapping]]] = ..., homes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("members",)
+    __slots__ = ("node_id", "placement_hash", "members")
     class Member(_message.Message):
-        __slots__ = ("name", "reachable", "home")
+        __slots__ = ("name", "node_id", "reachable", "client_address", "home", "relay")
         NAME_FIELD_NUMBER: _ClassVar[int]
+        NODE_ID_FIELD_NUMBER: _ClassVar[int]
         REACHABLE_FIELD_NUMBER: _ClassVar[int]
+        CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
         HOME_FIELD_NUMBER: _ClassVar[int]
+        RELAY_FIELD_NUMBER: _ClassVar[int]
         name: str
+        node_id: str
         reachable: bool
+        client_address: str
         home: bool
-        def __init__(self, name: _Optional[str] = ..., reachable: _Optional[bool] = ..., home: _Optional[bool] = ...) -> None: ...
+        relay: bool
+        def __init__(self, name: _Optional[str] = ..., node_id: _Optional[str] = ..., reachable: _Optional[bool] = ..., client_address: _Optional[str] = ..., home: _Optional[bool] = ..., relay: _Optional[bool] = ...) -> None: ...
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_HASH_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    node_id: str
+    placement_hash: str
     members: _containers.RepeatedCompositeFieldContainer[StatusResponse.Member]
-    def __init__(self, members: _Optional[_Iterable[_Union[StatusResponse.Member, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., placement_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[StatusResponse.Member, _Mapping]]] = ...) -> None: ...

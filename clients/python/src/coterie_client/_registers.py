@@ -14,7 +14,8 @@ from . import _methods as methods
 from . import _proto as proto
 from ._errors import UnavailableError
 from ._operations import Operations
-from ._retry import Call, Method, R, Resend, Steps, Stream, conflict_pauses
+from ._retry import Call, Method, R, Resend, conflict_pauses
+from ._steps import Steps, Stream
 from ._types import (
     DELETE,
     KEEP,
@@ -59,7 +60,7 @@ class RegisterOperations:
         """A call that is not queued ignores `max_in_flight`. Watches and locks must not wait."""
         client = self._client
         slots = client._slots if queued else None
-        return Call(client._pool, slots, timeout, client._attempt_timeout)
+        return Call(client._pool, client._router, slots, timeout, client._attempt_timeout)
 
     def get(self, key: Data, timeout: Duration | None) -> Steps[Register | None]:
         request = proto.RegisterGetRequest(key=encode_key(key))

@@ -3,15 +3,13 @@
 A single-key call is a batch of one entry here, so all calls follow the same rules.
 """
 
-import asyncio
 import enum
 import random
-import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any, Generic, TypeAlias, TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 from grpc import StatusCode
@@ -19,9 +17,11 @@ from grpc import StatusCode
 from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import CUT_OFF, NO_GROUPS, NO_REGISTERS, Failure, Metadata
+from ._failure import CUT_OFF, NO_GROUPS, NO_REGISTERS, Failure
 from ._node_clock import NodeClock
 from ._pool import LOCATE_SECONDS, Link, Pool
+from ._routing import Router, discovery
+from ._steps import Pause, Send, Slots, Spawn, Steps, Stream, TakeSlot
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -41,44 +41,6 @@ TIMED_OUT_SHARE = 0.75
 QUORUM_FAILURES_MAX = 3
 
 
-@dataclass(repr=False)
-class Stream:
-    """The gRPC call that a scan keeps open between its pages.
-
-    It does not hold its link between reads, so closing the client also ends an abandoned stream.
-    """
-
-    call: Any = None
-    opened_by: "Send | None" = None
-
-    def close(self) -> None:
-        if self.call is not None:
-            self.call.cancel()
-        self.call = self.opened_by = None
-
-
-@dataclass(repr=False)
-class Send:
-    """One attempt. The client stores what it receives in the last three fields."""
-
-    link: Link[Any]
-    path: str
-    request: bytes
-    metadata: tuple[tuple[str, str], ...]
-    timeout: float
-    decode: Callable[[bytes], Any]
-    stream: Stream | None
-    enough: Callable[[Any], bool]  # Tells after which response to stop reading the stream.
-    responses: list[Any] = field(default_factory=list)
-    headers: Metadata = field(default_factory=dict)
-    failure: Failure | None = None
-
-
-@dataclass(frozen=True)
-class Pause:
-    seconds: float
-
-
 def conflict_pauses(total: float) -> Iterator[Pause]:
     """Yields random, growing pauses until they add up to `total` seconds."""
     ceiling = PAUSE_SECONDS_MIN
@@ -86,14 +48,6 @@ def conflict_pauses(total: float) -> Iterator[Pause]:
         yield Pause(seconds)
         total -= seconds
         ceiling = min(2 * ceiling, CONFLICT_SECONDS_MAX)
-
-
-class TakeSlot:
-    """Waits for one of the client's `max_in_flight` slots. The retry loop releases it."""
-
-
-Slots: TypeAlias = threading.Semaphore | asyncio.Semaphore
-Steps: TypeAlias = Generator[Send | Pause | TakeSlot, None, R]
 
 
 class Resend(enum.Enum):
@@ -179,8 +133,16 @@ class Call:
     """The requests of one call. Each has its own timeout. None follows a total failure."""
 
     def __init__(
-        self, pool: Pool[Any], slots: Slots | None, timeout: float, attempt_timeout: float
+        self,
+        pool: Pool[Any],
+        router: Router,
+        slots: Slots | None,
+        timeout: float,
+        attempt_timeout: float,
     ) -> None:
+        self.router = router
+        # The addresses to choose from for a request's first attempt.
+        self.replicas: Sequence[str] = ()
         # Set if the last result came after an attempt that may have been applied.
         self.doubt: CoterieError | None = None
         self.quorum_failures = 0  # How many attempts lacked a quorum.
@@ -239,7 +201,7 @@ class Call:
         self._start_clock()
         while pending and self._remaining() > 0:
             try:
-                link = self._pool.acquire(tried)
+                link = self._pool.acquire(tried, self.replicas)
             except ClientClosedError:
                 self._closed = True
                 break
@@ -265,6 +227,8 @@ class Call:
         # If an entry succeeded, the others may only lack a quorum, so later requests are sent.
         all_failed = all(isinstance(it, CoterieError) for it in done.values())
         self._exhausted = bool(pending) and all_failed
+        if self._pool.has_contact and (refresh := self.router.due_refresh()):
+            yield Spawn(refresh)
         done.update({at: progress.error(closed=self._closed) for at, progress in pending.items()})
         return [done[at] for at in range(len(entries))]
 
@@ -333,10 +297,8 @@ class Call:
         return None
 
     def _discover(self, link: Link[Any], name: str, response: type[Message]) -> Steps[Send]:
-        metadata = (*self._pool.metadata(link), ("coterie-discovery", "true"))
         timeout = min(self._attempt_timeout, self._remaining() / 2)
-        path = f"/coterie.v1.Admin/{name}"
-        send = Send(link, path, b"", metadata, timeout, response.FromString, None, bool)
+        send = discovery(self._pool, link, name, response.FromString, timeout)
         yield send
         return send
 

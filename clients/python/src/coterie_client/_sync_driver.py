@@ -14,7 +14,7 @@ from . import _methods as methods
 from ._failure import STALLED, Failure
 from ._operations import Operations
 from ._pool import ChannelOptions
-from ._retry import Pause, Send, Steps, Stream, TakeSlot
+from ._steps import Pause, Send, Spawn, Steps, Stream, TakeSlot
 
 R = TypeVar("R")
 
@@ -47,6 +47,8 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
                     self._slots.acquire()
                 elif isinstance(step, Pause):
                     time.sleep(step.seconds)
+                elif isinstance(step, Spawn):
+                    threading.Thread(target=self._run, args=[step.steps], daemon=True).start()
                 elif step.stream:
                     _read(step, step.stream)
                 else:

@@ -1,0 +1,50 @@
+"""Cuts a batch into requests, each for one replica where that pays."""
+
+import random
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+from ._routing import Router
+
+T = TypeVar("T")
+
+# A node takes 1,000 keys and 4 MiB in a request. Smaller requests finish within an attempt's time
+# on a busy node. A larger entry is sent alone, so that it cannot make others fail.
+BATCH_KEYS = 256
+BATCH_BYTES = 2 << 20
+# A batch is split by replica if that leaves each node this many keys on average. With fewer, the
+# additional requests cost more than the hops that they save.
+KEYS_PER_REPLICA_MIN = 16
+
+
+@dataclass
+class Request(Generic[T]):
+    replica: str | None
+    # The entries, by their position in the caller's list.
+    entries: dict[int, T] = field(default_factory=dict)
+    size: int = 0
+
+
+def split(
+    entries: list[T], size: Callable[[T], int], replica: Callable[[T], str | None]
+) -> Iterator[Request[T]]:
+    """It looks up a replica only when it reaches the entry, as the ring may be known by then."""
+    unsent: dict[str | None, Request[T]] = {}
+    for at, entry in enumerate(entries):
+        address, entry_bytes = replica(entry), size(entry)
+        last = unsent.get(address)
+        if last and (len(last.entries) == BATCH_KEYS or last.size + entry_bytes > BATCH_BYTES):
+            yield unsent.pop(address)
+        request = unsent.setdefault(address, Request(address))
+        request.entries[at] = entry
+        request.size += entry_bytes
+    yield from unsent.values()
+
+
+def choose_replica(router: Router, key: bytes, batch_keys: int) -> str | None:
+    """The replica for a key in a batch of so many."""
+    if 1 < batch_keys < KEYS_PER_REPLICA_MIN * router.node_count():
+        return None
+    replicas = router.replicas(key)
+    return random.choice(replicas) if replicas else None
