@@ -259,6 +259,14 @@ impl<B: NodeApi> Dispatch<B> {
     }
 }
 
+/// Whether a call takes little CPU time, so that it may delay the other calls of its connection.
+pub(super) fn is_small(request: &Request<Incoming>) -> bool {
+    let path = request.uri().path();
+    is_for_keys(path)
+        && ["/Get", "/Set", "/Delete", "/Increment"].iter().any(|it| path.ends_with(it))
+        && !request.headers().contains_key(&gzip::ENCODING)
+}
+
 /// Whether a call is for the `Kv`, `Groups` or `Registers` service.
 fn is_for_keys(path: &str) -> bool {
     ["/coterie.v1.Kv/", "/coterie.v1.Groups/", "/coterie.v1.Registers/"]

@@ -12,18 +12,19 @@ use axum::serve::Listener as _;
 use futures_util::FutureExt as _;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected as _;
 
 use super::admission::usage::STREAMS_PER_CONNECTION;
-use super::dispatch::Dispatch;
+use super::dispatch::{Dispatch, is_small};
 use super::node::NodeApi;
 use super::transport::backlog::Backlog;
 use super::transport::closing::Closing;
 use super::transport::connection::{Connection, Incoming};
+use super::transport::inline::{Executor, SmallCalls};
 
 /// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
 /// connection. A connection reads about 128 KiB before it starts its calls, and that cannot hold so
@@ -76,24 +77,29 @@ async fn serve_connection<B: NodeApi>(
     stop: CancellationToken,
 ) {
     let (usage, backlog) = (stream.connect_info(), &Backlog::default());
+    let mut calls = SmallCalls::default();
+    let executor = calls.executor();
     let service = service_fn(move |request| {
+        executor.expect(is_small(&request));
         let (dispatch, usage, hold) = (dispatch.clone(), usage.clone(), backlog.hold());
         // The future takes kilobytes, and spawning it would copy it several times.
         Box::pin(async move { Ok::<_, Infallible>(dispatch.call(request, usage, hold).await) })
     });
-    let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
-    let mut ended = stop.run_until_cancelled(backlog.drive(connection.as_mut())).await;
+    let builder = builder(calls.executor());
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let mut ended =
+        stop.run_until_cancelled(calls.drive(pin!(backlog.drive(connection.as_mut())))).await;
     if ended.is_none() {
         connection.as_mut().graceful_shutdown();
-        ended = Some(backlog.drive(connection).await);
+        ended = Some(calls.drive(pin!(backlog.drive(connection))).await);
     }
     if let Some(Err(error)) = ended {
         tracing::debug!(%error, "a client connection failed");
     }
 }
 
-fn builder() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn builder(executor: Executor) -> Builder<Executor> {
+    let mut builder = Builder::new(executor);
     builder
         .timer(TokioTimer::new())
         .auto_date_header(false)

@@ -4,5 +4,6 @@ pub(super) mod backlog;
 pub(crate) mod closing;
 pub(crate) mod connection;
 pub(super) mod gzip;
+pub(super) mod inline;
 mod stream;
 pub(super) mod unary;
