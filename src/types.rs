@@ -180,15 +180,20 @@ impl Key {
 
     /// The key's partition on a ring of `partitions` equal arcs.
     #[must_use]
-    #[expect(clippy::cast_possible_truncation, reason = "the product's top is below `partitions`")]
     pub fn partition(&self, partitions: u16) -> Partition {
-        Partition(((u128::from(self.hash()) * u128::from(partitions)) >> 64) as u16)
+        Partition::of_hash(self.hash(), partitions)
     }
 }
 
 impl Partition {
     /// Set in the number of a register partition. A ring has at most 16,384 partitions.
     const REGISTERS: u16 = 0x8000;
+
+    /// The partition of a key with this [hash](Key::hash).
+    #[expect(clippy::cast_possible_truncation, reason = "the product's top is below `partitions`")]
+    pub(crate) fn of_hash(hash: u64, partitions: u16) -> Self {
+        Self(((u128::from(hash) * u128::from(partitions)) >> 64) as u16)
+    }
 
     /// The partition that holds the registers of this arc. It has the same replicas and lane.
     pub(crate) fn registers(self) -> Self {

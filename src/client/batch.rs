@@ -149,6 +149,15 @@ impl Client {
         self.write_batches(Sets::new(self, options), entries, options).await
     }
 
+    /// Identifies a replica of the key with this hash. A batch whose keys have the same ID needs no extra
+    /// hop. Equal turns choose the same replica for the keys of one partition.
+    #[cfg(feature = "server")]
+    pub(crate) fn replica_id(&self, hash: u64, turn: u16) -> Option<usize> {
+        let routes = self.shared.router.as_ref()?.routes();
+        let replica = routes.as_ref()?.replica_of_hash(hash, turn, self.shared.nodes.now())?;
+        Some(Arc::as_ptr(&replica).addr())
+    }
+
     pub(super) async fn write_batches(
         &self,
         kind: impl Kind<Entry = proto::BatchSetEntry, Answer = Written>,
@@ -245,14 +254,17 @@ struct Batch<E> {
     bytes: usize,
 }
 
-/// Splits entries into batches, and also by replica if that pays.
+/// Splits entries into batches. Unless one node is a replica of all, it also splits by replica if that pays.
 fn plan<K: Kind>(shared: &Shared, kind: &K, entries: Vec<K::Entry>) -> Vec<Batch<K::Entry>> {
     let hops = entries.len() + entries.iter().map(K::bytes).sum::<usize>() / BYTES_PER_HOP;
     let guard = shared.router.as_ref().map(Router::routes);
     let routes = guard.as_deref().and_then(Option::as_ref);
-    let routes =
-        routes.filter(|it| entries.len() == 1 || hops >= KEYS_PER_REPLICA_MIN * it.node_count());
     let (turn, now) = (rand::random(), shared.nodes.now());
+    let keys = entries.iter().map(|entry| kind.routing_key(entry));
+    if let Some(replica) = routes.and_then(|it| it.common_replica(keys, turn, now)) {
+        return split::<K>(entries, |_| Some(replica.clone()));
+    }
+    let routes = routes.filter(|it| hops >= KEYS_PER_REPLICA_MIN * it.node_count());
     split::<K>(entries, |entry| routes?.replica(kind.routing_key(entry), turn, now))
 }
 

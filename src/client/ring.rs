@@ -14,7 +14,7 @@ use super::nodes::Node;
 use super::transport::{self, Effect};
 use crate::proto::identity::DISCOVERY;
 use crate::proto::{RingRequest, RingResponse, StatusResponse};
-use crate::types::Key;
+use crate::types::{Key, Partition};
 
 /// If a node does not report the ring within this time, the next refresh asks again.
 const RING_WITHIN: Duration = Duration::from_secs(2);
@@ -90,14 +90,45 @@ impl Routes {
     /// One of the key's replicas that is not left out at `now`. A random `turn` chooses uniformly,
     /// and equal turns choose the same replica for the keys of one partition.
     pub(super) fn replica(&self, key: &Bytes, turn: u16, now: u64) -> Option<Arc<Node>> {
-        let Ring { replicas, partitions, table, .. } = &*self.ring;
-        let partition = usize::from(Key::new(key.clone()).ok()?.partition(*partitions).0);
-        let members = table[partition * replicas..][..*replicas].iter();
-        let nodes = members.filter_map(|&member| self.nodes[usize::from(member)].as_ref());
+        self.replica_of_hash(hash_of(key)?, turn, now)
+    }
+
+    /// The same for a key with this hash.
+    pub(super) fn replica_of_hash(&self, hash: u64, turn: u16, now: u64) -> Option<Arc<Node>> {
+        let partition = self.ring.partition(hash);
+        self.choose(self.ring.replicas_of(partition), usize::from(turn) + partition, now)
+    }
+
+    /// Likewise, a node that is a replica of all these keys.
+    pub(super) fn common_replica<'a>(
+        &self,
+        mut keys: impl Iterator<Item = &'a Bytes>,
+        turn: u16,
+        now: u64,
+    ) -> Option<Arc<Node>> {
+        let replicas_of = |key| Some(self.ring.replicas_of(self.ring.partition(hash_of(key)?)));
+        let mut common = replicas_of(keys.next()?)?.to_vec();
+        for key in keys {
+            let replicas = replicas_of(key)?;
+            common.retain(|member| replicas.contains(member));
+            if common.is_empty() {
+                return None;
+            }
+        }
+        self.choose(&common, turn.into(), now)
+    }
+
+    fn choose(&self, members: &[u16], turn: usize, now: u64) -> Option<Arc<Node>> {
+        let nodes = members.iter().filter_map(|&member| self.nodes[usize::from(member)].as_ref());
         let mut usable = nodes.filter(|node| !node.is_left_out(now) && !node.is_demoted());
-        let chosen = (usize::from(turn) + partition).checked_rem(usable.clone().count())?;
+        let chosen = turn.checked_rem(usable.clone().count())?;
         usable.nth(chosen).cloned()
     }
+}
+
+/// `None` if the key is invalid.
+fn hash_of(key: &Bytes) -> Option<u64> {
+    Some(Key::new(key.clone()).ok()?.hash())
 }
 
 pub(super) async fn fetch_ring(node: &Node) -> Option<RingResponse> {
@@ -118,6 +149,14 @@ pub(super) async fn fetch_ring(node: &Node) -> Option<RingResponse> {
 }
 
 impl Ring {
+    fn partition(&self, hash: u64) -> usize {
+        Partition::of_hash(hash, self.partitions).0.into()
+    }
+
+    fn replicas_of(&self, partition: usize) -> &[u16] {
+        &self.table[partition * self.replicas..][..self.replicas]
+    }
+
     /// Returns `None` if the table does not fit the members and partitions.
     fn parse(response: RingResponse) -> Option<Self> {
         let RingResponse { hash, replicas, partitions, members, homes, .. } = response;

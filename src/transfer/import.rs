@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A window is written in ring order, which is the order of the store. Consecutive writes then touch
-//! the same parts of memtables, filters and indexes, and a batch has few partitions.
+//! the same parts of memtables, filters and indexes, and a batch has few partitions. Each batch
+//! goes to a replica of all its keys.
 //!
 //! A round has at most one line of each key, and ends before the next one starts. The last line of a
 //! key therefore wins. The client retries a failed write elsewhere under the same request ID.
@@ -22,6 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
+use super::batches::Batches;
 use super::record::{Place, Record, Register, key_label};
 use super::sink::is_zero;
 use super::skipped::Skipped;
@@ -32,8 +34,6 @@ use crate::term::{self, Progress};
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
 const BATCHES_MAX: usize = 8;
-/// A batch is closed at this size, so that all of them fit into one node's write window.
-const BATCH_BYTES: u64 = 1 << 20;
 /// The size of the first batches, and the least that a slow cluster gets.
 const BATCH_RECORDS_MIN: usize = 16;
 /// A batch that takes longer is too large: it comes close to the timeout of an attempt.
@@ -233,19 +233,6 @@ fn rounds(mut window: Vec<Numbered>) -> Vec<Vec<Numbered>> {
     rounds
 }
 
-/// Takes up to `most` records, and fewer if they are large.
-fn next_batch(records: &mut impl Iterator<Item = Numbered>, most: usize) -> Vec<Numbered> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    while batch.len() < most
-        && bytes < BATCH_BYTES
-        && let Some(numbered) = records.next()
-    {
-        bytes += numbered.bytes();
-        batch.push(numbered);
-    }
-    batch
-}
-
 /// The write for a record, unless the record has expired.
 fn entry(record: Record, now_ms: u64) -> Option<SetEntry> {
     let ttl = record.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
@@ -262,10 +249,11 @@ impl Writer<'_> {
         while queue.recv_many(&mut window, usize::MAX).await > 0 {
             let mut rounds = rounds(std::mem::take(&mut window)).into_iter();
             while let Some(round) = rounds.next() {
-                let mut records = round.into_iter();
-                if self.write_round(&mut records, &mut size).await.is_break() {
+                let mut batches = Batches::new(round);
+                if self.write_round(&mut batches, &mut size).await.is_break() {
                     queue.close();
-                    let unsent = records.chain(rounds.flatten()).chain(queue.recv().await);
+                    let unsent =
+                        batches.into_rest().chain(rounds.flatten()).chain(queue.recv().await);
                     return unsent.map(|numbered| numbered.place).min();
                 }
             }
@@ -276,14 +264,18 @@ impl Writer<'_> {
     /// Writes records with distinct keys. Every batch that it starts has ended when it returns.
     async fn write_round(
         &self,
-        records: &mut std::vec::IntoIter<Numbered>,
+        batches: &mut Batches<Numbered>,
         size: &mut BatchSize,
     ) -> ControlFlow<()> {
         let batches_max = self.in_flight.min(BATCHES_MAX);
+        let turn = rand::random();
+        let describe = |it: &Numbered| (self.client.replica_id(it.hash, turn), it.bytes());
         let (mut running, mut flow) = (FuturesUnordered::new(), ControlFlow::Continue(()));
         loop {
-            while flow.is_continue() && running.len() < batches_max && records.len() > 0 {
-                let batch = next_batch(records, size.records);
+            while flow.is_continue()
+                && running.len() < batches_max
+                && let Some(batch) = batches.next(size.records, describe)
+            {
                 let (count, began) = (batch.len(), Instant::now());
                 running.push(async move { (self.write_batch(batch).await, count, began) });
             }
@@ -444,16 +436,6 @@ mod tests {
             size.records
         });
         assert_eq!(sizes, [32, 32, 64, 100, 100, 50, 16]);
-    }
-
-    #[test]
-    fn a_batch_ends_at_its_number_of_records_or_at_its_size() {
-        let length = |value_bytes| {
-            let numbered =
-                |line| Numbered::new(Place::line(line), Record::new("k", vec![0; value_bytes]));
-            next_batch(&mut (0..9).map(numbered), 5).len()
-        };
-        assert_eq!([1, 512 << 10, 2 << 20].map(length), [5, 2, 1]);
     }
 
     #[tokio::test]

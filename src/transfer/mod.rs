@@ -1,13 +1,14 @@
 //! Getting records in and out: import and export, and their file formats.
 //!
 //! ```text
-//!   file ─▶ encoding ─▶ reader ─┬─ json ──────────┬─▶ lanes by key ─▶ client ─▶ any node
+//!   file ─▶ encoding ─▶ reader ─┬─ json ──────────┬─▶ batches ─▶ client ─▶ a replica
 //!           gzip, UTF-16        └─ rows ─▶ table ─┤
 //!   Redis server ─▶ redis ────────────────────────┘
 //!
 //!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ FullScan ◀─ any node
 //! ```
 
+mod batches;
 pub mod encoding;
 pub mod export;
 pub mod format;

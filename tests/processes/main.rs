@@ -26,6 +26,7 @@ mod cluster;
 mod cluster_view;
 #[path = "../common/mod.rs"]
 mod common;
+mod counts;
 mod damage;
 mod disks;
 mod explain;
