@@ -240,6 +240,11 @@ impl Record {
         self.lineage().replaced_request(request)
     }
 
+    /// Whether the record does not keep out the retries of what this request has replaced.
+    pub(crate) fn has_ignored_list(&self, request: RequestId) -> bool {
+        self.lineage().has_ignored_list(request)
+    }
+
     /// The siblings that no other sibling has replaced, oldest first.
     pub(crate) fn unreplaced(&self) -> Vec<&Sibling> {
         self.lineage().unreplaced().into_vec()

@@ -176,6 +176,12 @@ impl<'a> Lineage<'a> {
         &self.history(sibling.dot).replaces
     }
 
+    /// Whether an attempt of this request has replaced others, but [its list](Self::list_of) is ignored.
+    pub(super) fn has_ignored_list(self, request: RequestId) -> bool {
+        let mut attempts = self.siblings.iter().filter(|it| it.request == Some(request));
+        attempts.any(|it| self.list_of(it).len() < self.history(it.dot).replaces.len())
+    }
+
     /// The fingerprint by which histories list a sibling, if it has a request ID.
     fn request_of(self, sibling: &Sibling) -> Option<Fingerprint> {
         sibling.request?;

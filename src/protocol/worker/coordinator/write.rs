@@ -167,8 +167,10 @@ impl ClientWrite {
             return Err(Reason::RequestIdReused);
         }
         // A sibling beside the first attempt may be older or newer than the request. It stays, so
-        // this write does not replace everything that came before it.
-        if replaced.is_none() && base.unreplaced().iter().any(|it| it.request != Some(request)) {
+        // this write does not replace everything that came before it. Nor does it if two unchecked
+        // attempts have left it in doubt what they replaced.
+        let has_rival = base.unreplaced().iter().any(|it| it.request != Some(request));
+        if replaced.is_none() && (has_rival || base.has_ignored_list(request)) {
             *check = self.check_after_reading(false);
         }
         Ok(Some((before.dot, replaced.is_some())))
