@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::control::HealingState;
-use crate::protocol::control::{HealingStep, healing_step};
+use crate::protocol::control::{HealingState, HealingStep, healing_step};
+use crate::protocol::quorum::majority;
 use crate::protocol::record::Record;
 use crate::protocol::step::Space;
 use crate::sim::model::clock::{SECOND, Time};
@@ -55,7 +55,12 @@ impl World {
         match step {
             HealingStep::Out => {
                 self.healing.taken_out += 1;
-                let records = self.shared_records(dead);
+                let mut records = self.shared_records(dead);
+                // The copy of a member that was leaving began earlier. A write since then has gone to
+                // the new replicas too, and like any write needs only a majority of them.
+                if self.observer.placement().member(&name).is_none() {
+                    records.retain(|(partition, key), _| !self.is_on_new_majority(*partition, key));
+                }
                 self.healing.to_copy.insert(name, records);
             }
             HealingStep::Removed => {
@@ -86,6 +91,15 @@ impl World {
             }
         }
         records
+    }
+
+    fn is_on_new_majority(&self, partition: Partition, key: &Key) -> bool {
+        let newest = self.observer.placement();
+        let place = Place { hint_for: None, partition, key: key.clone() };
+        let node = |at: &u16| &self.nodes[self.names[&newest.members[usize::from(*at)].name]];
+        let replicas = newest.homes(partition);
+        let holders = replicas.iter().filter(|at| held_at(node(at), &place).is_some());
+        holders.count() >= majority(replicas.len())
     }
 
     /// Each replica that takes a removed member's place must have something of every such key.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::protocol::expiry::TOLERANCE_MS;
 use crate::protocol::op::{Action, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
@@ -18,7 +19,7 @@ use crate::sim::observer::collected::revived;
 use crate::sim::observer::violation::Check;
 use crate::sim::workload::mixed::{Class, added, value_to_elements};
 use crate::sim::world::state::World;
-use crate::types::{Dot, Key, NodeName};
+use crate::types::{Dot, Key, NodeName, Wall};
 
 /// A key and what each of its homes holds.
 pub(crate) struct Copies {
@@ -180,12 +181,13 @@ impl World {
         let Some(End::Read(outcome)) = &op.end else { return };
         let merged = self.observer.freed.since(key, op.invoked).unwrap_or(merged);
         let shown: Vec<Dot> = outcome.visible.iter().map(|sibling| sibling.dot).collect();
-        let at = |time: Time| -> Vec<Dot> {
-            let wall = self.nodes[0].clock.wall(time);
-            merged.visible(wall).iter().map(|sibling| sibling.dot).collect()
-        };
-        let (then, later) = (at(op.invoked), at(op.ended.unwrap_or(self.time)));
-        if shown != then && shown != later {
+        let times = [op.invoked, op.ended.unwrap_or(self.time)];
+        let [then, later] = times.map(|time| self.nodes[0].clock.wall(time).0);
+        // After a slew, the cluster time can stay ahead of the clocks by as much as counts as equal.
+        let has_slewed = self.nodes.iter().any(|node| node.clock.slewed(self.time, 1) > 0);
+        let latest = later + if has_slewed { TOLERANCE_MS } else { 0 };
+        let shows = |wall| merged.visible(Wall(wall)).iter().map(|it| &it.dot).eq(&shown);
+        if ![then, later, latest].into_iter().any(shows) {
             let what = format!(
                 "a read of {} at ALL returned {:?}, but the replicas store {}",
                 describe::key(key),

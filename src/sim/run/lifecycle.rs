@@ -69,7 +69,7 @@ impl Runner {
                 _ if self.world.lacks_majority() => true,
                 // With one dead member and no other fault, these guards must not last.
                 Some(it) if ["members_down", "heard"].contains(&&*it.guard) => {
-                    dead.len() > 1 || self.world.is_removing()
+                    dead.len() > 1 || self.world.is_removing() || self.world.has_unadmitted_disk()
                 }
                 Some(it) => matches!(it.state, HealingState::Blocked | HealingState::Off),
                 None => dead.len() > 1 || self.world.may_lack(Capability::Healing),
@@ -168,6 +168,14 @@ impl World {
         let members: Vec<_> = nodes.filter(|it| self.observer.is_member(&it.name)).collect();
         let controls = members.iter().filter_map(|it| it.control());
         controls.filter(|it| it.conditions().confirmed).count() < majority(members.len())
+    }
+
+    /// Whether a member runs with a new node ID that the cluster has not admitted. Its old ID is down.
+    fn has_unadmitted_disk(&self) -> bool {
+        let views: Vec<_> = self.nodes.iter().filter_map(|node| node.control()?.view()).collect();
+        self.nodes.iter().filter(|node| node.control().is_some()).any(|node| {
+            views.iter().all(|view| view.ids.get(&node.name).is_some_and(|id| *id != node.id))
+        })
     }
 
     /// Whether a member that an operator has removed is still in the ring.

@@ -88,6 +88,26 @@ fn a_member_that_missed_the_return_of_a_removed_name_waits_for_that_node() {
 }
 
 #[test]
+fn a_retry_is_unchecked_if_its_attempts_leave_in_doubt_what_they_replaced() {
+    assert_eq!(run(9_204_255, &RunOptions::default()).violations, []);
+}
+
+#[test]
+fn healing_may_wait_while_a_rolled_back_member_needs_the_dead_one() {
+    assert_eq!(run(9_204_153, &RunOptions::default()).violations, []);
+}
+
+#[test]
+fn a_final_read_may_see_a_value_expire_within_the_tolerance_after_a_slew() {
+    assert_eq!(run(9_205_479, &RunOptions::default()).violations, []);
+}
+
+#[test]
+fn a_leaving_member_may_be_fenced_once_a_later_write_is_on_a_majority_of_the_new_replicas() {
+    assert_eq!(run(9_206_149, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");
