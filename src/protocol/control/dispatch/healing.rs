@@ -60,11 +60,11 @@ impl Control {
         now: Now,
         change: PolicyChange,
     ) -> Result<Policy, PolicyRefused> {
+        if self.topology.cluster().is_some() && !self.env.supports(Capability::Healing) {
+            return Err(PolicyRefused::UpgradeRequired);
+        }
         if !self.topology.is_voter() {
             return Err(PolicyRefused::NotConfirmed);
-        }
-        if !self.env.supports(Capability::Healing) {
-            return Err(PolicyRefused::UpgradeRequired);
         }
         if !self.topology.reaches_majority(&self.peers) {
             return Err(PolicyRefused::NoMajority);
