@@ -5,6 +5,7 @@
 //! own TCP segment. On one task, the calls start and finish together, and so do their writes.
 
 use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
@@ -84,10 +85,11 @@ impl SmallCalls {
                 if relays[1].take_wake_up() || has_traffic {
                     let polled =
                         connection.as_mut().poll(&mut Context::from_waker(&for_connection));
+                    // Also at the end: a call holds the executor, so one that stayed there would leak.
+                    self.start_accepted(&for_calls);
                     if polled.is_ready() {
                         return polled;
                     }
-                    self.start_accepted(&for_calls);
                 }
                 if relays.iter().all(|relay| relay.go_idle()) {
                     return Poll::Pending;
@@ -112,7 +114,9 @@ impl SmallCalls {
     /// connection's streams bounds this work.
     fn poll_calls(&mut self, cx: &mut Context<'_>) {
         let mut next = pin!(coop::unconstrained(poll_fn(|cx| self.running.poll_next_unpin(cx))));
-        while next.as_mut().poll(cx) == Poll::Ready(Some(())) {}
+        // A call that panics is dropped, which resets only its own stream.
+        let mut poll = || catch_unwind(AssertUnwindSafe(|| next.as_mut().poll(cx)));
+        while matches!(poll(), Ok(Poll::Ready(Some(()))) | Err(_)) {}
     }
 }
 
@@ -189,6 +193,29 @@ mod tests {
         });
         counted.await;
         assert_eq!(polls.into_inner(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_call_that_panics_leaves_its_connection_running() {
+        let mut calls = SmallCalls::default();
+        let executor = calls.executor();
+        executor.expect(true);
+        executor.execute(async { panic!("a defect") });
+        assert_eq!(calls.drive(pin!(one_call(executor, true))).await, task::try_id());
+    }
+
+    #[tokio::test]
+    async fn a_call_that_arrives_as_its_connection_ends_is_freed() {
+        let mut calls = SmallCalls::default();
+        let (executor, weak) = (calls.executor(), Arc::downgrade(&calls.executor.0));
+        let connection = async move {
+            let held = executor.clone();
+            executor.expect(true);
+            executor.execute(async move { drop(held) });
+        };
+        calls.drive(pin!(connection)).await;
+        drop(calls);
+        assert_eq!(weak.strong_count(), 0);
     }
 
     #[tokio::test]
