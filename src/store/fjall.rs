@@ -400,8 +400,6 @@ impl Store for FjallStore {
             return Ok(Page { entries: Vec::new(), done: true });
         }
         let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
-        // No key is empty: "behind the empty key" is "from the start", and needs no bound.
-        let start = if matches!(start, Bound::Excluded([])) { Bound::Unbounded } else { start };
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         self.read_range(space, Bounds::new(start, end), Direction::Forward, |entries| {
             let (mut page, mut bytes) = (Page::default(), 0);

@@ -15,6 +15,8 @@ pub struct Bounds {
 
 impl Bounds {
     pub fn new(start: Bound<&[u8]>, end: Bound<&[u8]>) -> Self {
+        // No key is empty, and the engine takes no empty bound.
+        let start = if matches!(start, Included([]) | Excluded([])) { Unbounded } else { start };
         Self { start: start.map(Slice::new), end: end.map(Slice::new) }
     }
 

@@ -94,6 +94,14 @@ fn only_the_first_read_of_a_used_queue_steps_over_its_delete_markers() {
 }
 
 #[test]
+fn a_range_may_start_at_the_empty_key() {
+    let volume = Volume::new(1_000 * MIB);
+    write(&volume, [(1, Some(2))]);
+    let scan = RangeScan { keys: Bytes::new()..key(9), ..scan(0, 0, Direction::Forward, 9) };
+    assert_eq!(volume.store.scan_range(Space::Records, &scan).unwrap().entries, [(key(1), key(2))]);
+}
+
+#[test]
 fn pages_match_a_model_through_overwrites_removals_flushes_and_restarts() {
     const KEYS: u32 = 1_500;
     let (mut volume, mut model) = (Volume::new(1_000 * MIB), BTreeMap::new());
