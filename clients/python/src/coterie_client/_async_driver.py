@@ -13,7 +13,7 @@ from . import _methods as methods
 from ._failure import STALLED, Failure
 from ._operations import Operations
 from ._pool import ChannelOptions
-from ._steps import Pause, Send, Spawn, Steps, Stream, TakeSlot
+from ._steps import Gather, Pause, Send, Spawn, Steps, Stream, TakeSlot
 
 R = TypeVar("R")
 
@@ -59,6 +59,8 @@ class AsyncDriver(Operations[grpc.aio.Channel, asyncio.Semaphore]):
                     await asyncio.sleep(step.seconds)
                 elif isinstance(step, Spawn):
                     self._background = asyncio.create_task(self._run(step.steps))
+                elif isinstance(step, Gather):
+                    await asyncio.gather(*map(self._run, step.branches))
                 elif step.stream:
                     await _read(step, step.stream)
                 else:

@@ -16,6 +16,8 @@ BATCH_BYTES = 2 << 20
 # A batch is split by replica if that leaves each node this many keys on average. With fewer, the
 # additional requests cost more than the hops that they save.
 KEYS_PER_REPLICA_MIN = 16
+# How many requests of a batch run at once, if it is split by replica.
+WAVE_REQUESTS_MAX = 16
 
 
 @dataclass
@@ -40,6 +42,18 @@ def split(
         request.entries[at] = entry
         request.size += entry_bytes
     yield from unsent.values()
+
+
+def waves(requests: Iterator[Request[T]]) -> Iterator[list[Request[T]]]:
+    """Groups the requests that run at once. One that may go to any node ends its wave."""
+    wave: list[Request[T]] = []
+    for request in requests:
+        wave.append(request)
+        if request.replica is None or len(wave) == WAVE_REQUESTS_MAX:
+            yield wave
+            wave = []
+    if wave:
+        yield wave
 
 
 def choose_replica(router: Router, key: bytes, batch_keys: int) -> str | None:

@@ -8,7 +8,7 @@ from typing import TypeVar
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
-from ._batches import choose_replica, split
+from ._batches import choose_replica, split, waves
 from ._errors import BatchError, CoterieError, RefusedError, UnavailableError
 from ._retry import Call, Method, conflict_pauses
 from ._steps import Steps
@@ -153,11 +153,13 @@ class KeyOperations:
             return None if is_item else choose_replica(call.router, key(entry), len(entries))
 
         answers: dict[int, A | CoterieError] = {}
-        otherwise = call.replicas
-        for request in split(entries, size, replica):
-            call.replicas = [request.replica] if request.replica else otherwise
-            answered = yield from call.many(method, list(request.entries.values()))
-            answers.update(zip(request.entries, answered, strict=True))
+        for wave in waves(split(entries, size, replica)):
+            requests = [
+                ([it.replica] if it.replica else call.replicas, list(it.entries.values()))
+                for it in wave
+            ]
+            answered = yield from call.many_at_once(method, requests)
+            answers.update(zip((at for it in wave for at in it.entries), answered, strict=True))
         ordered = (answers[at] for at in range(len(entries)))
         results = [it if isinstance(it, CoterieError) else convert(it) for it in ordered]
         succeeded = [it for it in results if not isinstance(it, CoterieError)]

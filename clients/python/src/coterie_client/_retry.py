@@ -3,6 +3,7 @@
 A single-key call is a batch of one entry here, so all calls follow the same rules.
 """
 
+import copy
 import enum
 import random
 import time
@@ -21,7 +22,7 @@ from ._failure import CUT_OFF, NO_GROUPS, NO_REGISTERS, Failure
 from ._node_clock import NodeClock
 from ._pool import LOCATE_SECONDS, Link, Pool
 from ._routing import Router, discovery
-from ._steps import Pause, Send, Slots, Spawn, Steps, Stream, TakeSlot
+from ._steps import Gather, Pause, Send, Slots, Spawn, Steps, Stream, TakeSlot
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -192,6 +193,23 @@ class Call:
         finally:
             self._slots.release()
 
+    def many_at_once(
+        self, method: Method[T, R], requests: Sequence[tuple[Sequence[str], list[T]]]
+    ) -> Steps[list[R | CoterieError]]:
+        """Like `many`, for several requests with their replicas. The results are concatenated."""
+        calls = [copy.copy(self) for _ in requests]
+        results: list[list[R | CoterieError]] = [[] for _ in requests]
+
+        def branch(at: int) -> Steps[None]:
+            calls[at].replicas, entries = requests[at]
+            results[at] = yield from calls[at].many(method, entries)
+
+        branches = [branch(at) for at in range(len(requests))]
+        yield from branches[0] if len(branches) == 1 else [Gather(branches)]
+        self._exhausted = all(it._exhausted for it in calls)
+        self._closed = any(it._closed for it in calls)
+        return [it for some in results for it in some]
+
     def _retry(self, method: Method[T, R], entries: list[T]) -> Steps[list[R | CoterieError]]:
         writes = method.resend is not None
         pending = {at: Progress(entry, writes_register=writes) for at, entry in enumerate(entries)}
@@ -341,7 +359,9 @@ class Call:
                 else:
                     done[at] = pending.pop(at).error()
         # Behind a single address, only a new connection can lead to another node.
-        stuck = len(self._pool.addresses) == 1 and any(it.reason != "OVERLOADED" for it in retried)
+        stuck = self._pool.addresses == (link.address,) and any(
+            it.reason != "OVERLOADED" for it in retried
+        )
         if rotated or stuck or any(it.blames_node for it in failures):
             self._pool.failed(link)
         elif any(it.transient and it.code is not StatusCode.RESOURCE_EXHAUSTED for it in failures):

@@ -86,8 +86,9 @@ class Router:
         self._node_ids = {at: it for at, it in self._node_ids.items() if at in candidates}
         self._publish(targets)
         self._pool.retain(candidates)
+        members = {it.node_id for it in status.members if it.home}
         for address in candidates:
-            if address in self._node_ids and not self._pool.is_avoided(address):
+            if self._node_ids.get(address) in members and not self._pool.is_avoided(address):
                 continue
             self._node_ids.pop(address, None)
             own = yield from self._ask(address, "Status", proto.StatusResponse.FromString)

@@ -61,5 +61,12 @@ class Spawn:
     steps: "Steps[None]"
 
 
+@dataclass(frozen=True)
+class Gather:
+    """Runs several sequences of steps at once, and waits for all of them."""
+
+    branches: "list[Steps[None]]"
+
+
 Slots: TypeAlias = threading.Semaphore | asyncio.Semaphore
-Steps: TypeAlias = Generator[Send | Pause | TakeSlot | Spawn, None, R]
+Steps: TypeAlias = Generator[Send | Pause | TakeSlot | Spawn | Gather, None, R]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import closing
 from typing import Any, TypeVar
 
@@ -14,7 +15,7 @@ from . import _methods as methods
 from ._failure import STALLED, Failure
 from ._operations import Operations
 from ._pool import ChannelOptions
-from ._steps import Pause, Send, Spawn, Steps, Stream, TakeSlot
+from ._steps import Gather, Pause, Send, Spawn, Steps, Stream, TakeSlot
 
 R = TypeVar("R")
 
@@ -48,7 +49,10 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
                 elif isinstance(step, Pause):
                     time.sleep(step.seconds)
                 elif isinstance(step, Spawn):
-                    threading.Thread(target=self._run, args=[step.steps], daemon=True).start()
+                    self._start(step.steps)
+                elif isinstance(step, Gather):
+                    for branch in [self._start(it) for it in step.branches]:
+                        branch.result()
                 elif step.stream:
                     _read(step, step.stream)
                 else:
@@ -56,6 +60,22 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
         finally:
             steps.close()
             self._close_unused()
+
+    def _start(self, steps: Steps[None]) -> Future[None]:
+        """Runs steps on their own thread, or on this one if Python can start no more."""
+        outcome: Future[None] = Future()
+
+        def run() -> None:
+            try:
+                outcome.set_result(self._run(steps))
+            except Exception as error:
+                outcome.set_exception(error)
+
+        try:
+            threading.Thread(target=run, daemon=True).start()
+        except RuntimeError:
+            run()
+        return outcome
 
     def _close_unused(self) -> None:
         for link in self._pool.take_unused():
