@@ -24,11 +24,18 @@ RUN mkdir src chaos/src \
 COPY . .
 # The commit for `coterie --version`. The build context has no git history.
 ARG COTERIE_COMMIT
+# With `true`, the binary is built with profile-guided optimisation, which needs rustup.
+ARG PGO=false
 # Cargo compares modification times, and the copied files are older than the empty ones.
 # The symbol table is a fifth of the binary. Without it, a panic still names its file and line.
 # Packed relocations save another megabyte. They need glibc 2.36.
 RUN touch build.rs src/lib.rs src/main.rs \
-    && cargo rustc --release --locked --package coterie --bin coterie -- -C link-arg=-Wl,-z,pack-relative-relocs \
+    && pack=-Clink-arg=-Wl,-z,pack-relative-relocs \
+    && if [ "$PGO" = true ]; then \
+        rustup component add llvm-tools && RUSTFLAGS=$pack .ci/pgo && mv target/pgo/coterie target/release/coterie; \
+    else \
+        cargo rustc --release --locked --package coterie --bin coterie -- "$pack"; \
+    fi \
     && strip target/release/coterie \
     && install -D -m 755 target/release/coterie /image/usr/local/bin/coterie \
     && .ci/notices /image/usr/share/doc/coterie \

@@ -63,7 +63,7 @@ jobs:
           - {platform: macos-aarch64, runner: macos-26}
     runs-on: ${{ matrix.runner }}
     container: ${{ matrix.container }}
-    timeout-minutes: 60
+    timeout-minutes: 120
     env:
       # The C and C++ code would otherwise target the runner's own version.
       MACOSX_DEPLOYMENT_TARGET: "13.0"
@@ -71,6 +71,7 @@ jobs:
       - uses: actions/checkout@v7
       - if: runner.os == 'macOS'
         run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup component add llvm-tools
       - run: .ci/archive "$NAME"
         env:
           NAME: coterie-v${{ needs.chart.outputs.version }}-${{ matrix.platform }}
@@ -89,13 +90,13 @@ jobs:
           - {arch: amd64, runner: ubuntu-24.04}
           - {arch: arm64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 120
     env:
       ARCH: ${{ matrix.arch }}
       VERSION: ${{ needs.chart.outputs.version }}
     steps:
       - uses: actions/checkout@v7
-      - run: .ci/image --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+      - run: .ci/image --build-arg PGO=true --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
       - run: docker save "coterie:$VERSION" | gzip >"coterie-v$VERSION-image-$ARCH.tar.gz"
       - uses: actions/upload-artifact@v7
         with:
