@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
@@ -109,6 +110,8 @@ pub(super) struct Link {
     queue: Mutex<Queue>,
     account: Account,
     ready: Notify,
+    /// Whether a message has joined another in the queue since the writer was last woken.
+    is_busy: AtomicBool,
     pub(super) liveness: Liveness,
     silent: AtomicBool,
     draining: AtomicBool,
@@ -156,6 +159,7 @@ impl Link {
             queue: Mutex::default(),
             account,
             ready: Notify::new(),
+            is_busy: AtomicBool::new(false),
             liveness,
             silent: AtomicBool::new(false),
             draining: AtomicBool::new(false),
@@ -188,7 +192,10 @@ impl Link {
             self.enqueue(|queue| (queue.size() == 0, queue.push(packet, may_share)));
         match pushed {
             Ok(()) if was_empty => Queued::First(Wake(self.clone())),
-            Ok(()) => Queued::Another,
+            Ok(()) => {
+                self.is_busy.store(true, Ordering::Relaxed);
+                Queued::Another
+            }
             Err(too_large) => {
                 tracing::warn!(peer = %self.remote, %too_large, "a message was not sent");
                 Queued::Dropped
@@ -212,6 +219,16 @@ impl Link {
     /// value would have every other message dropped while it is sent.
     fn take_queue(&self, batch: &mut BytesMut) {
         self.enqueue(|queue| std::mem::swap(queue.frames(), batch));
+    }
+
+    /// Lets the other ready tasks queue their messages first. A runtime with one thread does that by
+    /// itself, whereas one with several runs a woken task next. A lone message does not wait.
+    async fn let_batch_grow(&self) {
+        if self.is_busy.swap(false, Ordering::Relaxed)
+            && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
+        {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Waits until a ping or an answer may be due.
@@ -263,7 +280,10 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
             tokio::select! {
                 biased;
                 () = link.closing.cancelled() => return,
-                () = link.ready.notified() => continue,
+                () = link.ready.notified() => {
+                    link.let_batch_grow().await;
+                    continue;
+                }
                 () = link.await_deadline(timer.as_mut()) => {}
             }
             if link.close_if_dead() || !link.liveness.is_ping_due() {
