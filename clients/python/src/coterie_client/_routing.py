@@ -4,6 +4,8 @@ Any node serves any request, so an outdated ring costs only that hop. An address
 only after a member has answered there, because it may belong to another network.
 """
 
+from __future__ import annotations
+
 import contextlib
 import math
 import threading
