@@ -258,19 +258,19 @@ _pool.AddSerializedFile(
     b'MetadataEntry\x12\x10\n\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n\x05value\x18\x02 \x01(\tR\x05'
     b'value:\x028\x01"D\n\tRetryInfo\x127\n\x0bretry_delay\x18\x01 \x01(\x0b2\x16.co'
     b'terie.details.DelayR\nretryDelay"7\n\x05Delay\x12\x18\n\x07seco'
-    b'nds\x18\x01 \x01(\x03R\x07seconds\x12\x14\n\x05nanos\x18\x02 \x01(\x05R\x05nanos"\xfa\x01\n\x0cRin'
+    b'nds\x18\x01 \x01(\x03R\x07seconds\x12\x14\n\x05nanos\x18\x02 \x01(\x05R\x05nanos"\xbf\x01\n\x0cRin'
     b'gResponse\x12\x12\n\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n\x04hash\x18\x03 \x01(\tR\x04has'
     b'h\x12\x1a\n\x08replicas\x18\x04 \x01(\rR\x08replicas\x12\x1e\n\npartitions\x18\x05 \x01('
-    b'\rR\npartitions\x12>\n\x07members\x18\x06 \x03(\x0b2$.coterie.details'
-    b'.RingResponse.MemberR\x07members\x12\x14\n\x05homes\x18\x07 \x03(\rR\x05ho'
-    b'mes\x1a0\n\x06Member\x12\x12\n\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n\x04zone\x18\x02 \x01(\tR'
-    b'\x04zone"\xb9\x02\n\x0eStatusResponse\x12\x17\n\x07node_id\x18\x01 \x01(\tR\x06nodeI'
-    b'd\x12%\n\x0eplacement_hash\x18\x07 \x01(\tR\rplacementHash\x12@\n\x07memb'
-    b'ers\x18\r \x03(\x0b2&.coterie.details.StatusResponse.Membe'
-    b'rR\x07members\x1a\xa4\x01\n\x06Member\x12\x12\n\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n\x07nod'
-    b'e_id\x18\x02 \x01(\tR\x06nodeId\x12\x1c\n\treachable\x18\x04 \x01(\x08R\treachable'
-    b'\x12%\n\x0eclient_address\x18\x06 \x01(\tR\rclientAddress\x12\x12\n\x04home\x18'
-    b'\x0b \x01(\x08R\x04home\x12\x14\n\x05relay\x18\x0e \x01(\x08R\x05relayb\x06proto3'
+    b'\rR\npartitions\x125\n\x07members\x18\x06 \x03(\x0b2\x1b.coterie.details'
+    b'.RingMemberR\x07members\x12\x14\n\x05homes\x18\x07 \x03(\rR\x05homes"4\n\nRi'
+    b'ngMember\x12\x12\n\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n\x04zone\x18\x02 \x01(\tR\x04zone'
+    b'"\x89\x01\n\x0eStatusResponse\x12\x17\n\x07node_id\x18\x01 \x01(\tR\x06nodeId\x12%\n\x0e'
+    b'placement_hash\x18\x07 \x01(\tR\rplacementHash\x127\n\x07members\x18\r'
+    b' \x03(\x0b2\x1d.coterie.details.MemberStatusR\x07members"\xaa\x01\n'
+    b'\x0cMemberStatus\x12\x12\n\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n\x07node_id\x18\x02 \x01'
+    b'(\tR\x06nodeId\x12\x1c\n\treachable\x18\x04 \x01(\x08R\treachable\x12%\n\x0eclie'
+    b'nt_address\x18\x06 \x01(\tR\rclientAddress\x12\x12\n\x04home\x18\x0b \x01(\x08R\x04h'
+    b'ome\x12\x14\n\x05relay\x18\x0e \x01(\x08R\x05relayb\x06proto3'
 )
 Status = _message("coterie.details.Status")
 Detail = _message("coterie.details.Detail")
@@ -278,4 +278,6 @@ ErrorInfo = _message("coterie.details.ErrorInfo")
 RetryInfo = _message("coterie.details.RetryInfo")
 Delay = _message("coterie.details.Delay")
 RingResponse = _message("coterie.details.RingResponse")
+RingMember = _message("coterie.details.RingMember")
 StatusResponse = _message("coterie.details.StatusResponse")
+MemberStatus = _message("coterie.details.MemberStatus")

@@ -675,13 +675,6 @@ class Delay(_message.Message):
 
 class RingResponse(_message.Message):
     __slots__ = ("name", "hash", "replicas", "partitions", "members", "homes")
-    class Member(_message.Message):
-        __slots__ = ("name", "zone")
-        NAME_FIELD_NUMBER: _ClassVar[int]
-        ZONE_FIELD_NUMBER: _ClassVar[int]
-        name: str
-        zone: str
-        def __init__(self, name: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     HASH_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -692,31 +685,40 @@ class RingResponse(_message.Message):
     hash: str
     replicas: int
     partitions: int
-    members: _containers.RepeatedCompositeFieldContainer[RingResponse.Member]
+    members: _containers.RepeatedCompositeFieldContainer[RingMember]
     homes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, name: _Optional[str] = ..., hash: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., members: _Optional[_Iterable[_Union[RingResponse.Member, _Mapping]]] = ..., homes: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., hash: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., members: _Optional[_Iterable[_Union[RingMember, _Mapping]]] = ..., homes: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class RingMember(_message.Message):
+    __slots__ = ("name", "zone")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    zone: str
+    def __init__(self, name: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
     __slots__ = ("node_id", "placement_hash", "members")
-    class Member(_message.Message):
-        __slots__ = ("name", "node_id", "reachable", "client_address", "home", "relay")
-        NAME_FIELD_NUMBER: _ClassVar[int]
-        NODE_ID_FIELD_NUMBER: _ClassVar[int]
-        REACHABLE_FIELD_NUMBER: _ClassVar[int]
-        CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
-        HOME_FIELD_NUMBER: _ClassVar[int]
-        RELAY_FIELD_NUMBER: _ClassVar[int]
-        name: str
-        node_id: str
-        reachable: bool
-        client_address: str
-        home: bool
-        relay: bool
-        def __init__(self, name: _Optional[str] = ..., node_id: _Optional[str] = ..., reachable: _Optional[bool] = ..., client_address: _Optional[str] = ..., home: _Optional[bool] = ..., relay: _Optional[bool] = ...) -> None: ...
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_HASH_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     placement_hash: str
-    members: _containers.RepeatedCompositeFieldContainer[StatusResponse.Member]
-    def __init__(self, node_id: _Optional[str] = ..., placement_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[StatusResponse.Member, _Mapping]]] = ...) -> None: ...
+    members: _containers.RepeatedCompositeFieldContainer[MemberStatus]
+    def __init__(self, node_id: _Optional[str] = ..., placement_hash: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ...) -> None: ...
+
+class MemberStatus(_message.Message):
+    __slots__ = ("name", "node_id", "reachable", "client_address", "home", "relay")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    REACHABLE_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    HOME_FIELD_NUMBER: _ClassVar[int]
+    RELAY_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    node_id: str
+    reachable: bool
+    client_address: str
+    home: bool
+    relay: bool
+    def __init__(self, name: _Optional[str] = ..., node_id: _Optional[str] = ..., reachable: _Optional[bool] = ..., client_address: _Optional[str] = ..., home: _Optional[bool] = ..., relay: _Optional[bool] = ...) -> None: ...

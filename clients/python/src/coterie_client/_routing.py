@@ -4,8 +4,6 @@ Any node serves any request, so an outdated ring costs only that hop. An address
 only after a member has answered there, because it may belong to another network.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading
@@ -98,7 +96,7 @@ class Router:
                 self._node_ids[address] = own.node_id
             self._publish(targets)
 
-    def _publish(self, targets: dict[str, proto.StatusResponse.Member]) -> None:
+    def _publish(self, targets: dict[str, proto.MemberStatus]) -> None:
         # An address that the caller gave comes last, and so is preferred.
         known = sorted(self._node_ids.items(), key=lambda it: it[0] in self._pool.addresses)
         by_id = {node_id: address for address, node_id in known}
@@ -138,7 +136,7 @@ def _is_complete(ring: proto.RingResponse) -> bool:
 
 def _targets(
     ring: proto.RingResponse, status: proto.StatusResponse, zone: str | None
-) -> dict[str, proto.StatusResponse.Member]:
+) -> dict[str, proto.MemberStatus]:
     """The members to send keys to, by name."""
     # If every member has every key, taking turns spreads the load best.
     if len(ring.members) <= ring.replicas:
@@ -149,5 +147,5 @@ def _targets(
     return {it.name: it for it in serving if it.name in names}
 
 
-def _names_a_host(member: proto.StatusResponse.Member) -> bool:
+def _names_a_host(member: proto.MemberStatus) -> bool:
     return member.client_address.rpartition(":")[0] not in UNSPECIFIED_HOSTS
