@@ -109,7 +109,7 @@ const KNOWN_SEEDS: [(SeededDefect, u64); 18] = [
     (SeededDefect::ScanFirstHome, 61),
     (SeededDefect::ShortReadBackward, 92),
     (SeededDefect::ShortReadForward, 88),
-    (SeededDefect::SkipTooManyReplicas, 29),
+    (SeededDefect::SkipTooManyReplicas, 330),
 ];
 
 /// Runs seeds until a checker that is meant for the mistake catches it: the seed, and every
