@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use coterie::client::Options;
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 
 use crate::cluster::{Cluster, NO_EARLY_HINTS};
@@ -31,7 +32,7 @@ async fn an_import_goes_to_the_replicas_although_its_batches_are_small() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_set_takes_six_messages_and_a_get_two() {
-    const KEYS: u32 = 500;
+    const KEYS: u32 = 2_000;
     const MESSAGES: &str = "coterie_stream_messages_total{direction=\"in\"}";
     let mut cluster = Cluster::start_with(3, &format!("{NO_EARLY_HINTS}hedge = \"1s\"\n")).await;
     let client = cluster.client(Options::default());
@@ -40,13 +41,16 @@ async fn a_set_takes_six_messages_and_a_get_two() {
         let mut least = f64::INFINITY;
         for _ in 0..10 {
             let before = total(&cluster, MESSAGES).await;
-            for key in (0..KEYS).map(|number| format!("key-{number}")) {
+            // Concurrent requests end sooner, and so leave less time for background messages.
+            let request = async |number| {
+                let key = format!("key-{number}");
                 if is_set {
                     client.set(key, "value").await.unwrap();
                 } else {
                     client.get(key).await.unwrap();
                 }
-            }
+            };
+            futures_util::stream::iter(0..KEYS).for_each_concurrent(50, request).await;
             least = least.min((total(&cluster, MESSAGES).await - before) / f64::from(KEYS));
             if least <= limit {
                 break;
