@@ -258,9 +258,12 @@ struct Batch<E> {
 fn plan<K: Kind>(shared: &Shared, kind: &K, entries: Vec<K::Entry>) -> Vec<Batch<K::Entry>> {
     let hops = entries.len() + entries.iter().map(K::bytes).sum::<usize>() / BYTES_PER_HOP;
     let guard = shared.router.as_ref().map(Router::routes);
-    let routes = guard.as_deref().and_then(Option::as_ref);
+    let routes = guard.as_deref().and_then(Option::as_ref).filter(|it| it.node_count() > 0);
     let (turn, now) = (rand::random(), shared.nodes.now());
+    // The items of a group have one routing key.
+    let mut previous = None;
     let keys = entries.iter().map(|entry| kind.routing_key(entry));
+    let keys = keys.filter(|key| previous.replace(*key) != Some(*key));
     if let Some(replica) = routes.and_then(|it| it.common_replica(keys, turn, now)) {
         return split::<K>(entries, |_| Some(replica.clone()));
     }

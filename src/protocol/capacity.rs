@@ -150,7 +150,7 @@ pub(crate) fn low_copy_receiver<'a>(
     to: &'a Placement,
     disks: &BTreeMap<NodeName, DiskUse>,
 ) -> Option<&'a NodeName> {
-    receivers_of(from, to, false).find(|name| disks.get(*name).is_some_and(|disk| disk.is_low()))
+    receivers_of(from, to, false).find(|name| is_low(name, disks))
 }
 
 fn receivers_of<'a>(
@@ -171,7 +171,11 @@ pub(crate) fn low_receivers<'a>(
     to: &'a Placement,
     disks: &BTreeMap<NodeName, DiskUse>,
 ) -> impl Iterator<Item = &'a NodeName> {
-    receivers(from, to).filter(|name| disks.get(*name).is_some_and(|disk| disk.is_low()))
+    receivers(from, to).filter(|name| is_low(name, disks))
+}
+
+fn is_low(name: &NodeName, disks: &BTreeMap<NodeName, DiskUse>) -> bool {
+    disks.get(name).is_some_and(|disk| disk.is_low())
 }
 
 fn size(bytes: u64) -> String {

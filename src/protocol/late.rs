@@ -89,12 +89,19 @@ impl Selection {
 
     /// The write and its time. A majority has every acknowledged state of a register.
     fn open(&mut self, id: Option<RecordId>, value: Bytes) -> Option<(LateWrite, Wall)> {
-        let entry = id.zip(Sealed::from_stored(value).ok());
-        let intact = entry.filter(|(id, record)| record.verify(id.partition, &id.key).is_ok());
-        self.corrupt += u64::from(intact.is_none());
-        let (RecordId { partition, key, .. }, record) =
-            intact.filter(|(id, _)| !id.partition.holds_registers())?;
-        let written = record.open(partition, &key).ok()?.seen().highest().wall();
+        let Some((RecordId { partition, key, .. }, record)) =
+            id.zip(Sealed::from_stored(value).ok())
+        else {
+            self.corrupt += 1;
+            return None;
+        };
+        let opened =
+            if partition.holds_registers() { None } else { record.open(partition, &key).ok() };
+        let Some(opened) = opened else {
+            self.corrupt += u64::from(record.verify(partition, &key).is_err());
+            return None;
+        };
+        let written = opened.seen().highest().wall();
         // Not the last round that it opened: if no other member opened that one, they may have used
         // its number for another cut since.
         let round = self.gc.hint_round(partition);

@@ -88,7 +88,7 @@ pub struct RangeScan {
 
 impl Direction {
     /// Compares two keys by the order in which they are read.
-    pub(crate) fn order(self, a: &Key, b: &Key) -> Ordering {
+    pub(crate) fn order<K: Ord>(self, a: &K, b: &K) -> Ordering {
         match self {
             Self::Forward => a.cmp(b),
             Self::Backward => b.cmp(a),
@@ -102,17 +102,7 @@ impl RangeScan {
         &self,
         entries: impl Iterator<Item = Result<(Bytes, Bytes), E>>,
     ) -> Result<Page, E> {
-        let (mut page, mut bytes) = (Page::default(), 0);
-        for entry in entries {
-            let (key, value) = entry?;
-            bytes += key.len() + value.len();
-            let count = page.entries.len();
-            if count > 0 && (count >= self.count_max as usize || bytes > self.bytes_max as usize) {
-                return Ok(page);
-            }
-            page.entries.push((key, value));
-        }
-        Ok(Page { done: true, ..page })
+        Page::fill(entries, self.count_max as usize, self.bytes_max as usize)
     }
 
     /// The same for entries in ascending order that cannot fail.

@@ -41,6 +41,25 @@ pub struct Page {
 }
 
 impl Page {
+    /// Takes the first entry, and further ones within both limits. It reads one more than it returns.
+    pub(crate) fn fill<E>(
+        entries: impl Iterator<Item = Result<(Bytes, Bytes), E>>,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Result<Self, E> {
+        let (mut page, mut bytes) = (Self::default(), 0);
+        for entry in entries {
+            let (key, value) = entry?;
+            bytes += key.len() + value.len();
+            let count = page.entries.len();
+            if count > 0 && (count >= count_max || bytes > bytes_max) {
+                return Ok(page);
+            }
+            page.entries.push((key, value));
+        }
+        Ok(Self { done: true, ..page })
+    }
+
     /// The answer to a seek.
     pub(crate) fn of_prefixes(prefixes: Vec<Bytes>) -> Self {
         Self { entries: prefixes.into_iter().map(|it| (it, Bytes::new())).collect(), done: true }

@@ -402,16 +402,7 @@ impl Store for FjallStore {
         let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         self.read_range(space, Bounds::new(start, end), Direction::Forward, |entries| {
-            let (mut page, mut bytes) = (Page::default(), 0);
-            for entry in entries {
-                let (key, value) = entry?;
-                bytes += key.len() + value.len();
-                if bytes > bytes_max && !page.entries.is_empty() {
-                    return Ok(page);
-                }
-                page.entries.push((to_bytes(key), to_bytes(value)));
-            }
-            Ok(Page { done: true, ..page })
+            Page::fill(entries.map(|it| it.map(to_entry)), usize::MAX, bytes_max)
         })
     }
 
@@ -422,9 +413,7 @@ impl Store for FjallStore {
         let bounds =
             Bounds::new(Bound::Included(&scan.keys.start), Bound::Excluded(&scan.keys.end));
         self.read_range(space, bounds, scan.direction, |entries| {
-            scan.try_page_of(
-                entries.map(|it| it.map(|(key, value)| (to_bytes(key), to_bytes(value)))),
-            )
+            scan.try_page_of(entries.map(|it| it.map(to_entry)))
         })
     }
 
@@ -449,13 +438,13 @@ impl Store for FjallStore {
         };
         let mut batch = OwnedWriteBatch::with_capacity(self.trees.database.clone(), changes.len())
             .durability(Some(mode));
-        // Copied: what came over the network is a slice of a larger buffer, which a memtable
-        // would keep alive without counting it.
-        let keyed: Vec<_> = last_of_each(changes).map(|it| (Slice::new(&it.key), it)).collect();
+        let keyed = last_of_each(changes);
         let _writing = layout::SPACES.map(|space| {
             let values = keyed.iter().filter(|(_, it)| it.space == space && it.value.is_some());
             trees.gaps[index(space)].begin_write(values.map(|(key, _)| key))
         });
+        // Keys and values are copied. What came over the network is a slice of a larger buffer, which
+        // a memtable would keep alive without counting it.
         for (key, change) in keyed {
             let keyspace = self.keyspace(change.space);
             match &change.value {
@@ -516,12 +505,17 @@ impl Store for FjallStore {
 
 /// Of several changes of one key, the last. The engine gives all that is in a batch one sequence number, and of two
 /// with the same key it shows neither for a moment, but what was there before.
-fn last_of_each(changes: &[Change]) -> impl Iterator<Item = &Change> {
+fn last_of_each(changes: &[Change]) -> Vec<(Slice, &Change)> {
     let mut seen = FxHashSet::with_capacity_and_hasher(changes.len(), FxBuildHasher);
-    let backwards = changes.iter().rev();
-    let last: Vec<&Change> =
-        backwards.filter(|change| seen.insert((index(change.space), &change.key))).collect();
-    last.into_iter().rev()
+    let backwards = changes.iter().rev().filter(|it| seen.insert((index(it.space), &it.key)));
+    let mut last = Vec::with_capacity(changes.len());
+    last.extend(backwards.map(|change| (Slice::new(&change.key), change)));
+    last.reverse();
+    last
+}
+
+fn to_entry((key, value): (Slice, Slice)) -> (Bytes, Bytes) {
+    (to_bytes(key), to_bytes(value))
 }
 
 pub(super) fn to_bytes(slice: Slice) -> Bytes {

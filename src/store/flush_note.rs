@@ -14,7 +14,7 @@
 //! ```
 
 use bytes::{BufMut as _, Bytes};
-use fjall::{AbstractTree as _, Keyspace, Slice};
+use fjall::{AbstractTree as _, Keyspace};
 
 use super::engine::Space;
 use super::journal;
@@ -97,9 +97,7 @@ impl FlushNotes {
         }
         let Some((note, oldest_memtables)) = self.observe(trees) else { return Ok(()) };
         if self.written != Some(note) {
-            let key = Slice::new(FLUSH_NOTE_KEY);
-            let _writing = trees.gaps[index(Space::Meta)].begin_write([&key].into_iter());
-            trees.write_own(|batch| batch.insert(meta, key, note.encode()))?;
+            trees.insert_own(Space::Meta, FLUSH_NOTE_KEY, &note.encode())?;
         }
         *self = Self { written: Some(note), oldest_memtables };
         Ok(())

@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode};
+use fjall::{AbstractTree as _, Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 
+use super::layout::index;
 use super::range::Gaps;
 use super::space::{Disk, Usage};
 use super::view::Views;
+use crate::protocol::step::Space;
 use crate::sync::lock;
 
 /// A key that no keyspace holds, and that sorts before all that one does. Removing it changes nothing.
@@ -136,11 +138,26 @@ impl Trees {
 
     /// Writes an entry that changes nothing, so that the next flush of each keyspace makes a table.
     pub fn touch(&self, keyspaces: &[Keyspace]) -> Result<(), Halt> {
-        self.write_own(|batch| keyspaces.iter().for_each(|it| batch.remove(it, ABSENT)))
+        self.remove_own(keyspaces.iter().map(|keyspace| (keyspace, ABSENT)))
+    }
+
+    /// Stores a value outside any commit.
+    pub fn insert_own(&self, space: Space, key: &[u8], value: &[u8]) -> Result<(), Halt> {
+        let key = Slice::new(key);
+        let _writing = self.gaps[index(space)].begin_write([&key].into_iter());
+        self.write_own(|batch| batch.insert(&self.keyspaces[index(space)], key, value))
+    }
+
+    /// Removes keys outside any commit.
+    pub fn remove_own<'a>(
+        &self,
+        keys: impl Iterator<Item = (&'a Keyspace, &'a [u8])>,
+    ) -> Result<(), Halt> {
+        self.write_own(|batch| keys.for_each(|(keyspace, key)| batch.remove(keyspace, key)))
     }
 
     /// Writes a small batch that is not a commit, if there is room to flush it.
-    pub fn write_own(&self, fill: impl FnOnce(&mut OwnedWriteBatch)) -> Result<(), Halt> {
+    fn write_own(&self, fill: impl FnOnce(&mut OwnedWriteBatch)) -> Result<(), Halt> {
         let usage = self.usage();
         if !self.disk.prepare_flush(usage) {
             return Err(Halt::NoRoom(usage.unflushed));

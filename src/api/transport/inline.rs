@@ -72,17 +72,19 @@ impl SmallCalls {
 
     /// Runs the connection and its small calls, until the connection ends.
     pub(crate) async fn drive<F: Future>(&mut self, mut connection: Pin<&mut F>) -> F::Output {
-        let relays = [(); 2].map(|()| Arc::new(Relay::new()));
-        let [for_calls, for_connection] = relays.clone().map(Waker::from);
+        let (calls, traffic) = (Arc::new(Relay::new()), Arc::new(Relay::new()));
+        let (for_calls, for_connection) =
+            (Waker::from(calls.clone()), Waker::from(traffic.clone()));
         poll_fn(|task| {
-            relays.iter().for_each(|relay| relay.task.register(task.waker()));
+            calls.task.register(task.waker());
+            traffic.task.register(task.waker());
             for _ in (0..ROUNDS_MAX).take_while(|_| coop::has_budget_remaining()) {
-                let [has_calls, has_traffic] = relays.each_ref().map(|relay| relay.take_wake_up());
+                let (has_calls, has_traffic) = (calls.take_wake_up(), traffic.take_wake_up());
                 if has_calls {
                     self.poll_calls(&mut Context::from_waker(&for_calls));
                 }
                 // The calls may have responses for it by now.
-                if relays[1].take_wake_up() || has_traffic {
+                if traffic.take_wake_up() || has_traffic {
                     let polled =
                         connection.as_mut().poll(&mut Context::from_waker(&for_connection));
                     // Also at the end: a call holds the executor, so one that stayed there would leak.
@@ -91,7 +93,7 @@ impl SmallCalls {
                         return polled;
                     }
                 }
-                if relays.iter().all(|relay| relay.go_idle()) {
+                if calls.go_idle() && traffic.go_idle() {
                     return Poll::Pending;
                 }
             }

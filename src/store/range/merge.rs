@@ -59,11 +59,7 @@ impl<'a> Merge<'a> {
 impl Ord for Head {
     fn cmp(&self, other: &Self) -> Ordering {
         let (own, other) = (&self.entry.key, &other.entry.key);
-        let by_key = match self.direction {
-            Direction::Forward => other.user_key.cmp(&own.user_key),
-            Direction::Backward => own.user_key.cmp(&other.user_key),
-        };
-        by_key.then(own.seqno.cmp(&other.seqno))
+        self.direction.order(&other.user_key, &own.user_key).then(own.seqno.cmp(&other.seqno))
     }
 }
 

@@ -42,11 +42,8 @@ pub fn seal_if_it_pays(trees: &Trees, disk: Reading) -> Result<(), Halt> {
         if Backlog::of(metadata, disk.reserve).pace() != Pace::Full {
             break;
         }
-        trees.write_own(|batch| {
-            for _ in (0..STEP_BYTES).step_by(FILLER_KEY.len()) {
-                batch.remove(metadata, FILLER_KEY);
-            }
-        })?;
+        let steps = (0..STEP_BYTES).step_by(FILLER_KEY.len());
+        trees.remove_own(steps.map(|_| (metadata, &FILLER_KEY[..])))?;
         trees.flush(metadata)?;
         if active().is_none_or(|it| it.id != journal.id) {
             break;

@@ -56,9 +56,12 @@ def waves(requests: Iterator[Request[T]]) -> Iterator[list[Request[T]]]:
         yield wave
 
 
-def choose_replica(router: Router, key: bytes, batch_keys: int) -> str | None:
-    """The replica for a key in a batch of so many."""
-    if 1 < batch_keys < KEYS_PER_REPLICA_MIN * router.node_count():
-        return None
+def is_worth_routing(router: Router, keys: int) -> bool:
+    """Whether it pays to split a request of so many keys by replica."""
+    return keys <= 1 or keys >= KEYS_PER_REPLICA_MIN * router.node_count()
+
+
+def choose_replica(router: Router, key: bytes) -> str | None:
+    """Any replica of a key whose address is known."""
     replicas = router.replicas(key)
     return random.choice(replicas) if replicas else None

@@ -8,7 +8,7 @@ from typing import TypeVar
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
-from ._batches import choose_replica, split, waves
+from ._batches import choose_replica, is_worth_routing, split, waves
 from ._errors import BatchError, CoterieError, RefusedError, UnavailableError
 from ._retry import Call, Method, conflict_pauses
 from ._steps import Steps
@@ -148,9 +148,10 @@ class KeyOperations:
         key: Callable[[T], bytes],
         size: Callable[[T], int],
     ) -> Steps[list[R]]:
+        is_routed = self._group is None and is_worth_routing(call.router, len(entries))
+
         def replica(entry: T) -> str | None:
-            is_item = self._group is not None
-            return None if is_item else choose_replica(call.router, key(entry), len(entries))
+            return choose_replica(call.router, key(entry)) if is_routed else None
 
         answers: dict[int, A | CoterieError] = {}
         for wave in waves(split(entries, size, replica)):

@@ -22,10 +22,9 @@ from ._failure import CUT_OFF, NO_GROUPS, NO_REGISTERS, Failure
 from ._node_clock import NodeClock
 from ._pool import LOCATE_SECONDS, Link, Pool
 from ._routing import Router, discovery
-from ._steps import Gather, Pause, Send, Slots, Spawn, Steps, Stream, TakeSlot
+from ._steps import Gather, Pause, R, Send, Slots, Spawn, Steps, Stream, TakeSlot
 
 T = TypeVar("T")
-R = TypeVar("R")
 
 # The pause between rounds over all addresses. It doubles with each round.
 PAUSE_SECONDS_MIN = 0.025

@@ -10,15 +10,13 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from . import _proto as proto
 from ._errors import ClientClosedError
 from ._pool import Link, Pool
-from ._steps import Send, Steps
+from ._steps import R, Send, Steps
 from ._xxh3 import xxh3_64
-
-R = TypeVar("R")
 
 REFRESH_SECONDS = 30.0
 # A script that uses fewer keys would gain nothing from more connections.

@@ -50,7 +50,7 @@ pub fn merge_pages(
     loop {
         let firsts = rest.iter().filter_map(|rest| rest.first()).map(|first| &first.0);
         let key = firsts.min_by(|a, b| direction.order(a, b));
-        let Some(key) = key.filter(|key| end.is_none_or(|end| direction.order(key, end).is_le()))
+        let Some(key) = key.filter(|key| end.is_none_or(|end| direction.order(*key, end).is_le()))
         else {
             return Ok(MergedPage { entries: merged, next: end.cloned() });
         };
