@@ -9,7 +9,8 @@ use clap::ValueEnum;
 
 use crate::cli::args;
 use crate::harness::bench::request::Workload;
-use crate::harness::bench::side::{Own, Side, Who};
+use crate::harness::bench::side::{Side, Who};
+use crate::harness::bench::system::System;
 use crate::harness::cluster::Durability;
 use crate::harness::load::draw::Distribution;
 
@@ -28,14 +29,14 @@ pub struct Difference {
 enum Change {
     Any(Arc<dyn Fn(&mut Side) + Send + Sync>),
     /// It needs a cluster that the benchmark starts.
-    Local(Arc<dyn Fn(&mut Own) + Send + Sync>),
+    Local(Arc<dyn Fn(&mut System) + Send + Sync>),
 }
 
 impl Difference {
     /// Another binary, for a cluster of our own.
     pub fn program(path: PathBuf) -> Self {
         let text = format!("program={}", path.display());
-        Self { text, change: Change::Local(Arc::new(move |own| own.program = Some(path.clone()))) }
+        Self { text, change: Change::Local(Arc::new(move |own| own.program.clone_from(&path))) }
     }
 }
 
@@ -134,11 +135,12 @@ pub fn rate(text: &str) -> Result<f64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::bench::system::Kind;
     use crate::harness::bench::target::tests::shape;
     use crate::proto::Consistency;
 
     fn side() -> Side {
-        let own = Own { nodes: 3, port: 7400, durability: Durability::Fsync, program: None };
+        let own = System::new("coterie", Kind::Coterie, "coterie".into(), 7400);
         let (workload, consistency) = (Workload::Get, Consistency::Quorum);
         Side { who: Who::Own(own), shape: shape(), workload, consistency, secure: None }
     }

@@ -20,13 +20,14 @@ use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::request::Workload;
 use crate::harness::bench::series;
 use crate::harness::bench::servers::{self, Servers};
-use crate::harness::bench::side::{Access, Own, Side, Who};
+use crate::harness::bench::side::{Access, Side, Who};
 use crate::harness::bench::suite;
 use crate::harness::bench::summary::PAIRS_FOR_A_CLAIM;
+use crate::harness::bench::system::{Kind, System};
 use crate::harness::bench::table;
 use crate::harness::bench::target::Shape;
 use crate::harness::chart;
-use crate::harness::cluster::Durability;
+use crate::harness::cluster::{Durability, this_program};
 use crate::harness::load::draw::Distribution;
 use crate::term::{self, Output};
 use difference::{Difference, rate};
@@ -229,7 +230,7 @@ async fn suite_of(args: &BenchArgs) -> anyhow::Result<Report> {
     let shape = args.shape(args.clients[0]);
     let takes = series::takes(&shape, suite::CASES, args.pairs);
     term::note(format_args!("estimated run time: {}", term::span(takes)));
-    let rows = suite::suite(&shape, args.port, args.pairs).await?;
+    let rows = suite::suite(&shape, &args.system()?, args.pairs).await?;
     if (args.pairs as usize) < PAIRS_FOR_A_CLAIM {
         term::note(format_args!(
             "these ratios are only indicative: use at least {PAIRS_FOR_A_CLAIM} pairs"
@@ -293,11 +294,15 @@ impl BenchArgs {
         Ok(Side { who: self.who()?, shape, workload, consistency, secure: None })
     }
 
+    fn system(&self) -> anyhow::Result<System> {
+        let system = System::new("coterie", Kind::Coterie, this_program()?, self.port);
+        Ok(System { durability: self.durability, ..system })
+    }
+
     fn who(&self) -> anyhow::Result<Who> {
-        let Self { port, durability, .. } = *self;
         Ok(match (self.echo, self.local) {
             (true, _) => Who::Echo { threads: self.echo_threads },
-            (false, Some(nodes)) => Who::Own(Own { nodes, port, durability, program: None }),
+            (false, Some(servers)) => Who::Own(System { servers, ..self.system()? }),
             (false, None) => Who::Given(self.target.addresses()?),
         })
     }

@@ -16,6 +16,8 @@ use tokio::process::{Child, Command};
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
+use super::target::{Shape, Target};
+use crate::client::Dialer;
 use crate::harness::cluster::this_program;
 use crate::proto;
 use crate::proto::kv_server::{Kv, KvServer};
@@ -28,8 +30,7 @@ const START_WITHIN: Duration = Duration::from_secs(10);
 /// Echo servers as child processes; they end when this is dropped.
 pub struct EchoServers {
     children: Vec<Child>,
-    /// Where they listen.
-    pub addresses: Vec<String>,
+    addresses: Vec<String>,
 }
 
 impl EchoServers {
@@ -63,10 +64,13 @@ impl EchoServers {
         Ok(servers)
     }
 
-    /// Their process ids.
-    #[must_use]
-    pub fn processes(&self) -> Vec<u32> {
-        self.children.iter().filter_map(Child::id).collect()
+    /// Connects the load generator.
+    ///
+    /// # Errors
+    /// If a server cannot be reached.
+    pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
+        let processes = self.children.iter().filter_map(Child::id).collect();
+        Target::connect(&self.addresses, processes, shape, &Dialer::default()).await
     }
 }
 

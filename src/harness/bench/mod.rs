@@ -1,9 +1,10 @@
 //! `coterie bench`: measures throughput and latency of a cluster, or of gRPC echo servers.
 //!
-//! [`target`] drives the load generator against servers, and [`link`] speaks their protocols.
-//! [`series`] interleaves such runs, [`outcome`] holds the figures, and [`table`] shows them.
-//! [`sizes`] has the rows of `--data`. For the other flags, [`servers`] starts or finds what is
-//! measured, and [`suite`] and [`compare`] choose the cases.
+//! All modes share one driver. [`system`] starts servers, [`target`] loads them through a [`link`],
+//! [`series`] interleaves the runs, [`summary`] computes ratios, and [`outcome`] holds the figures.
+//!
+//! [`sizes`] has the rows of `--data`. [`suite`] and [`compare`] are presets: lists of [`side`]s,
+//! which [`servers`] hands to the driver.
 
 pub mod book;
 pub mod compare;
@@ -21,6 +22,7 @@ pub mod size;
 pub mod sizes;
 pub mod suite;
 pub mod summary;
+pub mod system;
 pub mod table;
 pub mod target;
 pub mod usage;

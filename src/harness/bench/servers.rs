@@ -1,34 +1,30 @@
 //! Who is measured: a cluster of our own, one that runs already, or echo servers.
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use tempfile::TempDir;
 
 use super::conditions::Conditions;
 use super::echo::EchoServers;
 use super::series::Series;
 use super::side::{Access, Side, Who};
+use super::system::{Running, SERVERS, System};
 use super::target::{Shape, Target};
 use crate::client::{Client, Dialer, Options};
-use crate::harness::cluster::{Cluster, Plan, temporary_dir};
+use crate::harness::cluster::temporary_dir;
 use crate::harness::load::Measured;
 use crate::proto::StatusResponse;
 
 /// A cluster of our own is ready within this.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Echo servers in place of a cluster of three.
-const ECHO_SERVERS: usize = 3;
 
 /// Running servers. Those that were started for the benchmark are killed when this is dropped.
-pub struct Servers {
-    addresses: Vec<String>,
-    processes: Vec<u32>,
-    dialer: Dialer,
-    /// Echo servers have none.
-    status: Option<StatusResponse>,
-    _started: Box<dyn Any>,
+pub enum Servers {
+    Echo(EchoServers),
+    Own { running: Box<Running>, status: Box<StatusResponse>, _dir: TempDir },
+    Given { addresses: Vec<String>, dialer: Dialer, status: Box<StatusResponse> },
 }
 
 /// Measures named sides in interleaved pairs. Sides share servers and keys where they can.
@@ -75,41 +71,24 @@ impl Servers {
     /// # Errors
     /// If they do not start, or cannot be reached.
     pub async fn start(who: &Who, shape: &Shape, access: &Access) -> anyhow::Result<Self> {
-        let (addresses, processes, client, started): (_, _, _, Box<dyn Any>) = match who {
+        Ok(match who {
             Who::Echo { threads } => {
-                let echo = EchoServers::start(ECHO_SERVERS, *threads, shape.value_bytes).await?;
-                (echo.addresses.clone(), echo.processes(), None, Box::new(echo))
+                Self::Echo(EchoServers::start(SERVERS.into(), *threads, shape.value_bytes).await?)
             }
-            Who::Own(own) => {
+            Who::Own(system) => {
+                let system = System { secure: access.secure, ..system.clone() }.on_free_ports()?;
                 let dir = temporary_dir("bench")?;
-                let mut plan = Plan::new(own.nodes, dir.path().into(), own.port, own.durability)?;
-                plan.program = own.program.clone().unwrap_or(plan.program);
-                plan.secure = access.secure;
-                let mut cluster = Cluster::start(plan.on_free_ports()?)?;
-                cluster.wait_ready(READY_WITHIN).await?;
-                let processes = cluster.places().filter_map(|(_, id)| id).collect();
-                (
-                    cluster.addresses(),
-                    processes,
-                    Some(cluster.status_client()),
-                    Box::new((cluster, dir)),
-                )
+                let mut running = Box::new(system.start(dir.path(), READY_WITHIN).await?);
+                let client = running.cluster().status_client();
+                let status = status_of(&client, &running.addresses[0]).await?;
+                Self::Own { running, status, _dir: dir }
             }
             Who::Given(addresses) => {
-                let client =
-                    Client::dial(access.dialer.clone(), addresses.clone(), Options::default())?;
-                (addresses.clone(), Vec::new(), Some(client), Box::new(()))
+                let (addresses, dialer) = (addresses.clone(), access.dialer.clone());
+                let client = Client::dial(dialer.clone(), addresses.clone(), Options::default())?;
+                Self::Given { status: status_of(&client, &addresses[0]).await?, addresses, dialer }
             }
-        };
-        let (mut dialer, mut status) = (Dialer::default(), None);
-        if let Some(client) = client {
-            dialer = client.dialer().clone();
-            status = Some(client.status(&addresses[0]).await.map_err(|error| {
-                let what = if error.is_an_answer() { "get the status of" } else { "reach" };
-                anyhow::Error::from(error).context(format!("cannot {what} {}", addresses[0]))
-            })?);
-        }
-        Ok(Self { addresses, processes, dialer, status, _started: started })
+        })
     }
 
     /// Connects to them and writes every key once.
@@ -117,8 +96,13 @@ impl Servers {
     /// # Errors
     /// If one cannot be reached, or a write fails.
     pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
-        let target =
-            Target::connect(&self.addresses, self.processes.clone(), shape, &self.dialer).await?;
+        let target = match self {
+            Self::Echo(echo) => echo.target(shape).await?,
+            Self::Own { running, .. } => running.target(shape).await?,
+            Self::Given { addresses, dialer, .. } => {
+                Target::connect(addresses, Vec::new(), shape, dialer).await?
+            }
+        };
         target.preload(shape).await?;
         Ok(target)
     }
@@ -127,12 +111,19 @@ impl Servers {
     #[must_use]
     pub fn conditions(&self, side: &Side, access: &Access) -> Conditions {
         let Side { workload, consistency, ref shape, .. } = *side;
-        let Some(status) = &self.status else {
+        let (Self::Own { status, .. } | Self::Given { status, .. }) = self else {
             let threads = if let Who::Echo { threads } = side.who { threads } else { None };
-            return Conditions::of_echo(self.addresses.len(), threads, workload, shape);
+            return Conditions::of_echo(SERVERS.into(), threads, workload, shape);
         };
         let conditions = Conditions::of_cluster(status, workload, consistency, shape);
         let served_by = if access.secure { "secured cluster" } else { conditions.served_by };
         Conditions { served_by, ..conditions }
     }
+}
+
+async fn status_of(client: &Client, address: &str) -> anyhow::Result<Box<StatusResponse>> {
+    client.status(address).await.map(Box::new).map_err(|error| {
+        let what = if error.is_an_answer() { "get the status of" } else { "reach" };
+        anyhow::Error::from(error).context(format!("cannot {what} {address}"))
+    })
 }

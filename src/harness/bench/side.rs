@@ -1,11 +1,9 @@
 //! What a run measures: the servers, the load and the requests.
 
-use std::path::PathBuf;
-
 use super::request::Workload;
+use super::system::System;
 use super::target::Shape;
 use crate::client::Dialer;
-use crate::harness::cluster::Durability;
 use crate::proto::Consistency;
 
 /// Who is to be measured.
@@ -16,23 +14,10 @@ pub enum Who {
         /// Of each; none: one for each processor.
         threads: Option<u16>,
     },
-    /// A cluster that is started for it, in a temporary folder.
-    Own(Own),
+    /// A cluster that is started for it, in a temporary directory and on the first free ports.
+    Own(System),
     /// Nodes that run already.
     Given(Vec<String>),
-}
-
-/// A cluster to be started.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Own {
-    /// How many nodes.
-    pub nodes: u16,
-    /// The client port of node 0, or the first free one from there on.
-    pub port: u16,
-    /// What an OK waits for.
-    pub durability: Durability,
-    /// The binary; none: this one.
-    pub program: Option<PathBuf>,
 }
 
 /// How the benchmark connects. The default is plaintext.

@@ -10,16 +10,15 @@ use super::conditions::Conditions;
 use super::outcome::Outcome;
 use super::request::Workload;
 use super::servers;
-use super::side::{Access, Own, Side, Who};
+use super::side::{Access, Side, Who};
 use super::summary::{Figure, Ratio};
+use super::system::System;
 use super::target::Shape;
 use crate::harness::cluster::{Durability, threads_of};
 use crate::proto::Consistency;
 
 /// The number of cases.
 pub const CASES: u32 = 8;
-/// Nodes in each cluster.
-const NODES: u16 = 3;
 /// Requests under way in the case that shows group commit at work.
 const MANY_CLIENTS: usize = 256;
 
@@ -27,8 +26,8 @@ const MANY_CLIENTS: usize = 256;
 ///
 /// # Errors
 /// If servers do not start or a case fails altogether.
-pub async fn suite(shape: &Shape, port: u16, count: u32) -> anyhow::Result<Vec<Outcome>> {
-    let (cases, access) = (cases(shape, port), Access::default());
+pub async fn suite(shape: &Shape, nodes: &System, count: u32) -> anyhow::Result<Vec<Outcome>> {
+    let (cases, access) = (cases(shape, nodes), Access::default());
     let sides = cases.each_ref().map(|case| (case.workload.name(), case, &access));
     let measured = servers::measure("suite", &sides, count).await?;
     let row = |(case, (conditions, runs)): (&Side, &(Conditions, Vec<_>))| Outcome {
@@ -39,12 +38,13 @@ pub async fn suite(shape: &Shape, port: u16, count: u32) -> anyhow::Result<Vec<O
     Ok(cases.iter().zip(&measured).map(row).collect())
 }
 
-fn cases(shape: &Shape, port: u16) -> [Side; CASES as usize] {
+fn cases(shape: &Shape, nodes: &System) -> [Side; CASES as usize] {
     // The thread layout changes throughput by itself, so the echo servers get that of the nodes.
-    let echo = Who::Echo { threads: Some(u16::try_from(threads_of(NODES)).unwrap_or(u16::MAX)) };
-    let own = |port, durability| Who::Own(Own { nodes: NODES, port, durability, program: None });
-    let fsync = own(port, Durability::Fsync);
-    let buffered = own(port.saturating_add(300), Durability::Buffered);
+    let echo =
+        Who::Echo { threads: Some(u16::try_from(threads_of(nodes.servers)).unwrap_or(u16::MAX)) };
+    let own = |port, durability| Who::Own(System { port, durability, ..nodes.clone() });
+    let fsync = own(nodes.port, Durability::Fsync);
+    let buffered = own(nodes.port.saturating_add(300), Durability::Buffered);
     let many = Shape { clients: MANY_CLIENTS.max(shape.clients), ..*shape };
     let case = |who: &Who, workload, consistency, shape: &Shape| Side {
         who: who.clone(),
@@ -77,11 +77,12 @@ fn echo_of(cases: &[Side], case: &Side) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::bench::system::Kind;
     use crate::harness::bench::target::tests::shape;
 
     #[test]
     fn each_case_is_compared_with_the_echo_that_is_like_it() {
-        let cases = cases(&shape(), 7400);
+        let cases = cases(&shape(), &System::new("coterie", Kind::Coterie, "coterie".into(), 7400));
         let echoes: Vec<_> = cases.iter().map(|case| echo_of(&cases, case)).collect();
         assert_eq!(echoes, [None, None, Some(1), Some(1), Some(0), Some(0), Some(7), None]);
     }

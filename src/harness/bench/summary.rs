@@ -65,6 +65,14 @@ impl Ratio {
         Self::of(&ratios)
     }
 
+    /// The ratio of the totals of all runs, with the range of the pairs' totals.
+    #[must_use]
+    pub fn of_totals(over: &[Measured], under: &[Measured], figure: Figure) -> Option<Self> {
+        let ratio = |(over, under)| figure.of(&[total(over)]) / figure.of(&[total(under)]);
+        let pairs: Vec<f64> = over.chunks_exact(2).zip(under.chunks_exact(2)).map(ratio).collect();
+        Some(Self { median: ratio((over, under)), ..Self::of(&pairs)? })
+    }
+
     /// For a table: the median, and the spread.
     #[must_use]
     pub fn cell(&self) -> String {

@@ -16,10 +16,10 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{ChildStdin, Command};
 
 use super::options::Options;
-use super::system::{Kind, Running, System};
 use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::request::Data;
 use crate::harness::bench::size::Size;
+use crate::harness::bench::system::{Kind, Running, System};
 use crate::harness::bench::target::FAILED_BATCHES_MAX;
 use crate::harness::bench::{summary, usage};
 use crate::term;

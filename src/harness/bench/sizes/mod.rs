@@ -7,13 +7,14 @@
 //!   DIR/results.{md,svg}    the latest outcome of each workload, size and system
 //! ```
 //!
-//! [`run`] goes through the sizes. [`system`] starts servers, [`data_set`] loads and copies their
+//! [`run`] goes through the sizes. [`lineup`] lists the systems, [`data_set`] loads and copies their
 //! data, and [`rows`] measures them. [`steady`] makes a write row include compactions. [`space`] is
 //! the row that measures disk use, from the samples of [`disk_watch`]. [`operations`] has the rows
 //! that restart, resize and back up clusters.
 
 mod data_set;
 mod disk_watch;
+mod lineup;
 mod operations;
 pub mod options;
 pub mod results;
@@ -21,6 +22,5 @@ mod rows;
 pub mod run;
 mod space;
 mod steady;
-mod system;
 
-pub use system::BASELINES;
+pub use lineup::BASELINES;

@@ -9,7 +9,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::data_set::{self, DataSet, Input};
 use super::options::Options;
 use super::steady::{self, Cycles};
-use super::system::{Running, SERVERS, System};
 use crate::client::Client;
 use crate::harness::bench::echo::EchoServers;
 use crate::harness::bench::outcome::Outcome;
@@ -17,6 +16,7 @@ use crate::harness::bench::request::Workload;
 use crate::harness::bench::series::{Case, Runs, Series};
 use crate::harness::bench::size::Size;
 use crate::harness::bench::summary::{self, Figure, Ratio};
+use crate::harness::bench::system::{Running, SERVERS, System};
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
 use crate::harness::cluster::{this_program, threads_of};
@@ -60,8 +60,7 @@ impl Rows<'_> {
     pub async fn get(self, cases: &[Case<'_>]) -> anyhow::Result<Vec<Outcome>> {
         let threads = u16::try_from(threads_of(SERVERS)).ok();
         let echo = EchoServers::start(SERVERS.into(), threads, self.size.value_bytes).await?;
-        let (shape, dialer) = (self.shape(), crate::client::Dialer::default());
-        let echo = Target::connect(&echo.addresses, echo.processes(), &shape, &dialer).await?;
+        let echo = echo.target(&self.shape()).await?;
         let cases = [cases, &[("echo", &echo)]].concat();
         Ok(self.drive("get", Figure::Rate, &cases, Workload::Get, None).await)
     }
@@ -357,24 +356,16 @@ impl Rows<'_> {
         all: &[anyhow::Result<Runs>],
         as_totals: bool,
     ) -> Vec<Outcome> {
-        let counted =
-            |runs: &[Measured]| if as_totals { vec![summary::total(runs)] } else { runs.to_vec() };
+        let ratio_of = if as_totals { Ratio::of_totals } else { Ratio::of_runs };
         let outcome = |(at, &(name, target)): (usize, &Case<'_>)| {
             let runs = match &all[at] {
                 Ok(runs) => runs,
                 Err(error) => return Outcome::new(workload, name, self.size).failed(error),
             };
             let first = all[0].as_ref().ok().filter(|_| at > 0);
-            let own = counted(&runs.measured);
-            let ratio = first.and_then(|first| {
-                let of = |(a, b): (&[Measured], &[Measured])| {
-                    figure.of(&counted(a)) / figure.of(&counted(b))
-                };
-                let pairs = first.measured.chunks_exact(2).zip(runs.measured.chunks_exact(2));
-                let pairs = Ratio::of(&pairs.map(of).collect::<Vec<_>>())?;
-                let median = of((&first.measured[..], &runs.measured[..]));
-                Some(if as_totals { Ratio { median, ..pairs } } else { pairs })
-            });
+            let ratio = first.and_then(|first| ratio_of(&first.measured, &runs.measured, figure));
+            let own =
+                if as_totals { &[summary::total(&runs.measured)] } else { &runs.measured[..] };
             let payload = runs.payload_bytes as f64 * target.processes().len() as f64;
             Outcome {
                 ratio,
@@ -382,7 +373,7 @@ impl Rows<'_> {
                 written_per_payload: (payload > 0.0).then(|| runs.written_bytes as f64 / payload),
                 tables: (payload > 0.0 && !target.nodes.data_dirs.is_empty())
                     .then_some(runs.tables),
-                ..Outcome::of(workload, (name, target), self.size, figure, &own)
+                ..Outcome::of(workload, (name, target), self.size, figure, own)
             }
         };
         cases.iter().enumerate().map(outcome).collect()

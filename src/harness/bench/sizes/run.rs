@@ -10,9 +10,9 @@ use super::operations::{self as ops, faults, repair};
 use super::options::{Options, Row};
 use super::results::Results;
 use super::rows::Rows;
-use super::space;
-use super::system::{Kind, Running, SERVERS, System};
+use super::{lineup, space};
 use crate::harness::bench::outcome::Outcome;
+use crate::harness::bench::system::{Kind, Running, SERVERS, System};
 use crate::harness::bench::target::Target;
 
 /// The rows that share one running copy of each system.
@@ -30,7 +30,7 @@ const RING_NODES: u16 = 6;
 pub async fn run(options: &Options) -> anyhow::Result<Results> {
     let results = Results::open(&options.dir, nodes(options));
     let mut results = results.with_context(|| format!("cannot use {}", options.dir.display()))?;
-    let systems = System::all(options)?;
+    let systems = lineup::systems(options)?;
     for size in options.sizes_of(Row::Get) {
         let rows = Rows { options, size };
         let reload = options.rows.contains(&Row::Import);

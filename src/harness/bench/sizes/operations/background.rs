@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET};
 use crate::harness::bench::outcome::Bound::{AtLeast, AtMost};
 use crate::harness::bench::sizes::data_set::{self, Input};
-use crate::harness::bench::sizes::system::Running;
+use crate::harness::bench::system::Running;
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
 use crate::harness::cluster::Signal;

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::lab::{self, Lab, PATIENCE, Samples};
 use crate::harness::bench::outcome::Bound::AtMost;
 use crate::harness::bench::request::Workload;
-use crate::harness::bench::sizes::system::System;
+use crate::harness::bench::system::System;
 use crate::harness::cluster::{Cluster, Signal};
 use crate::harness::load::latencies;
 use crate::proto::{MemberStatus, StatusResponse};

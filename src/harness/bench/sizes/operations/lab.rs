@@ -12,7 +12,7 @@ use crate::harness::bench::outcome::{Bound, Outcome};
 use crate::harness::bench::request::{Data, Requests, Workload};
 use crate::harness::bench::sizes::results::Results;
 use crate::harness::bench::sizes::rows::Rows;
-use crate::harness::bench::sizes::system::{Running, System};
+use crate::harness::bench::system::{Running, System};
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
 use crate::harness::cluster::{Cluster, POLL_INTERVAL, Signal};

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET, Samples};
 use crate::harness::bench::outcome::Bound::{AtLeast, AtMost};
 use crate::harness::bench::request::{Call, Workload};
-use crate::harness::bench::sizes::system::{Running, System};
+use crate::harness::bench::system::{Running, System};
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
 use crate::harness::cluster::Signal;

@@ -4,8 +4,8 @@ use super::lab::Lab;
 use crate::harness::bench::link::Link;
 use crate::harness::bench::outcome::Bound::{self, AtLeast};
 use crate::harness::bench::request::Call;
-use crate::harness::bench::sizes::system::{Kind, System};
 use crate::harness::bench::summary::Figure;
+use crate::harness::bench::system::{Kind, System};
 use crate::harness::load::{Done, Load, Phases};
 
 const UNORDERED: &str = "concurrent_pipelines";

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::lab::{self, Lab, PATIENCE};
 use crate::client::{Client, Consistency, Options};
 use crate::harness::bench::outcome::Bound::{AtLeast, AtMost};
-use crate::harness::bench::sizes::system::Running;
+use crate::harness::bench::system::Running;
 use crate::harness::bench::target::Target;
 use crate::harness::bench::usage;
 use crate::harness::cluster::Signal;

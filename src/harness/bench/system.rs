@@ -6,16 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::options::{Options, Peer};
-use crate::client::{Connection, Dialer};
-use crate::harness::bench::etcd::{self, Etcd};
-use crate::harness::bench::link::Link;
-use crate::harness::bench::resp::Pool;
-use crate::harness::bench::target::{Shape, Target, connections};
-use crate::harness::bench::usage::{self, Nodes};
-use crate::harness::bench::valkey;
+use super::etcd::{self, Etcd};
+use super::link::Link;
+use super::resp::Pool;
+use super::target::{Shape, Target, connections};
+use super::usage::{self, Nodes};
+use super::valkey;
+use crate::client::Connection;
 use crate::harness::cluster::{
     Cluster, Durability, POLL_INTERVAL, Place, Plan, Process, RedisPorts,
 };
@@ -25,9 +23,7 @@ use crate::term;
 /// The servers of a system, unless a row needs more.
 pub const SERVERS: u16 = 3;
 /// The distance between the first ports of two systems.
-const PORTS_APART: u16 = 100;
-/// The names of the baselines. They share one range of ports.
-pub const BASELINES: [&str; 3] = ["baseline", "baseline-2", "baseline-3"];
+pub const PORTS_APART: u16 = 100;
 /// A new cluster reaches its feature level within this, unless a setting holds it back.
 const LEVEL_WITHIN: Duration = Duration::from_secs(20);
 /// After a start or a load, servers must be idle for this long.
@@ -47,7 +43,7 @@ pub enum Kind {
 }
 
 /// How to start a system.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct System {
     /// Its name in the results.
     pub name: String,
@@ -59,6 +55,9 @@ pub struct System {
     /// The client port of its first server.
     pub port: u16,
     pub servers: u16,
+    pub durability: Durability,
+    /// Whether the nodes require TLS and a token.
+    pub secure: bool,
     /// Variables for Coterie's nodes.
     pub environment: Vec<(&'static str, &'static str)>,
 }
@@ -76,44 +75,25 @@ pub struct Running {
 }
 
 impl System {
-    /// Coterie, then the baselines and the peers. Reports the peers that are not installed.
-    pub fn all(options: &Options) -> anyhow::Result<Vec<Self>> {
-        let system = |slot: u16, name: &str, kind, program| {
-            let (name, port) = (name.to_owned(), options.port + slot * PORTS_APART);
-            Self {
-                name,
-                kind,
-                program,
-                baseline: None,
-                port,
-                servers: SERVERS,
-                environment: Vec::new(),
-            }
-        };
-        let mut all = vec![system(0, "coterie", Kind::Coterie, options.program.clone())];
-        for ((index, name), program) in (0..).zip(BASELINES).zip(&options.baselines) {
-            // Like any command, it may be on the PATH.
-            let found =
-                Some(program).filter(|it| it.is_file()).cloned().or_else(|| on_path(program));
-            let program = std::path::absolute(found.as_ref().unwrap_or(program))?;
-            let bytes = std::fs::read(&program);
-            let bytes = bytes.with_context(|| format!("cannot read {}", program.display()))?;
-            term::note(format_args!("{name} is {}", program.display()));
-            let first = system(1, name, Kind::Coterie, program);
-            let port = first.port + index * 10 * SERVERS;
-            all.push(Self { baseline: Some(xxh3_64(&bytes)), port, ..first });
+    /// Three servers. Nodes sync their commits, and serve plaintext.
+    pub fn new(name: &str, kind: Kind, program: PathBuf, port: u16) -> Self {
+        Self {
+            name: name.to_owned(),
+            kind,
+            program,
+            baseline: None,
+            port,
+            servers: SERVERS,
+            durability: Durability::Fsync,
+            secure: false,
+            environment: Vec::new(),
         }
-        for (peer, slot, name, kind, command) in [
-            (Peer::Etcd, 2, "etcd", Kind::Etcd, "etcd"),
-            (Peer::Valkey, 3, "valkey", Kind::Valkey, "valkey-server"),
-        ] {
-            match options.peers.contains(&peer).then(|| on_path(command)) {
-                Some(Some(program)) => all.push(system(slot, name, kind, program)),
-                Some(None) => term::note(format_args!("skipping {name}: no {command} on the PATH")),
-                None => {}
-            }
-        }
-        Ok(all)
+    }
+
+    /// These nodes on the first free ports, from their own on.
+    pub fn on_free_ports(self) -> anyhow::Result<Self> {
+        let plan = self.plan(Path::new(""), self.servers)?.on_free_ports()?;
+        Ok(Self { port: plan.first.port(), ..self })
     }
 
     /// These nodes, with the load on their Redis ports.
@@ -219,13 +199,13 @@ impl System {
     }
 
     fn plan(&self, dir: &Path, nodes: u16) -> anyhow::Result<Plan> {
-        let plan = Plan::new(nodes, dir.to_owned(), self.port, Durability::Fsync)?;
+        let plan = Plan::new(nodes, dir.to_owned(), self.port, self.durability)?;
         let mut extras = plan.extras;
         if self.kind == Kind::RedisPort {
             // Older builds do not know `auto`.
             extras.redis = RedisPorts::From((Ipv4Addr::LOCALHOST, self.port + 3).into());
         }
-        Ok(Plan { program: self.program.clone(), extras, ..plan })
+        Ok(Plan { program: self.program.clone(), secure: self.secure, extras, ..plan })
     }
 
     fn configure(&self, place: &mut Place) {
@@ -257,7 +237,8 @@ impl Running {
     /// If a server cannot be reached, or a node's metrics cannot be read.
     pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
         let links = self.links(shape.connections).await?;
-        let budget = self.places().next().map(|place| usage::gauges(place.admin, [BUDGET]));
+        let scraped = self.places().next().filter(|_| !self.system.secure);
+        let budget = scraped.map(|place| usage::gauges(place.admin, [BUDGET]));
         let budget = budget.transpose().with_context(|| format!("cannot read {BUDGET}"))?;
         let mut target = Target::new(links, self.processes(), shape);
         target.dir.clone_from(&self.dir);
@@ -314,7 +295,8 @@ impl Running {
             Kind::Etcd => |connection| Link::Etcd(Etcd::new(connection)),
             Kind::Coterie => Link::grpc,
         };
-        let connections = connections(&self.addresses, count, &Dialer::default()).await?;
+        let dialer = self.cluster.as_ref().map(|it| it.status_client().dialer().clone());
+        let connections = connections(&self.addresses, count, &dialer.unwrap_or_default()).await?;
         Ok(connections.into_iter().map(link).collect())
     }
 
@@ -341,9 +323,4 @@ fn ensure_free(ports: impl Iterator<Item = u16>) -> anyhow::Result<()> {
         free.with_context(|| format!("port {port} is in use: choose others with --port"))?;
     }
     Ok(())
-}
-
-fn on_path(command: impl AsRef<Path>) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(&command)).find(|file| file.is_file())
 }

@@ -1,0 +1,45 @@
+//! The systems that `--data` compares.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::options::{Options, Peer};
+use crate::harness::bench::system::{Kind, PORTS_APART, SERVERS, System};
+use crate::term;
+
+/// The names of the baselines. They share one range of ports.
+pub const BASELINES: [&str; 3] = ["baseline", "baseline-2", "baseline-3"];
+
+/// Coterie, then the baselines and the peers. Reports the peers that are not installed.
+pub fn systems(options: &Options) -> anyhow::Result<Vec<System>> {
+    let port = |slot: u16| options.port + slot * PORTS_APART;
+    let mut all = vec![System::new("coterie", Kind::Coterie, options.program.clone(), port(0))];
+    for ((index, name), program) in (0..).zip(BASELINES).zip(&options.baselines) {
+        // Like any command, it may be on the PATH.
+        let found = Some(program).filter(|it| it.is_file()).cloned().or_else(|| on_path(program));
+        let program = std::path::absolute(found.as_ref().unwrap_or(program))?;
+        let bytes = std::fs::read(&program);
+        let bytes = bytes.with_context(|| format!("cannot read {}", program.display()))?;
+        term::note(format_args!("{name} is {}", program.display()));
+        let system = System::new(name, Kind::Coterie, program, port(1) + index * 10 * SERVERS);
+        all.push(System { baseline: Some(xxh3_64(&bytes)), ..system });
+    }
+    for (peer, slot, name, kind, command) in [
+        (Peer::Etcd, 2, "etcd", Kind::Etcd, "etcd"),
+        (Peer::Valkey, 3, "valkey", Kind::Valkey, "valkey-server"),
+    ] {
+        match options.peers.contains(&peer).then(|| on_path(command)) {
+            Some(Some(program)) => all.push(System::new(name, kind, program, port(slot))),
+            Some(None) => term::note(format_args!("skipping {name}: no {command} on the PATH")),
+            None => {}
+        }
+    }
+    Ok(all)
+}
+
+fn on_path(command: impl AsRef<Path>) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|dir| dir.join(&command)).find(|file| file.is_file())
+}
