@@ -10,8 +10,7 @@ from ._async_driver import AsyncDriver
 from ._async_registers import AsyncRegisters
 from ._groups import GroupOperations
 from ._keys import KeyOperations
-from ._retry import R
-from ._steps import Steps
+from ._steps import R, Steps
 from ._types import (
     Data,
     Delete,

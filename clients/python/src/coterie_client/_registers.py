@@ -14,8 +14,8 @@ from . import _methods as methods
 from . import _proto as proto
 from ._errors import UnavailableError
 from ._operations import Operations
-from ._retry import Call, Method, R, Resend, conflict_pauses
-from ._steps import Steps, Stream
+from ._retry import Call, Method, Resend, conflict_pauses
+from ._steps import R, Steps, Stream
 from ._types import (
     DELETE,
     KEEP,

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING
 from . import _methods as methods
 from ._groups import GroupOperations
 from ._keys import KeyOperations
-from ._retry import R
-from ._steps import Steps
+from ._steps import R, Steps
 from ._sync_driver import Driver
 from ._sync_registers import Registers
 from ._types import (

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import CancelledError, Future
 from contextlib import closing
+from functools import partial
 from typing import Any, TypeVar
 
 import grpc
@@ -35,7 +36,7 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
                 yield from entries
         yield from entries
 
-    def _run(self, steps: Steps[R]) -> R:
+    def _run(self, steps: Steps[R], abandoned: threading.Event | None = None) -> R:
         try:
             while True:
                 try:
@@ -43,16 +44,17 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
                 except StopIteration as end:
                     result: R = end.value
                     return result
+                if abandoned and abandoned.is_set():
+                    raise CancelledError
                 self._close_unused()
                 if isinstance(step, TakeSlot):
                     self._slots.acquire()
                 elif isinstance(step, Pause):
                     time.sleep(step.seconds)
                 elif isinstance(step, Spawn):
-                    self._start(step.steps)
+                    _start(partial(self._run, step.steps))
                 elif isinstance(step, Gather):
-                    for branch in [self._start(it) for it in step.branches]:
-                        branch.result()
+                    self._gather(step.branches)
                 elif step.stream:
                     _read(step, step.stream)
                 else:
@@ -61,21 +63,25 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
             steps.close()
             self._close_unused()
 
-    def _start(self, steps: Steps[None]) -> Future[None]:
-        """Runs steps on their own thread, or on this one if Python can start no more."""
-        outcome: Future[None] = Future()
+    def _gather(self, branches: Iterable[Steps[None]]) -> None:
+        """Runs branches at once. If the caller is interrupted, they send nothing more."""
+        abandoned = threading.Event()
+        outcomes: list[Future[None]] = []
 
-        def run() -> None:
+        def run(steps: Steps[None], outcome: Future[None]) -> None:
             try:
-                outcome.set_result(self._run(steps))
+                outcome.set_result(self._run(steps, abandoned))
             except Exception as error:
                 outcome.set_exception(error)
 
         try:
-            threading.Thread(target=run, daemon=True).start()
-        except RuntimeError:
-            run()
-        return outcome
+            for steps in branches:
+                outcomes.append(Future())
+                _start(partial(run, steps, outcomes[-1]))
+            for outcome in outcomes:
+                outcome.result()
+        finally:
+            abandoned.set()
 
     def _close_unused(self) -> None:
         for link in self._pool.take_unused():
@@ -88,6 +94,14 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
         if tls is None:
             return grpc.insecure_channel(target, options)
         return grpc.secure_channel(target, tls, options)
+
+
+def _start(run: Callable[[], None]) -> None:
+    """Runs a function on its own thread, or on this one if Python can start no more."""
+    try:
+        threading.Thread(target=run, daemon=True).start()
+    except RuntimeError:
+        run()
 
 
 def _send(send: Send) -> None:

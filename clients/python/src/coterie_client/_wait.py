@@ -7,8 +7,8 @@ from typing import Any
 
 from ._errors import CoterieError, OutcomeUnknownError, UnavailableError
 from ._pool import Pool
-from ._retry import PAUSE_SECONDS_MAX, R
-from ._steps import Pause, Steps
+from ._retry import PAUSE_SECONDS_MAX
+from ._steps import Pause, R, Steps
 
 
 def retry_until(end: float, pool: Pool[Any], call: Callable[[], Steps[R]]) -> Steps[R]:
