@@ -36,7 +36,12 @@ impl Difference {
     /// Another binary, for a cluster of our own.
     pub fn program(path: PathBuf) -> Self {
         let text = format!("program={}", path.display());
-        Self { text, change: Change::Local(Arc::new(move |own| own.program.clone_from(&path))) }
+        let change = move |own: &mut System| {
+            // With another name it gets its own cluster, even if the binary is the same.
+            "other".clone_into(&mut own.name);
+            own.program.clone_from(&path);
+        };
+        Self { text, change: Change::Local(Arc::new(change)) }
     }
 }
 
@@ -170,6 +175,12 @@ mod tests {
         {
             assert!(wrong.parse::<Difference>().is_err(), "accepted {wrong}");
         }
+    }
+
+    #[test]
+    fn a_program_that_is_compared_with_itself_gets_a_second_cluster() {
+        let b = but_for(side(), &[Difference::program("coterie".into())]).unwrap();
+        assert_ne!(b.who, side().who);
     }
 
     #[test]
