@@ -47,6 +47,7 @@ impl World {
 
     /// Follows the membership log, as it first becomes durable anywhere.
     pub(crate) fn check_healing(&mut self, Applied { change, .. }: &Applied) {
+        self.note_leavers();
         let Some((number, name, step)) = healing_step(change) else { return };
         let Some(&dead) = self.names.get(&name).filter(|_| number > self.healing.last_entry) else {
             return;
@@ -58,8 +59,10 @@ impl World {
                 let mut records = self.shared_records(dead);
                 // The copy of a member that was leaving began earlier. A write since then has gone to
                 // the new replicas too, and like any write needs only a majority of them.
-                if self.observer.placement().member(&name).is_none() {
-                    records.retain(|(partition, key), _| !self.is_on_new_majority(*partition, key));
+                if let Some(earlier) = self.healing.before_leave.get(&name) {
+                    records.retain(|id, _| {
+                        earlier.contains(id) || !self.is_on_new_majority(id.0, &id.1)
+                    });
                 }
                 self.healing.to_copy.insert(name, records);
             }
@@ -67,6 +70,24 @@ impl World {
                 self.healing.removed += 1;
                 self.check_copies(&name);
                 self.observer.disk_lost(dead);
+            }
+        }
+    }
+
+    /// Notes the keys of each member that the newest version has just left out.
+    fn note_leavers(&mut self) {
+        let (oldest, newest) = (self.observer.live()[0].clone(), self.observer.placement().clone());
+        if self.healing.newest.replace(newest.tag) == Some(newest.tag) {
+            return;
+        }
+        self.healing.before_leave.retain(|name, _| newest.member(name).is_none());
+        for name in oldest.members.iter().map(|it| &it.name) {
+            if newest.member(name).is_none()
+                && !self.healing.before_leave.contains_key(name)
+                && let Some(&at) = self.names.get(name)
+            {
+                let keys = self.shared_records(at).into_keys().collect();
+                self.healing.before_leave.insert(name.clone(), keys);
             }
         }
     }
