@@ -93,6 +93,11 @@ fn a_retry_is_unchecked_if_its_attempts_leave_in_doubt_what_they_replaced() {
 }
 
 #[test]
+fn a_join_ends_although_the_hints_for_a_full_replica_exceed_its_backlog() {
+    assert_eq!(run(9_401_153, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn healing_may_wait_while_a_rolled_back_member_needs_the_dead_one() {
     assert_eq!(run(9_204_153, &RunOptions::default()).violations, []);
 }

@@ -121,6 +121,11 @@ impl Replica {
         // Stay silent, as if the write were queued. After a prompt refusal the coordinator would
         // count a hint instead, which reads of the replicas do not see.
         if cx.store.is_backlogged(&cx.env) {
+            // Hints that a full disk refuses come again in every pass, and can cause this backlog
+            // each time. A ring change goes on after a refusal, but not after silence.
+            if write.from_hint && cx.store.is_full {
+                refuse(Refusal::Store, cx);
+            }
             return;
         }
         let record = match self.check_write(sender.from, partition, &write, cx) {
