@@ -284,7 +284,13 @@ impl Findings {
                 self.add(Check::C3, what);
                 continue;
             }
-            if record.siblings().iter().any(|sibling| sibling.dot == dot) {
+            // A retry can be acknowledged with the dot of an offer, which the first attempt then
+            // replaces with the same write.
+            let request = if let Action::Put(put) = &op.op.action { put.request } else { None };
+            let is_same_write = |it: &Sibling| {
+                it.dot == dot || request.is_some() && it.request == request && it.dot > dot
+            };
+            if record.siblings().iter().any(is_same_write) {
                 continue;
             }
             let by_context = contexts.iter().any(|context| context.covers(dot));

@@ -98,6 +98,11 @@ fn a_join_ends_although_the_hints_for_a_full_replica_exceed_its_backlog() {
 }
 
 #[test]
+fn an_acknowledged_offer_may_be_replaced_by_another_attempt_of_its_request() {
+    assert_eq!(run(9_403_249, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn healing_may_wait_while_a_rolled_back_member_needs_the_dead_one() {
     assert_eq!(run(9_204_153, &RunOptions::default()).violations, []);
 }
