@@ -14,7 +14,7 @@ use crate::process::{PROGRAM, Said, run};
 /// What differs from one run to the next, and what stands for it. In this order.
 const FILTERS: &[(&str, &str)] = &[
     // Progress lines appear only if a command takes several seconds.
-    (r"(?m)^2> +(repair|export|import|simulating): \d.*\n", ""),
+    (r"(?m)^2> +(repair|export|import|scan|backup|restore|simulating): \d.*\n", ""),
     // Each cluster has a loopback address of its own; its ports are always the same.
     (r"127\.\d+\.\d+\.\d+", "[host]"),
     (r#""context":( ?)"[^"]*""#, r#""context":$1"[context]""#),
