@@ -16,6 +16,7 @@ use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaOffer, ReplicaRe
 use super::services::{Context, Env, RecordId, Sender};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::demand::Demand;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
@@ -121,10 +122,8 @@ impl Replica {
         // Stay silent, as if the write were queued. After a prompt refusal the coordinator would
         // count a hint instead, which reads of the replicas do not see.
         if cx.store.is_backlogged(&cx.env) {
-            // Hints that a full disk refuses come again in every pass, and can cause this backlog
-            // each time. A ring change goes on after a refusal, but not after silence.
-            if write.from_hint && cx.store.is_full {
-                refuse(Refusal::Store, cx);
+            if let Some(refusal) = self.refusal_of_hint(sender.from, partition, &write, cx) {
+                refuse(refusal, cx);
             }
             return;
         }
@@ -176,6 +175,26 @@ impl Replica {
             cx.store.submit(id, Task::Offer(Box::new(offer)));
         } else {
             offer::answer(sender, partition, write.call, OfferAnswer::Declined, cx);
+        }
+    }
+
+    /// The answer of a full disk to a hint that it has no room for.
+    ///
+    /// Such hints come again in every pass, and can cause a backlog each time. A ring change goes on
+    /// after a refusal, but not after silence. A delete still fits, so its sender must try again.
+    fn refusal_of_hint(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        write: &WriteRequest,
+        cx: &mut Context,
+    ) -> Option<Refusal> {
+        if !(write.from_hint && cx.store.is_full) {
+            return None;
+        }
+        match self.check_write(from, partition, write, cx) {
+            Ok(record) => (Demand::of_record(&record) == Demand::Growth).then_some(Refusal::Store),
+            Err(refusal) => Some(refusal),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Replicas that are slow, but not down: requests wait for them until the deadline.
 
 use super::*;
+use crate::protocol::message::{Refusal, WriteAnswer};
 
 #[test]
 fn a_write_waits_for_replicas_that_were_silent_when_it_began() {
@@ -45,6 +46,26 @@ fn a_write_that_backlogged_replicas_dropped_is_sent_again() {
     [1, 2].into_iter().for_each(|peer| cluster.release(peer));
     cluster.pass(SECOND);
     cluster.assert_written(ticket);
+}
+
+#[test]
+fn a_full_and_backlogged_replica_refuses_a_hinted_value_but_not_a_delete() {
+    let answer = |content| {
+        let (mut cluster, key) = (Cluster::new(3, 3), key("k"));
+        cluster.tune(0, Tuning { commit_bytes_max: 0, ..Tuning::default() });
+        cluster.input(0, WorkerInput::DiskFull(true));
+        let dot = Dot::new(Actor(1), Stamp(1));
+        let sibling = Sibling { dot, content, expiry: None, request: None };
+        let record = Record::default().write(&VersionVector::default(), sibling);
+        let hint = WriteRequest { from_hint: true, ..write_request(1, &key, &record) };
+        cluster.says(0, id(1), cluster.placement.tag, key.partition(64), PeerMessage::Write(hint));
+        cluster.sent.iter().find_map(|(_, _, message)| match message {
+            PeerMessage::WriteReply(_, answer) => Some(*answer),
+            _ => None,
+        })
+    };
+    assert_eq!(answer(Content::Value("v".into())), Some(WriteAnswer::Refused(Refusal::Store)));
+    assert_eq!(answer(Content::Tombstone), None);
 }
 
 #[test]
