@@ -47,7 +47,6 @@ impl World {
 
     /// Follows the membership log, as it first becomes durable anywhere.
     pub(crate) fn check_healing(&mut self, Applied { change, .. }: &Applied) {
-        self.note_leavers();
         let Some((number, name, step)) = healing_step(change) else { return };
         let Some(&dead) = self.names.get(&name).filter(|_| number > self.healing.last_entry) else {
             return;
@@ -74,19 +73,16 @@ impl World {
         }
     }
 
-    /// Notes the keys of each member that the newest version has just left out.
-    fn note_leavers(&mut self) {
-        let (oldest, newest) = (self.observer.live()[0].clone(), self.observer.placement().clone());
-        if self.healing.newest.replace(newest.tag) == Some(newest.tag) {
-            return;
-        }
+    /// Notes the existing keys for each member that the newest version has just left out.
+    pub(crate) fn note_leavers(&mut self) {
+        let (live, newest) = (self.observer.live().to_vec(), self.observer.placement().clone());
         self.healing.before_leave.retain(|name, _| newest.member(name).is_none());
-        for name in oldest.members.iter().map(|it| &it.name) {
+        for name in live.iter().flat_map(|it| &it.members).map(|it| &it.name) {
             if newest.member(name).is_none()
                 && !self.healing.before_leave.contains_key(name)
                 && let Some(&at) = self.names.get(name)
             {
-                let keys = self.shared_records(at).into_keys().collect();
+                let keys = self.surviving_records(at).into_keys().collect();
                 self.healing.before_leave.insert(name.clone(), keys);
             }
         }
@@ -94,17 +90,18 @@ impl World {
 
     /// What the surviving replicas of a member's partitions hold, in both key spaces.
     fn shared_records(&self, dead: usize) -> BTreeMap<(Partition, Key), Record> {
-        let (oldest, mut records) = (&self.observer.live()[0], BTreeMap::new());
-        let is_replica = |at: usize, partition| {
-            oldest
-                .member(&self.nodes[at].name)
-                .is_some_and(|it| oldest.homes(partition).contains(&it))
-        };
+        let mut records = self.surviving_records(dead);
+        records.retain(|(partition, _), _| self.is_oldest_replica(dead, *partition));
+        records
+    }
+
+    /// What the replicas of all partitions hold, without one member.
+    fn surviving_records(&self, dead: usize) -> BTreeMap<(Partition, Key), Record> {
+        let mut records = BTreeMap::new();
         for at in (0..self.config.nodes).filter(|at| *at != dead) {
             for (key, stored) in self.nodes[at].disk.entries(Space::Records) {
                 if let Some(place) = Place::of(Space::Records, key)
-                    && is_replica(dead, place.partition)
-                    && is_replica(at, place.partition)
+                    && self.is_oldest_replica(at, place.partition)
                     && let Some(record) = place.open(stored)
                 {
                     records.insert((place.partition, place.key), record);
@@ -112,6 +109,11 @@ impl World {
             }
         }
         records
+    }
+
+    fn is_oldest_replica(&self, at: usize, partition: Partition) -> bool {
+        let oldest = &self.observer.live()[0];
+        oldest.member(&self.nodes[at].name).is_some_and(|it| oldest.homes(partition).contains(&it))
     }
 
     fn is_on_new_majority(&self, partition: Partition, key: &Key) -> bool {

@@ -19,7 +19,7 @@ use crate::sim::observer::collected::revived;
 use crate::sim::observer::violation::Check;
 use crate::sim::workload::mixed::{Class, added, value_to_elements};
 use crate::sim::world::state::World;
-use crate::types::{Dot, Key, NodeName, Wall};
+use crate::types::{Dot, Key, NodeName, RequestId, Wall};
 
 /// A key and what each of its homes holds.
 pub(crate) struct Copies {
@@ -125,9 +125,9 @@ impl World {
             attempts[attempt.op] += 1;
         }
         for (op, attempts) in self.history.ops.iter().zip(attempts) {
-            let Action::Put(Put { request: Some(request), .. }) = &op.op.action else { continue };
-            let writes = self.observer.writes_of(*request);
-            let attempts = attempts + self.observer.passes_again(*request);
+            let Some(request) = request_of(op) else { continue };
+            let writes = self.observer.writes_of(request);
+            let attempts = attempts + self.observer.passes_again(request);
             if writes > attempts {
                 let what = format!(
                     "{attempts} attempts made {writes} writes of {}: {}",
@@ -284,13 +284,7 @@ impl Findings {
                 self.add(Check::C3, what);
                 continue;
             }
-            // A retry can be acknowledged with the dot of an offer, which the first attempt then
-            // replaces with the same write.
-            let request = if let Action::Put(put) = &op.op.action { put.request } else { None };
-            let is_same_write = |it: &Sibling| {
-                it.dot == dot || request.is_some() && it.request == request && it.dot > dot
-            };
-            if record.siblings().iter().any(is_same_write) {
+            if record.siblings().iter().any(|it| it.dot == dot || replaces_offer(it, op, dot)) {
                 continue;
             }
             let by_context = contexts.iter().any(|context| context.covers(dot));
@@ -364,6 +358,25 @@ fn context_of<'a>(op: &'a &OpRecord) -> Option<&'a crate::protocol::record::Vers
     }
 }
 
+fn request_of(op: &OpRecord) -> Option<RequestId> {
+    match &op.op.action {
+        Action::Put(put) => put.request,
+        Action::Get => None,
+    }
+}
+
+/// A retry can be acknowledged with the dot of an offer, which the first attempt then replaces with
+/// the same write. A write with a context is never offered, and an expired value may have been freed.
+fn replaces_offer(sibling: &Sibling, op: &OpRecord, acknowledged: Dot) -> bool {
+    let is_same_request = request_of(op).is_some_and(|it| sibling.request == Some(it));
+    let is_same_value = sibling.value().map(|it| &it[..]) == value_of(&op);
+    let is_freed = sibling.value().is_none() && sibling.expiry.is_some();
+    is_same_request
+        && context_of(&op).is_none()
+        && sibling.dot > acknowledged
+        && (is_same_value || is_freed)
+}
+
 /// Whether every attempt of an op was answered with "certainly not applied".
 fn is_void(op: &OpRecord) -> bool {
     matches!(op.end, Some(End::Failed(_))) && !op.maybe
@@ -397,6 +410,28 @@ mod tests {
         let home = NodeName::new("node-0").unwrap();
         found.acknowledged_dots(&key, &home, &[&op], &record);
         (found.list.into_iter().map(|(check, _)| check).collect(), found.overwritten)
+    }
+
+    #[test]
+    fn only_a_later_attempt_with_the_same_value_replaces_an_offer() {
+        let request = Some(RequestId([1; 16]));
+        let replaces = |context, sibling: &Sibling| {
+            let put = Put { value: Some("v".into()), ttl_ms: None, context, request };
+            let set = Op::set(Key::new("u0".to_owned()).unwrap(), "v".into(), Consistency::Quorum);
+            let (seen, homes, hints) = (VersionVector::default(), vec![], vec![]);
+            let receipt = Receipt { dot: dot(5), seen, partial: false, homes, hints, placement: 1 };
+            let op = Op { action: Action::Put(put), ..set };
+            let op = OpRecord::of_the_past(1, op, (0, 10), End::Written(receipt));
+            replaces_offer(sibling, &op, dot(5))
+        };
+        let later =
+            Sibling { dot: dot(7), content: Content::Value("v".into()), expiry: None, request };
+        assert!(replaces(None, &later));
+        assert!(!replaces(Some(VersionVector::default()), &later));
+        assert!(!replaces(None, &Sibling { dot: dot(3), ..later.clone() }));
+        assert!(!replaces(None, &Sibling { request: None, ..later.clone() }));
+        assert!(!replaces(None, &Sibling { content: Content::Value("w".into()), ..later.clone() }));
+        assert!(!replaces(None, &Sibling { content: Content::Tombstone, ..later }));
     }
 
     #[test]

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::clock::Time;
 use super::disk::Disk;
 use crate::protocol::late::LateWrite;
-use crate::protocol::message::PlacementTag;
 use crate::protocol::record::Record;
 use crate::protocol::step::Ticket;
 use crate::types::{Key, NodeId, NodeName, Partition};
@@ -45,10 +44,8 @@ pub(crate) struct HealingChecks {
     pub(crate) last_entry: u64,
     /// For each member that is out, the records that it shared with the survivors at that time.
     pub(crate) to_copy: BTreeMap<NodeName, BTreeMap<(Partition, Key), Record>>,
-    /// For each leaving member, the keys that it shared with the others when it began to leave.
+    /// For each leaving member, the keys that the others held when it began to leave.
     pub(crate) before_leave: BTreeMap<NodeName, BTreeSet<(Partition, Key)>>,
-    /// The version for which that is up to date.
-    pub(crate) newest: Option<PlacementTag>,
     /// When each node's last process ended.
     pub(crate) stopped: BTreeMap<usize, Time>,
     /// The process that was last seen replacing a member.

@@ -45,6 +45,7 @@ impl World {
         if before.iter().map(|v| v.tag).ne(live.iter().map(|v| v.tag)) {
             self.count_members(&before[before.len() - 1], &live[live.len() - 1]);
             self.observer.set_live(&live);
+            self.note_leavers();
             for node in 0..self.config.nodes {
                 let is_member = self.observer.is_member(&self.nodes[node].name);
                 self.observer.set_gone(node, !is_member);
