@@ -28,7 +28,7 @@ use super::handle::Client;
 use super::nodes::Node;
 use super::options::{BatchOptions, millis, request_id};
 use super::results::{Got, Reading, Written};
-use super::ring::Router;
+use super::ring::{Router, Routes};
 use super::transport::Effect;
 use crate::proto;
 
@@ -258,7 +258,9 @@ struct Batch<E> {
 fn plan<K: Kind>(shared: &Shared, kind: &K, entries: Vec<K::Entry>) -> Vec<Batch<K::Entry>> {
     let hops = entries.len() + entries.iter().map(K::bytes).sum::<usize>() / BYTES_PER_HOP;
     let guard = shared.router.as_ref().map(Router::routes);
-    let routes = guard.as_deref().and_then(Option::as_ref).filter(|it| it.node_count() > 0);
+    let routes = guard.as_deref().and_then(Option::as_ref);
+    let nodes = routes.map_or(0, Routes::node_count);
+    let routes = routes.filter(|_| nodes > 0);
     let (turn, now) = (rand::random(), shared.nodes.now());
     // The items of a group have one routing key.
     let mut previous = None;
@@ -267,7 +269,7 @@ fn plan<K: Kind>(shared: &Shared, kind: &K, entries: Vec<K::Entry>) -> Vec<Batch
     if let Some(replica) = routes.and_then(|it| it.common_replica(keys, turn, now)) {
         return split::<K>(entries, |_| Some(replica.clone()));
     }
-    let routes = routes.filter(|it| hops >= KEYS_PER_REPLICA_MIN * it.node_count());
+    let routes = routes.filter(|_| hops >= KEYS_PER_REPLICA_MIN * nodes);
     split::<K>(entries, |entry| routes?.replica(kind.routing_key(entry), turn, now))
 }
 

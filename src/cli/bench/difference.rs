@@ -102,7 +102,7 @@ impl std::str::FromStr for Difference {
                 _ => Err(format!("{value} is not a valid number of threads")),
             },
             "secure" => match lower.parse() {
-                Ok(it) => Ok((lower, set(Some(it), |side, it| side.secure = it))),
+                Ok(it) => Ok((lower, set(it, set_secure))),
                 Err(_) => Err("expected secure=true or secure=false".to_owned()),
             },
             "program" => return Ok(Self::program(value.into())),
@@ -122,6 +122,13 @@ impl fmt::Debug for Difference {
 
 fn set<T: Clone + Send + Sync + 'static>(value: T, field: fn(&mut Side, T)) -> Change {
     Change::Any(Arc::new(move |side| field(side, value.clone())))
+}
+
+fn set_secure(side: &mut Side, secure: bool) {
+    side.secure = Some(secure);
+    if let Who::Own(own) = &mut side.who {
+        own.secure = secure;
+    }
 }
 
 /// A number of requests a second.

@@ -14,13 +14,14 @@ use serde_json::json;
 
 use super::args::{self, Consistency, Target as Addresses};
 use super::exit::{self, Coded, Exit};
+use crate::client::Dialer;
 use crate::harness::bench::book::{SEQUENCE_BYTES, Verified};
 use crate::harness::bench::compare::Comparison;
 use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::request::Workload;
 use crate::harness::bench::series;
 use crate::harness::bench::servers::{self, Servers};
-use crate::harness::bench::side::{Access, Side, Who};
+use crate::harness::bench::side::{Side, Who};
 use crate::harness::bench::suite;
 use crate::harness::bench::summary::PAIRS_FOR_A_CLAIM;
 use crate::harness::bench::system::{Kind, System};
@@ -244,9 +245,9 @@ async fn compared(args: &BenchArgs, differences: &[Difference]) -> anyhow::Resul
     let takes = series::takes(&a.shape, 2, args.pairs);
     term::note(format_args!("estimated run time: {}", term::span(takes)));
     let b = difference::but_for(a.clone(), differences)?;
-    let access = [args.access(&a.who, None)?, args.access(&b.who, b.secure)?];
+    let dialers = [args.dialer(&a.who, None)?, args.dialer(&b.who, b.secure)?];
     let differences = differences.iter().map(|it| it.text.clone()).collect();
-    let sides = [("A", &a, &access[0]), ("B", &b, &access[1])];
+    let sides = [("A", &a, &dialers[0]), ("B", &b, &dialers[1])];
     let ran = servers::measure("compare", &sides, args.pairs).await?;
     let conditions = [ran[0].0.clone(), ran[1].0.clone()];
     let comparison = Comparison::of(conditions, [&ran[0].1, &ran[1].1], differences);
@@ -257,8 +258,7 @@ async fn compared(args: &BenchArgs, differences: &[Difference]) -> anyhow::Resul
 async fn rows(args: &BenchArgs) -> anyhow::Result<Report> {
     let shape = args.shape(args.clients[0]);
     let who = args.who()?;
-    let access = args.access(&who, None)?;
-    let servers = Servers::start(&who, &shape, &access).await?;
+    let servers = Servers::start(&who, &shape, &args.dialer(&who, None)?).await?;
     let target = servers.target(&shape).await?;
     let mut rows = Vec::new();
     for &workload in &args.workload {
@@ -266,7 +266,7 @@ async fn rows(args: &BenchArgs) -> anyhow::Result<Report> {
             let side = args.side(workload, clients)?;
             term::note(format_args!("measuring {} …", workload.name()));
             let measured = target.drive(&side.shape, workload, side.consistency).await?;
-            rows.push(Outcome::under(servers.conditions(&side, &access), &[measured]));
+            rows.push(Outcome::under(servers.conditions(&side), &[measured]));
         }
     }
     Ok(Report { rows, comparison: None, verified: target.read_back().await })
@@ -296,7 +296,7 @@ impl BenchArgs {
 
     fn system(&self) -> anyhow::Result<System> {
         let system = System::new("coterie", Kind::Coterie, this_program()?, self.port);
-        Ok(System { durability: self.durability, ..system })
+        Ok(System { durability: self.durability, secure: self.secure, ..system })
     }
 
     fn who(&self) -> anyhow::Result<Who> {
@@ -307,21 +307,20 @@ impl BenchArgs {
         })
     }
 
-    /// How to connect to `who`. `secure` is the value of `--compare secure=`.
-    fn access(&self, who: &Who, secure: Option<bool>) -> anyhow::Result<Access> {
-        let access = match who {
-            Who::Own(_) => Access { secure: secure.unwrap_or(self.secure), ..Access::default() },
+    /// The credentials for nodes that run already. `secure` is the value of `--compare secure=`.
+    fn dialer(&self, who: &Who, secure: Option<bool>) -> anyhow::Result<Dialer> {
+        let dialer = match who {
+            Who::Own(_) => return Ok(Dialer::default()),
             Who::Given(addresses) if secure != Some(false) => {
-                let dialer = self.target.builder()?.dialer(addresses)?;
-                Access { secure: dialer.uses_tls(), dialer }
+                self.target.builder()?.dialer(addresses)?
             }
-            Who::Given(_) | Who::Echo { .. } => Access::default(),
+            Who::Given(_) | Who::Echo { .. } => Dialer::default(),
         };
-        if secure == Some(true) && !access.secure {
+        if secure == Some(true) && !dialer.uses_tls() {
             let why = "secure=true needs --local, or a cluster and its credentials";
             return Err(Coded::error(Exit::Usage, why));
         }
-        Ok(access)
+        Ok(dialer)
     }
 
     fn differences(&self) -> Vec<Difference> {
@@ -451,9 +450,13 @@ mod tests {
 
     #[test]
     fn either_side_of_a_comparison_can_be_the_secured_one() {
-        let is_secure = |flags: &[&str], compared| {
+        let is_secure = |flags: &[&str], compared: Option<bool>| {
             let args = parse(flags).unwrap();
-            args.access(&args.who().unwrap(), compared).map(|access| access.secure).ok()
+            let differences = compared.map(|it| format!("secure={it}").parse().unwrap());
+            let a = args.side(Workload::Get, 1).unwrap();
+            let b = difference::but_for(a, differences.as_slice()).unwrap();
+            args.dialer(&b.who, b.secure).ok()?;
+            Some(matches!(b.who, Who::Own(own) if own.secure))
         };
         assert_eq!(is_secure(&["--local", "3"], None), Some(false));
         assert_eq!(is_secure(&["--local", "3"], Some(true)), Some(true));

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::target::{Shape, Target};
 use crate::client::Dialer;
-use crate::harness::cluster::this_program;
+use crate::harness::cluster::{this_program, threads_of};
 use crate::proto;
 use crate::proto::kv_server::{Kv, KvServer};
 
@@ -164,4 +164,10 @@ impl Kv for Echo {
     ) -> Result<Response<Self::ScanStream>, Status> {
         Ok(Response::new(tokio_stream::empty()))
     }
+}
+
+/// The threads of each node in a local cluster of this size. The thread layout changes throughput by
+/// itself, so echo servers get that of the nodes.
+pub fn threads_like(nodes: u16) -> u16 {
+    u16::try_from(threads_of(nodes)).unwrap_or(u16::MAX)
 }

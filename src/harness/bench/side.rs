@@ -3,7 +3,6 @@
 use super::request::Workload;
 use super::system::System;
 use super::target::Shape;
-use crate::client::Dialer;
 use crate::proto::Consistency;
 
 /// Who is to be measured.
@@ -18,15 +17,6 @@ pub enum Who {
     Own(System),
     /// Nodes that run already.
     Given(Vec<String>),
-}
-
-/// How the benchmark connects. The default is plaintext.
-#[derive(Clone, Debug, Default)]
-pub struct Access {
-    /// Whether a cluster that is started requires TLS and a token, or a given one is sent them.
-    pub secure: bool,
-    /// The credentials for nodes that run already.
-    pub dialer: Dialer,
 }
 
 /// One way to measure.

@@ -7,14 +7,16 @@
 //! Each ratio compares a case with the echo servers in the same pair.
 
 use super::conditions::Conditions;
+use super::echo;
 use super::outcome::Outcome;
 use super::request::Workload;
 use super::servers;
-use super::side::{Access, Side, Who};
+use super::side::{Side, Who};
 use super::summary::{Figure, Ratio};
 use super::system::System;
 use super::target::Shape;
-use crate::harness::cluster::{Durability, threads_of};
+use crate::client::Dialer;
+use crate::harness::cluster::Durability;
 use crate::proto::Consistency;
 
 /// The number of cases.
@@ -27,8 +29,8 @@ const MANY_CLIENTS: usize = 256;
 /// # Errors
 /// If servers do not start or a case fails altogether.
 pub async fn suite(shape: &Shape, nodes: &System, count: u32) -> anyhow::Result<Vec<Outcome>> {
-    let (cases, access) = (cases(shape, nodes), Access::default());
-    let sides = cases.each_ref().map(|case| (case.workload.name(), case, &access));
+    let (cases, dialer) = (cases(shape, nodes), Dialer::default());
+    let sides = cases.each_ref().map(|case| (case.workload.name(), case, &dialer));
     let measured = servers::measure("suite", &sides, count).await?;
     let row = |(case, (conditions, runs)): (&Side, &(Conditions, Vec<_>))| Outcome {
         to_echo: echo_of(&cases, case)
@@ -39,9 +41,7 @@ pub async fn suite(shape: &Shape, nodes: &System, count: u32) -> anyhow::Result<
 }
 
 fn cases(shape: &Shape, nodes: &System) -> [Side; CASES as usize] {
-    // The thread layout changes throughput by itself, so the echo servers get that of the nodes.
-    let echo =
-        Who::Echo { threads: Some(u16::try_from(threads_of(nodes.servers)).unwrap_or(u16::MAX)) };
+    let echo = Who::Echo { threads: Some(echo::threads_like(nodes.servers)) };
     let own = |port, durability| Who::Own(System { port, durability, ..nodes.clone() });
     let fsync = own(nodes.port, Durability::Fsync);
     let buffered = own(nodes.port.saturating_add(300), Durability::Buffered);

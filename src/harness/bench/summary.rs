@@ -59,18 +59,23 @@ impl Ratio {
     /// Of some figure of the runs of `over` to that of the runs of `under`, pair by pair.
     #[must_use]
     pub fn of_runs(over: &[Measured], under: &[Measured], figure: Figure) -> Option<Self> {
-        let pairs = over.chunks_exact(2).zip(under.chunks_exact(2));
-        let ratios: Vec<f64> =
-            pairs.map(|(over, under)| figure.of(over) / figure.of(under)).collect();
-        Self::of(&ratios)
+        Self::of_pairs(over, under, |runs| figure.of(runs))
     }
 
     /// The ratio of the totals of all runs, with the range of the pairs' totals.
     #[must_use]
     pub fn of_totals(over: &[Measured], under: &[Measured], figure: Figure) -> Option<Self> {
-        let ratio = |(over, under)| figure.of(&[total(over)]) / figure.of(&[total(under)]);
-        let pairs: Vec<f64> = over.chunks_exact(2).zip(under.chunks_exact(2)).map(ratio).collect();
-        Some(Self { median: ratio((over, under)), ..Self::of(&pairs)? })
+        let value = |runs: &[Measured]| figure.of(&[total(runs)]);
+        Some(Self { median: value(over) / value(under), ..Self::of_pairs(over, under, value)? })
+    }
+
+    fn of_pairs(
+        over: &[Measured],
+        under: &[Measured],
+        value: impl Fn(&[Measured]) -> f64,
+    ) -> Option<Self> {
+        let pairs = over.chunks_exact(2).zip(under.chunks_exact(2));
+        Self::of(&pairs.map(|(over, under)| value(over) / value(under)).collect::<Vec<_>>())
     }
 
     /// For a table: the median, and the spread.

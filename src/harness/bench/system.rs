@@ -234,13 +234,19 @@ impl Running {
     /// Connects the load generator.
     ///
     /// # Errors
+    /// If a server cannot be reached.
+    pub async fn connect(&self, shape: &Shape) -> anyhow::Result<Target> {
+        Ok(Target::new(self.links(shape.connections).await?, self.processes(), shape))
+    }
+
+    /// Connects the load generator for a row, which also reports on disks and memory.
+    ///
+    /// # Errors
     /// If a server cannot be reached, or a node's metrics cannot be read.
     pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
-        let links = self.links(shape.connections).await?;
-        let scraped = self.places().next().filter(|_| !self.system.secure);
-        let budget = scraped.map(|place| usage::gauges(place.admin, [BUDGET]));
+        let mut target = self.connect(shape).await?;
+        let budget = self.places().next().map(|place| usage::gauges(place.admin, [BUDGET]));
         let budget = budget.transpose().with_context(|| format!("cannot read {BUDGET}"))?;
-        let mut target = Target::new(links, self.processes(), shape);
         target.dir.clone_from(&self.dir);
         target.nodes = Nodes {
             data_dirs: self.places().map(|place| place.data.clone()).collect(),

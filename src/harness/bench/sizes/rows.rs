@@ -10,7 +10,7 @@ use super::data_set::{self, DataSet, Input};
 use super::options::Options;
 use super::steady::{self, Cycles};
 use crate::client::Client;
-use crate::harness::bench::echo::EchoServers;
+use crate::harness::bench::echo::{self, EchoServers};
 use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::request::Workload;
 use crate::harness::bench::series::{Case, Runs, Series};
@@ -19,7 +19,7 @@ use crate::harness::bench::summary::{self, Figure, Ratio};
 use crate::harness::bench::system::{Running, SERVERS, System};
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
-use crate::harness::cluster::{this_program, threads_of};
+use crate::harness::cluster::this_program;
 use crate::harness::load::Measured;
 use crate::proto::Consistency;
 
@@ -58,7 +58,7 @@ pub struct Rows<'a> {
 impl Rows<'_> {
     /// A closed loop of reads, with echo servers as one more case.
     pub async fn get(self, cases: &[Case<'_>]) -> anyhow::Result<Vec<Outcome>> {
-        let threads = u16::try_from(threads_of(SERVERS)).ok();
+        let threads = Some(echo::threads_like(SERVERS));
         let echo = EchoServers::start(SERVERS.into(), threads, self.size.value_bytes).await?;
         let echo = echo.target(&self.shape()).await?;
         let cases = [cases, &[("echo", &echo)]].concat();
