@@ -94,6 +94,8 @@ impl Sickness {
             Self::HungReads(io) => {
                 // With any delay, even zero, the node treats the page cache as cold.
                 target.set_variable(SICK, "COTERIE_READ_DELAY", "0ms");
+                // Takeovers and the first scrub would otherwise load every block of so little data.
+                target.set_variable(SICK, "COTERIE__STORAGE__CACHE", "64KiB");
                 io.install(target, SICK, None).await
             }
             Self::Clock(_) => target.offers(Fault::ClockJump).map_err(anyhow::Error::msg),
