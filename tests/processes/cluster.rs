@@ -1,6 +1,7 @@
 //! The local cluster launcher, set up for tests: each cluster has its own address and directory,
 //! and errors are panics.
 
+use std::cell::Cell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
@@ -298,13 +299,23 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until a node is ready and has no partition left to rebuild.
+    /// Waits until a node is ready and has no partition left to rebuild. Thousands of partitions take
+    /// long on a busy machine, so the wait starts over whenever fewer are left than ever before.
     pub async fn until_rebuilt(&mut self, node: usize) {
-        self.until(node, "rebuilt", |status| {
-            let left = status.counters.as_ref().map(|counters| counters.partitions_lost);
-            status.ready && left == Some(0) && status.rebuilding.is_empty()
-        })
-        .await;
+        let (fewest, is_rebuilt) = (Cell::new(None), Cell::new(false));
+        while !is_rebuilt.get() {
+            self.until(node, "rebuilt, and makes no progress", |status| {
+                let left = status.counters.as_ref().map(|counters| counters.partitions_lost);
+                is_rebuilt.set(status.ready && left == Some(0) && status.rebuilding.is_empty());
+                let is_fewer = |left| left > 0 && fewest.get().is_none_or(|it| left < it);
+                let has_advanced = left.is_some_and(is_fewer);
+                if has_advanced {
+                    fewest.set(left);
+                }
+                is_rebuilt.get() || has_advanced
+            })
+            .await;
+        }
     }
 
     /// Waits until every running node serves, and sees every running node.
