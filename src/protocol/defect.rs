@@ -212,6 +212,40 @@ seeded_defects! {
     FenceBeforeCopy,
     /// A returning node offers its old hints and records as if they were current.
     RelabelLateWrites,
+    /// A turn writes its registers together with its journal.
+    ApplyWithCommit,
+    /// A replica that has lost the journal grants a Prepare.
+    PrepareWhileRebuilding,
+    /// The first journal of a partition already has entries.
+    NoMarker,
+    /// A new proposer that finds an empty journal serves at once.
+    EmptyJournalNotSettled,
+    /// A replayed TTL gets no margin for skew.
+    ReplayDropsMargin,
+    /// The journal is cleared while the registers are written.
+    ClearWithApply,
+    /// A blind Set runs in a closed slot.
+    SetPassesTurn,
+    /// A read runs in a closed slot.
+    ReadPassesTurn,
+    /// A turn uses a base that is not final.
+    LoadDoesNotSettle,
+    /// A turn without writes does not confirm its ballot.
+    ReadOnlyUnconfirmed,
+    /// A transaction is answered as soon as its journal is committed.
+    AnswerBeforeApply,
+    /// A transaction that has waited runs after its start deadline.
+    DeadlineOnArrival,
+    /// A term that ends reports its committing transactions as not started.
+    CommitCalledNotStarted,
+    /// A full disk refuses to store a journal again.
+    ReplayNeedsRoom,
+    /// A proposer that has not heard of feature level 6 ignores the journal.
+    JournalNeedsLevel,
+    /// A query lists only the proposer's registers.
+    QueryListsLocally,
+    /// A turn begins while its slots have places.
+    TurnSplitsWindow,
 }
 
 impl SeededDefect {

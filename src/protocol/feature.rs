@@ -115,6 +115,8 @@ capabilities! {
         Top,
     }
     6 => {
+        /// Redis messages name those that precede them, so that a paused node can deliver them in order.
+        CausalMessages,
         /// A full replica marks a partition that it cannot receive as lost, and tells the sender.
         DeferredCopies,
         /// Membership log entries carry notes, with which the cluster replaces dead members.
@@ -123,6 +125,14 @@ capabilities! {
         LateDelivery,
         /// The membership log travels in pages, and has no limit.
         LogPages,
+        /// A proposer undoes a script that publishes out of order, and reports that.
+        PublishReports,
+        /// Proposers send the kind and the reason of a Redis refusal as codes.
+        RefusalCodes,
+        /// Redis messages on sharded channels.
+        ShardChannels,
+        /// Transactions and queries on the registers of one slot, and the journal that they store.
+        Transactions,
     }
 }
 

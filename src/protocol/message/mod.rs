@@ -26,6 +26,7 @@
 
 mod fields;
 mod heartbeat;
+mod operations;
 mod packet;
 mod peer;
 mod places;

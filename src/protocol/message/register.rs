@@ -10,21 +10,26 @@
 //! ```
 
 use super::fields::{
-    decode_register_key, decode_sealed, decode_time, encode_sealed, encode_time, list, option,
-    tag_with_time, time_if,
+    decode_key, decode_register_key, decode_sealed, decode_time, encode_sealed, encode_time, list,
+    option, tag_with_time, time_if,
+};
+use super::operations::{
+    decode_listing, decode_operation, decode_ttl, encode_listing, encode_operation, encode_ttl,
 };
 use super::places::{
     decode_claim, decode_place, decode_reservation, encode_claim, encode_place, encode_reservation,
 };
+use super::scan::{decode_range, encode_range};
 use super::{CallId, PlacementTag, Session};
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::expiry::TimeRange;
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    self, Answer, Ballot, Claim, Condition, Extras, Operation, PlaceId, Program, Refusal,
-    RegisterError, RegisterKey, RegisterResult, Request, Reservation, Status,
+    Answer, Ballot, Claim, Extras, Listing, PlaceId, Refusal, RegisterError, RegisterKey,
+    RegisterResult, Request, Reservation, Status,
 };
+use crate::protocol::scan::RangeScan;
 use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Boot, Mono, NodeId, RoundNumber, Stamp};
 
@@ -119,6 +124,8 @@ pub enum Question {
         state: Sealed,
         round: RoundNumber,
     },
+    /// Which names does the replica store in this range? Sent from feature level 6.
+    List(Box<RangeScan>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +144,7 @@ pub enum Vote {
 }
 
 /// For a Read, the key's stamp and state, and the GC round in which they were read. For a handover,
-/// the stamp of the voter's promise.
+/// the stamp of the voter's promise. For a Prepare, the stamp and state of the journal, if there is one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
     pub(crate) stamp: Stamp,
@@ -147,6 +154,8 @@ pub struct Grant {
     pub(crate) may_propose: bool,
     /// The voter's cluster time, for a Prepare or an Accept with a TTL. Sent from feature level 5.
     pub(crate) time: Option<TimeRange>,
+    /// The answer to a List, which has no other field.
+    pub(crate) listing: Option<Box<Listing>>,
 }
 
 /// The state of a replica's disk, best first.
@@ -165,7 +174,7 @@ const STATUSES: [Status; 3] = [Status::Unchanged, Status::Changed, Status::Condi
 /// A forward's `may_relay` and `min_zones`. The last two are sent from feature level 4.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
-const ERRORS: [RegisterError; 15] = [
+const ERRORS: [RegisterError; 16] = [
     RegisterError::Unknown,
     RegisterError::NotAnInteger,
     RegisterError::Overflow,
@@ -181,6 +190,7 @@ const ERRORS: [RegisterError; 15] = [
     RegisterError::NotStarted(Refusal::Zones(ZoneShortage::Unreachable)),
     RegisterError::NotStarted(Refusal::UncertainClock),
     RegisterError::NotStarted(Refusal::PlaceLost),
+    RegisterError::TooLarge,
 ];
 
 impl RegisterMessage {
@@ -311,7 +321,11 @@ impl Question {
     /// The register that it is about, if any.
     pub(crate) fn key(&self) -> Option<&RegisterKey> {
         match self {
-            Self::Handover { .. } | Self::Prepare | Self::Confirm | Self::Compare => None,
+            Self::Handover { .. }
+            | Self::Prepare
+            | Self::Confirm
+            | Self::Compare
+            | Self::List(_) => None,
             Self::Read { key, .. } | Self::Accept { key, .. } => Some(key),
         }
     }
@@ -338,6 +352,10 @@ impl Question {
                 encode_sealed(state, out);
                 out.varint(round.0);
             }
+            Self::List(scan) => {
+                out.put_u8(6);
+                encode_range(scan, out);
+            }
         }
     }
 
@@ -351,11 +369,12 @@ impl Question {
             2 => Self::Confirm,
             3 => Self::Read { key: decode_register_key(r)?, known: Stamp(r.u64()?) },
             4 => Self::Accept {
-                key: decode_register_key(r)?,
+                key: decode_accepted_key(r)?,
                 state: decode_sealed(r)?,
                 round: RoundNumber(r.varint()?),
             },
             5 => Self::Compare,
+            6 => Self::List(Box::new(decode_range(r)?)),
             _ => return Err(DecodeError::Malformed("question")),
         })
     }
@@ -364,7 +383,11 @@ impl Question {
 impl Vote {
     fn encode(&self, out: &mut impl Write) {
         match self {
-            Self::Granted(Grant { stamp, state, round, may_propose, time }) => {
+            Self::Granted(Grant { listing: Some(listing), .. }) => {
+                out.put_u8(7);
+                encode_listing(listing, out);
+            }
+            Self::Granted(Grant { stamp, state, round, may_propose, time, listing: None }) => {
                 tag_with_time([0, 6], *time, out);
                 out.varint(stamp.0);
                 out.bool(state.is_some());
@@ -397,6 +420,11 @@ impl Vote {
                 state: option(r, decode_sealed)?,
                 round: RoundNumber(r.varint()?),
                 may_propose: r.bool()?,
+                listing: None,
+            }),
+            7 => Self::Granted(Grant {
+                listing: Some(decode_listing(r)?.into()),
+                ..Grant::default()
             }),
             1 => Self::Rejected(Ballot(r.u32()?)),
             2 => Self::Refused,
@@ -406,6 +434,15 @@ impl Vote {
             _ => return Err(DecodeError::Malformed("vote")),
         })
     }
+}
+
+/// The key of a register, or that of the journal.
+fn decode_accepted_key(r: &mut Reader) -> Result<RegisterKey, DecodeError> {
+    let key = decode_key(r)?;
+    if RegisterKey::is_journal(&key) {
+        return Ok(RegisterKey::journal());
+    }
+    RegisterKey::from_stored(key).ok_or(DecodeError::Malformed("register key"))
 }
 
 fn encode_answer(answer: &Answer, out: &mut impl Write) {
@@ -447,6 +484,7 @@ fn decode_forward(
         PLACE => (Some(Box::new(decode_place(r)?)), r.u8()?),
         tag => (None, tag),
     };
+    let operation = decode_operation(&key, tag, r)?;
     Ok(Forward {
         call,
         session,
@@ -454,105 +492,14 @@ fn decode_forward(
         start_by,
         timeout,
         may_relay,
-        request: Request { key, operation: decode_operation(tag, r)?, allowance, min_zones, place },
+        request: Request { key, operation, allowance, min_zones, place },
         confirmation: None,
     })
-}
-
-fn encode_operation(operation: &Operation, out: &mut impl Write) {
-    let (write, condition) = match operation {
-        Operation::Get => return out.put_u8(0),
-        Operation::Watch { version, micros } => {
-            out.put_u8(1);
-            out.put_u64_le(*version);
-            return out.varint(*micros);
-        }
-        Operation::Run(Program { code, writes }) => {
-            out.put_u8(6);
-            out.bool(*writes);
-            return out.bytes(code);
-        }
-        Operation::Fence(ballot) => {
-            out.put_u8(15);
-            return out.put_u32_le(ballot.0);
-        }
-        Operation::Write(write, condition) => (write, condition),
-    };
-    match write {
-        register::Write::Set { kind, value, ttl_ms, keep_ttl } => {
-            out.put_u8(2);
-            out.put_u8(*kind);
-            out.bytes(value);
-            encode_ttl(*ttl_ms, out);
-            out.bool(*keep_ttl);
-        }
-        register::Write::Delete => out.put_u8(3),
-        register::Write::Increment { delta, ttl_ms } => {
-            out.put_u8(4);
-            out.put_i64_le(*delta);
-            encode_ttl(*ttl_ms, out);
-        }
-        register::Write::Expire { ttl_ms } => {
-            out.put_u8(5);
-            encode_ttl(*ttl_ms, out);
-        }
-    }
-    match condition {
-        None => out.put_u8(0),
-        Some(Condition::Exists(exists)) => {
-            out.put_u8(1);
-            out.bool(*exists);
-        }
-        Some(Condition::Version(version)) => {
-            out.put_u8(2);
-            out.put_u64_le(*version);
-        }
-        Some(Condition::Value(value)) => {
-            out.put_u8(3);
-            out.bytes(value);
-        }
-    }
-}
-
-fn decode_operation(tag: u8, r: &mut Reader) -> Result<Operation, DecodeError> {
-    let write = match tag {
-        0 => return Ok(Operation::Get),
-        1 => return Ok(Operation::Watch { version: r.u64()?, micros: r.varint()? }),
-        2 => register::Write::Set {
-            kind: r.u8()?,
-            value: r.bytes()?,
-            ttl_ms: decode_ttl(r)?,
-            keep_ttl: r.bool()?,
-        },
-        3 => register::Write::Delete,
-        4 => register::Write::Increment { delta: r.u64()?.cast_signed(), ttl_ms: decode_ttl(r)? },
-        5 => register::Write::Expire { ttl_ms: decode_ttl(r)? },
-        6 => return Ok(Operation::Run(Program { writes: r.bool()?, code: r.bytes()? })),
-        15 => return Ok(Operation::Fence(Ballot(r.u32()?))),
-        _ => return Err(DecodeError::Malformed("operation")),
-    };
-    let condition = match r.u8()? {
-        0 => None,
-        1 => Some(Condition::Exists(r.bool()?)),
-        2 => Some(Condition::Version(r.u64()?)),
-        3 => Some(Condition::Value(r.bytes()?)),
-        _ => return Err(DecodeError::Malformed("condition")),
-    };
-    Ok(Operation::Write(write, condition))
 }
 
 fn encode_all<T, W: Write>(items: &[T], encode: impl Fn(&T, &mut W), out: &mut W) {
     out.varint(items.len() as u64);
     items.iter().for_each(|it| encode(it, out));
-}
-
-fn encode_ttl(ttl_ms: Option<u64>, out: &mut impl Write) {
-    out.bool(ttl_ms.is_some());
-    ttl_ms.into_iter().for_each(|ttl_ms| out.varint(ttl_ms));
-}
-
-fn decode_ttl(r: &mut Reader) -> Result<Option<u64>, DecodeError> {
-    option(r, Reader::varint)
 }
 
 fn encode_listed<T: PartialEq>(table: &[T], value: T, out: &mut impl Write) {
@@ -568,8 +515,56 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::register::{Access, Place};
+    use crate::protocol::register::{
+        self, Access, Condition, Operation, Place, Program, Query, Transaction, TransactionBody,
+        TransactionStep,
+    };
+    use crate::protocol::scan::Direction;
     use crate::types::{Partition, Wall};
+
+    /// The messages of transactions and queries.
+    fn turn_samples() -> Vec<RegisterMessage> {
+        let call = CallId(7);
+        let keys = [b"{t}a", b"{t}b"].map(|name| RegisterKey::new(name).unwrap()).to_vec();
+        let steps = vec![
+            TransactionStep { condition: Some(Condition::Version(3)), write: None },
+            TransactionStep { condition: None, write: Some(register::Write::Delete) },
+        ];
+        let program = Program { code: "code".into(), writes: true };
+        let transactions = [TransactionBody::Steps(steps), TransactionBody::Program(program)]
+            .map(|body| Request::transact(Transaction::new(keys.clone(), body).unwrap()));
+        let query = Query {
+            start: "a".into(),
+            end: Some("b".into()),
+            direction: Direction::Backward,
+            limit: 5,
+            keys_only: true,
+        };
+        let scan = Box::new(query.scan(&keys[0]));
+        let query = Request::new(keys[0].clone(), Operation::Query(Box::new(query)));
+        let forward = |request| {
+            RegisterMessage::Forward(Forward {
+                call,
+                session: 1,
+                sequence: 2,
+                start_by: Mono(3),
+                timeout: 4,
+                may_relay: true,
+                request,
+                confirmation: None,
+            })
+        };
+        let state = Sealed::from_stored(Bytes::from_static(b"state")).unwrap();
+        let commit = Question::Accept { key: RegisterKey::journal(), state, round: RoundNumber(2) };
+        let listing = Some(Box::new(Listing { keys, is_complete: false }));
+        let listed = Vote::Granted(Grant { listing, ..Grant::default() });
+        (transactions.into_iter().chain([query]).map(forward))
+            .chain(
+                [Question::List(scan), commit].map(|it| RegisterMessage::Ask(call, Ballot(4), it)),
+            )
+            .chain([RegisterMessage::Vote(call, Disk::Good, listed)])
+            .collect()
+    }
 
     fn samples() -> Vec<RegisterMessage> {
         let (call, key) = (CallId(7), RegisterKey::new(b"k").unwrap());
@@ -612,6 +607,7 @@ mod tests {
                 state: Some(state),
                 round: RoundNumber(2),
                 may_propose: true,
+                listing: None,
             }),
             Vote::Rejected(Ballot(4)),
             Vote::Refused,
@@ -659,7 +655,7 @@ mod tests {
 
     #[test]
     fn every_message_comes_back_and_no_part_of_one_is_accepted() {
-        for message in samples() {
+        for message in samples().into_iter().chain(turn_samples()) {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
             assert_eq!(decode(&bytes), Ok(message));

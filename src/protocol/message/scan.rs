@@ -42,25 +42,41 @@ impl RangeRequest {
     pub(super) const TAG: u8 = 54;
 
     pub(super) fn encode(&self, out: &mut impl Write) {
-        let RangeScan { keys, direction, count_max, bytes_max } = &self.scan;
         out.put_u8(Self::TAG);
         out.put_u64_le(self.call.0);
-        out.bytes(&keys.start);
-        out.bytes(&keys.end);
-        out.bool(*direction == Direction::Backward);
-        [*count_max, *bytes_max, self.allowance.0].into_iter().for_each(|it| out.put_u32_le(it));
+        encode_range(&self.scan, out);
+        out.put_u32_le(self.allowance.0);
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        let (call, keys) = (CallId(r.u64()?), r.bytes()?..r.bytes()?);
-        // A bound can be a key with a zero byte appended.
-        if keys.is_empty() || keys.start.len().max(keys.end.len()) > KEY_BYTES_MAX + 1 {
-            return Err(DecodeError::Malformed("range"));
-        }
-        let direction = if r.bool()? { Direction::Backward } else { Direction::Forward };
-        let scan = RangeScan { keys, direction, count_max: r.u32()?, bytes_max: r.u32()? };
-        Ok(Self { call, scan, allowance: Allowance(r.u32()?) })
+        Ok(Self { call: CallId(r.u64()?), scan: decode_range(r)?, allowance: Allowance(r.u32()?) })
     }
+}
+
+pub(super) fn encode_range(scan: &RangeScan, out: &mut impl Write) {
+    out.bytes(&scan.keys.start);
+    out.bytes(&scan.keys.end);
+    out.bool(scan.direction == Direction::Backward);
+    out.put_u32_le(scan.count_max);
+    out.put_u32_le(scan.bytes_max);
+}
+
+pub(super) fn decode_range(r: &mut Reader) -> Result<RangeScan, DecodeError> {
+    let keys = r.bytes()?..r.bytes()?;
+    // A bound can be a key with a zero byte appended.
+    if keys.is_empty() || keys.start.len().max(keys.end.len()) > KEY_BYTES_MAX + 1 {
+        return Err(DecodeError::Malformed("range"));
+    }
+    Ok(RangeScan {
+        keys,
+        direction: decode_direction(r)?,
+        count_max: r.u32()?,
+        bytes_max: r.u32()?,
+    })
+}
+
+pub(super) fn decode_direction(r: &mut Reader) -> Result<Direction, DecodeError> {
+    Ok(if r.bool()? { Direction::Backward } else { Direction::Forward })
 }
 
 impl ProbeRequest {

@@ -1,4 +1,4 @@
-//! Applies the operations of a batch to a state, in order.
+//! Applies the operations of a batch to a state, or the transactions of a turn to a workspace, in order.
 //!
 //! An evaluation depends only on its own fields. At the first script it leaves the worker as a [`Job`],
 //! and the worker may drop its result at any time before it has proposed it.
@@ -6,10 +6,13 @@
 use smallvec::SmallVec;
 
 use super::key::RegisterKey;
-use super::operation::{Answer, Operation, Refusal, RegisterError, RegisterResult, Status};
+use super::operation::Operation;
 use super::place::PlaceId;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
+use super::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 use super::state::{Ballot, State, Value};
+use super::transaction::Transaction;
+use super::workspace::Workspace;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::zones::MinZones;
 use crate::types::{Mono, Stamp, TraceContext};
@@ -47,6 +50,8 @@ pub struct Stamps {
 pub(crate) struct Evaluation {
     /// The state after the operations that have a result.
     pub(crate) state: State,
+    /// Takes the place of `state` in a turn.
+    pub(crate) workspace: Option<Box<Workspace>>,
     pub(crate) results: SmallVec<[RegisterResult; 1]>,
     pub(crate) time: Time,
     /// Whether enough disks accept new values.
@@ -59,7 +64,7 @@ pub(crate) struct Evaluation {
     pub(crate) has_new_expiry: bool,
     /// Whether the first state may be newer than the key's places, so that they are void.
     pub(crate) voids_places: bool,
-    /// Whether the last request has kept its place, so that the others must wait.
+    /// Whether the other requests must wait, because the last has kept its place or has filled the journal.
     pub(crate) is_closed: bool,
 }
 
@@ -114,6 +119,7 @@ impl Evaluation {
     pub(crate) fn new(state: State, time: Time, has_room: bool) -> Self {
         Self {
             state,
+            workspace: None,
             results: SmallVec::new(),
             time,
             has_room,
@@ -137,56 +143,121 @@ impl Evaluation {
         let operation = &request.operation;
         // Late reads are safe, but their scripts would keep a backlog from clearing.
         let may_be_late = operation.is_watch() || !operation.is_write() && effort == Effort::Inline;
-        let mut run = || {
-            if self.voids_places && request.place.is_some() {
-                return Err(RegisterError::NotStarted(Refusal::PlaceLost));
-            }
-            if now >= request.start_by && !may_be_late {
-                return Err(RegisterError::NotStarted(Refusal::Stale));
-            }
-            if self.is_time_unknown
-                && self.state.has_ttl()
-                && !operation.is_blind()
-                && !matches!(operation, Operation::Fence(_))
-            {
-                return Err(RegisterError::NotStarted(Refusal::UncertainClock));
-            }
-            request.admit(size(self.state.value.as_ref()))?;
-            let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;
-            let Some(Output { step, bytes, extras }) = evaluated else { return Ok(None) };
-            let is_relative = matches!(step, Step::Store(_));
-            let (status, changed) = match step {
-                Step::Keep => (Status::Unchanged, None),
-                Step::ConditionFailed => (Status::ConditionFailed, None),
-                Step::Store(value) | Step::StoreUntil(value) => {
-                    let expiry = value.as_ref().and_then(|it| it.expiry);
-                    if value.is_some() && !self.has_room {
-                        return Err(RegisterError::NotStarted(Refusal::DiskFull));
-                    } else if self.refuses_ttls && expiry.is_some() && expiry != self.state.expiry()
-                    {
-                        return Err(RegisterError::NotStarted(Refusal::UncertainClock));
-                    }
-                    request.admit(size(value.as_ref()))?;
-                    let stamp = stamps.next();
-                    (Status::Changed, Some(State { stamp, changed: stamp, value }))
-                }
-            };
-            let after = changed.as_ref().unwrap_or(&self.state);
-            let answer =
-                Answer { extras, ..operation.answer(status, bytes, after, self.time.latest) };
-            request.allowance.check(answer.value.len())?;
-            if let Some(changed) = changed {
-                if changed.expiry() != self.state.expiry() {
-                    self.has_new_expiry = is_relative && changed.has_ttl();
-                }
-                self.state = changed;
-            }
-            Ok(Some(answer))
+        let result = if self.voids_places && request.place.is_some() {
+            Err(RegisterError::NotStarted(Refusal::PlaceLost))
+        } else if now >= request.start_by && !may_be_late {
+            Err(RegisterError::NotStarted(Refusal::Stale))
+        } else if let Operation::Transact(transaction) = operation {
+            self.apply_transaction(transaction, request.allowance, stamps, interpreter, effort)
+        } else {
+            self.apply_operation(request, stamps, interpreter, effort)
         };
-        let Some(result) = run().transpose() else { return false };
-        self.is_closed = request.kept_place(&result).is_some();
+        let Some(result) = result.transpose() else { return false };
+        self.is_closed |= request.kept_place(&result).is_some();
         self.results.push(result);
         true
+    }
+
+    fn apply_operation(
+        &mut self,
+        request: &Queued,
+        stamps: &mut Stamps,
+        interpreter: Interpreter,
+        effort: Effort,
+    ) -> Result<Option<Answer>, RegisterError> {
+        let operation = &request.operation;
+        if self.is_time_unknown
+            && self.state.has_ttl()
+            && !operation.is_blind()
+            && !matches!(operation, Operation::Fence(_))
+        {
+            return Err(RegisterError::NotStarted(Refusal::UncertainClock));
+        }
+        request.admit(self.state.size())?;
+        let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;
+        let Some(Output { step, bytes, extras }) = evaluated else { return Ok(None) };
+        let is_relative = matches!(step, Step::Store(_));
+        let (status, changed) = match step {
+            Step::Keep => (Status::Unchanged, None),
+            Step::ConditionFailed => (Status::ConditionFailed, None),
+            Step::Store(value) | Step::StoreUntil(value) => {
+                self.check_store(&self.state, value.as_ref())?;
+                request.admit(size(value.as_ref()))?;
+                let stamp = stamps.next();
+                (Status::Changed, Some(State { stamp, changed: stamp, value }))
+            }
+        };
+        let after = changed.as_ref().unwrap_or(&self.state);
+        let answer = Answer { extras, ..operation.answer(status, bytes, after, self.time.latest) };
+        request.allowance.check(answer.value.len())?;
+        if let Some(changed) = changed {
+            if changed.expiry() != self.state.expiry() {
+                self.has_new_expiry = is_relative && changed.has_ttl();
+            }
+            self.state = changed;
+        }
+        Ok(Some(answer))
+    }
+
+    /// Its changes share one stamp. The answer has the version of its first register, or of a tombstone.
+    fn apply_transaction(
+        &mut self,
+        transaction: &Transaction,
+        allowance: Allowance,
+        stamps: &mut Stamps,
+        interpreter: Interpreter,
+        effort: Effort,
+    ) -> Result<Option<Answer>, RegisterError> {
+        let keys = transaction.keys();
+        let mut states = self.workspace().states(keys);
+        if self.is_time_unknown && states.iter().any(State::has_ttl) {
+            return Err(RegisterError::NotStarted(Refusal::UncertainClock));
+        }
+        Transaction::admit(states.iter().map(State::size).sum(), allowance)?;
+        // An attempt that needs more effort must not use up a stamp.
+        let stamp = stamps.clone().next();
+        let evaluated = transaction.evaluate(&states, stamp, self.time, interpreter, effort);
+        let Some(Output { step: steps, bytes, extras }) = evaluated else { return Ok(None) };
+        let mut status = Status::Unchanged;
+        let mut changes = Vec::new();
+        for (index, step) in steps.into_iter().enumerate() {
+            let is_relative = matches!(step, Step::Store(_));
+            match step {
+                Step::Keep => {}
+                Step::ConditionFailed => status = Status::ConditionFailed,
+                Step::Store(value) | Step::StoreUntil(value) => {
+                    self.check_store(&states[index], value.as_ref())?;
+                    states[index] = State { stamp, changed: stamp, value };
+                    changes.push((index, is_relative));
+                    status = Status::Changed;
+                }
+            }
+        }
+        Transaction::admit(states.iter().map(State::size).sum(), allowance)?;
+        allowance.check(bytes.len())?;
+        stamps.next();
+        let workspace = self.workspace();
+        for (index, is_relative) in changes {
+            workspace.store(&keys[index], states[index].clone(), is_relative);
+        }
+        self.is_closed = workspace.stored_bytes() >= Transaction::BYTES_MAX;
+        Ok(Some(Answer { extras, ..Answer::with_output(status, states[0].changed.0, bytes) }))
+    }
+
+    fn workspace(&mut self) -> &mut Workspace {
+        self.workspace.as_mut().expect("a transaction runs in a turn")
+    }
+
+    /// Fails if `value` must not replace `state` now.
+    fn check_store(&self, state: &State, value: Option<&Value>) -> Result<(), RegisterError> {
+        let expiry = value.and_then(|it| it.expiry);
+        if value.is_some() && !self.has_room {
+            Err(RegisterError::NotStarted(Refusal::DiskFull))
+        } else if self.refuses_ttls && expiry.is_some() && expiry != state.expiry() {
+            Err(RegisterError::NotStarted(Refusal::UncertainClock))
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether it takes no more of so many requests.

@@ -11,6 +11,8 @@ use crate::types::{KEY_BYTES_MAX, Key, Partition};
 /// The whole key of a partition's promise. As a record, the promise is copied by every repair,
 /// rebuild and transfer.
 const PROMISE: &[u8] = &[0xff];
+/// The whole key of a partition's journal. Stored from feature level 6.
+const JOURNAL: &[u8] = &[0xfe];
 static SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// The stored key of a register.
@@ -66,9 +68,20 @@ impl RegisterKey {
         key.bytes() == PROMISE
     }
 
+    /// The key of each register partition's journal. Only the proposer may name it.
+    pub(crate) fn journal() -> Self {
+        Self(Key::new(Bytes::from_static(JOURNAL)).expect("one byte is a valid key"))
+    }
+
+    pub(crate) fn is_journal(key: &Key) -> bool {
+        key.bytes() == JOURNAL
+    }
+
     /// Whether a register partition may store this key.
     pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
-        Self::is_promise(key) || partition_of(&key.bytes()[1..], partitions) == partition
+        Self::is_promise(key)
+            || Self::is_journal(key)
+            || partition_of(&key.bytes()[1..], partitions) == partition
     }
 
     pub(crate) fn stored(&self) -> &Key {
@@ -81,6 +94,10 @@ impl RegisterKey {
 
     pub(crate) fn name(&self) -> Bytes {
         self.0.bytes().slice(1..)
+    }
+
+    pub(crate) fn own_slot(&self) -> u32 {
+        Self::slot(&self.0.bytes()[1..])
     }
 
     /// Its register partition, on a ring of this many partitions.
@@ -138,5 +155,6 @@ mod tests {
         assert_eq!(RegisterKey::in_database(15, b"foo").unwrap().database(), 15);
         assert_eq!(RegisterKey::in_database(16, b"foo"), None);
         assert_eq!(RegisterKey::from_stored(RegisterKey::promise()), None);
+        assert_eq!(RegisterKey::from_stored(RegisterKey::journal().stored().clone()), None);
     }
 }

@@ -2,24 +2,33 @@
 //!
 //! This module has their keys, states and operations. `worker::registers` has the protocol.
 
+mod change;
 mod collection;
 mod evaluation;
+mod journal;
 mod key;
 mod operation;
 mod place;
 mod program;
+mod query;
+mod result;
 mod score;
 mod state;
+mod transaction;
 pub(crate) mod window;
+mod workspace;
 
+pub(crate) use self::change::{Condition, Write, integer};
 pub(crate) use self::collection::{Kind, element_bytes, encode_elements};
 pub(crate) use self::evaluation::{Evaluation, Job, Queued, Stamps};
+pub(crate) use self::journal::Journal;
 pub(crate) use self::key::{RegisterKey, belongs_to};
-pub(crate) use self::operation::{
-    Answer, Condition, Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult,
-    Request, Status, Write, integer,
-};
+pub(crate) use self::operation::{Operation, REPEATED_BYTES_MAX, Request};
 pub(crate) use self::place::{Access, Claim, Place, PlaceId, Reservation};
 pub(crate) use self::program::{Effort, Extras, Interpreter, Output, Program, Step, Time};
+pub(crate) use self::query::{Listing, Query, QueryItem, QueryPage};
+pub(crate) use self::result::{Answer, Refusal, RegisterError, RegisterResult, Status};
 pub(crate) use self::score::Score;
 pub(crate) use self::state::{Ballot, Purpose, State, Value, is_register};
+pub(crate) use self::transaction::{StepResults, Transaction, TransactionBody, TransactionStep};
+pub(crate) use self::workspace::Workspace;

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::key::RegisterKey;
 use super::state::{State, Value};
-use crate::protocol::broadcast::publish::Position;
+use crate::protocol::broadcast::publish::{Content, Position};
 use crate::types::Wall;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,13 +19,19 @@ pub struct Program {
     pub(crate) writes: bool,
 }
 
-/// Runs a program's code on a state that has not expired. Returns `None` if that needs more effort.
+/// Runs a program's code on states that have not expired. Returns `None` if that needs more effort.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Interpreter(pub(crate) fn(&Bytes, &State, Time, Effort) -> Option<Output>);
+pub(crate) struct Interpreter {
+    pub(crate) on_key: fn(&Bytes, &State, Time, Effort) -> Option<Output>,
+    /// For a transaction. It gets a state for each key, and returns a step for each.
+    pub(crate) on_keys: OnKeys,
+}
+
+type OnKeys = fn(&Bytes, &[RegisterKey], &[State], Time, Effort) -> Option<Output<Vec<Step>>>;
 
 /// What a program does to the state, and what it returns.
-pub(crate) struct Output {
-    pub(crate) step: Step,
+pub(crate) struct Output<S = Step> {
+    pub(crate) step: S,
     pub(crate) bytes: Bytes,
     pub(crate) extras: Option<Box<Extras>>,
 }
@@ -34,8 +41,8 @@ pub(crate) struct Output {
 pub struct Extras {
     /// Whether it has stopped early. The coordinator then sends the rest.
     pub(crate) is_partial: bool,
-    /// The channels and payloads that must be published in the order of the register's commits.
-    pub(crate) messages: Vec<(Bytes, Bytes)>,
+    /// What must be published in the order of the register's commits.
+    pub(crate) messages: Vec<Content>,
     /// Where those messages stand among all of their connection.
     pub(crate) sent: Position,
     /// How many subscriptions each has reached, if the proposer has published them and most nodes have
@@ -73,8 +80,8 @@ pub(crate) enum Step {
     StoreUntil(Option<Value>),
 }
 
-impl Output {
-    pub(crate) fn new(step: Step, bytes: Bytes) -> Self {
+impl<S> Output<S> {
+    pub(crate) fn new(step: S, bytes: Bytes) -> Self {
         Self { step, bytes, extras: None }
     }
 }
@@ -87,7 +94,10 @@ impl Effort {
 impl Default for Interpreter {
     /// Runs nothing, and has no output.
     fn default() -> Self {
-        Self(|_, _, _, _| Some(Output::new(Step::Keep, Bytes::new())))
+        Self {
+            on_key: |_, _, _, _| Some(Output::new(Step::Keep, Bytes::new())),
+            on_keys: |_, _, _, _, _| Some(Output::new(Vec::new(), Bytes::new())),
+        }
     }
 }
 
@@ -99,7 +109,19 @@ impl Program {
         time: Time,
         effort: Effort,
     ) -> Option<Output> {
-        let output = interpreter.0(&self.code, state, time, effort)?;
+        let output = (interpreter.on_key)(&self.code, state, time, effort)?;
         Some(if self.writes { output } else { Output { step: Step::Keep, ..output } })
+    }
+
+    pub(super) fn run_on_keys(
+        &self,
+        interpreter: Interpreter,
+        keys: &[RegisterKey],
+        states: &[State],
+        time: Time,
+        effort: Effort,
+    ) -> Option<Output<Vec<Step>>> {
+        let output = (interpreter.on_keys)(&self.code, keys, states, time, effort)?;
+        Some(if self.writes { output } else { Output { step: Vec::new(), ..output } })
     }
 }

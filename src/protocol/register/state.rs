@@ -52,6 +52,7 @@ pub struct Value {
 /// Why a record of a register partition is stored. A full disk refuses only some of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
+    /// A promise, or an empty journal.
     Promise,
     /// A tombstone, or an unchanged value that a read must store before it can return.
     Settle,
@@ -82,7 +83,7 @@ impl Ballot {
 
     /// The record that stores this ballot as a promise.
     pub(crate) fn promise(self) -> Record {
-        record(self.stamp(0), Content::Value(Bytes::new()), None, None)
+        marker(self.stamp(0))
     }
 }
 
@@ -107,6 +108,16 @@ impl State {
 
     pub(crate) fn expiry(&self) -> Option<Wall> {
         self.value.as_ref()?.expiry
+    }
+
+    /// The time that it has left. It must not have expired.
+    pub(crate) fn ttl_ms(&self, now: Wall) -> Option<u64> {
+        self.expiry().map(|expiry| expiry.0.saturating_sub(now.0).max(1))
+    }
+
+    /// The size of its value.
+    pub(crate) fn size(&self) -> usize {
+        self.value.as_ref().map_or(0, |value| value.bytes.len())
     }
 
     /// Reads a record of a register partition.
@@ -161,6 +172,11 @@ impl Purpose {
 /// Whether the record is from a register partition. Its stamps are then not times.
 pub(crate) fn is_register(record: &Record) -> bool {
     matches!(record.siblings(), [only] if only.dot.actor == ACTOR)
+}
+
+/// A record that holds only a stamp. GC never removes it, and a full disk accepts it.
+pub(super) fn marker(stamp: Stamp) -> Record {
+    record(stamp, Content::Value(Bytes::new()), None, None)
 }
 
 fn record(

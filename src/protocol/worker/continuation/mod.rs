@@ -122,6 +122,8 @@ pub enum Reading {
         ask: usize,
     },
     ReplicaProbe(Box<ReplicaProbe>),
+    /// The range of a proposer's List.
+    Listing(Box<Asked>),
     CountHints,
     Replay(NodeName),
     /// A stage of startup.
@@ -162,6 +164,7 @@ impl Reading {
                 | Self::ReplicaScan(_)
                 | Self::LocalProbe { .. }
                 | Self::ReplicaProbe(_)
+                | Self::Listing(_)
         )
     }
 }

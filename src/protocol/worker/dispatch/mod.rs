@@ -285,6 +285,7 @@ impl Worker {
                 self.coordinator.probes.on_local_read(op, ask, result, cx);
             }
             Reading::ReplicaProbe(probe) => replica::scan::on_probe_read(*probe, result, cx),
+            Reading::Listing(asked) => self.registers.on_listed(&asked, result, cx),
             Reading::CountHints => self.on_hint_count_page(result),
             Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
             Reading::Startup(stage) => self.on_startup_page(stage, result),

@@ -1,7 +1,8 @@
 //! The acceptor: a replica's votes.
 //!
 //! A question first waits until the partition's promise is loaded, and is durably at least its ballot.
-//! A Read or an Accept then waits for its key's record, and for the commits of that record.
+//! A Read or an Accept then waits for its key's record, and for the commits of that record. A Prepare
+//! does the same for the journal, so that no earlier proposer can change it after the grant.
 //!
 //! Invariants:
 //! - No vote is granted before all that it depends on is durable.
@@ -16,9 +17,10 @@ use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Operation, RegisterKey};
-use crate::protocol::worker::continuation::{Asked, Incoming, Signal, Task, Waiter};
-use crate::protocol::worker::services::{Context, RecordId};
+use crate::protocol::register::{Ballot, Listing, Operation, RegisterKey};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::worker::continuation::{Asked, Incoming, Reading, Signal, Task, Waiter};
+use crate::protocol::worker::services::{Context, RecordId, stored_name};
 use crate::types::{Mono, NodeId, Partition, RoundNumber};
 
 /// For how many replica timeouts after its last question a proposer counts as active.
@@ -55,7 +57,7 @@ impl Acceptor {
         }
         let key = asked.question.key();
         let is_misplaced = key.is_some_and(|key| !cx.env.key_belongs_to(partition, key.stored()));
-        if !knows_ring || is_misplaced || !may_vote(partition, key, cx) {
+        if !knows_ring || is_misplaced || !may_answer(&asked, cx) {
             cx.ask_sender_for_gc_state(sender.from, partition);
             return vote(&asked, Vote::Abstained, disks, cx);
         }
@@ -84,10 +86,14 @@ impl Acceptor {
         disks: &Disks,
         cx: &mut Context,
     ) -> Option<(Incoming, Waiter)> {
-        let written = if !may_vote(asked.partition, asked.question.key(), cx) {
+        let written = if !may_answer(&asked, cx) {
             Err(Vote::Abstained)
         } else if RegisterKey::is_promise(&id.key) {
             self.raise_promise(held, &asked, cx)
+        } else if asked.question == Question::Prepare {
+            asked.grant.stamp = held.seen().highest();
+            asked.grant.state = (!held.is_empty()).then(|| held.seal(id.partition, &id.key));
+            Ok(unchanged(held))
         } else {
             let is_checked = cx.env.has(SeededDefect::BallotCheckedOnArrival);
             let checked = if is_checked { Ok(()) } else { self.check_ballot(&asked, cx) };
@@ -113,7 +119,7 @@ impl Acceptor {
         disks: &Disks,
         cx: &mut Context,
     ) {
-        let is_voter = may_vote(asked.partition, asked.question.key(), cx);
+        let is_voter = may_answer(&asked, cx);
         let Some(promise) = self.promises.get_mut(&id.partition).filter(|_| is_voter) else {
             return vote(&asked, Vote::Abstained, disks, cx);
         };
@@ -121,6 +127,10 @@ impl Acceptor {
             promise.durable = promise.durable.max(asked.ballot);
             if is_in_term(&asked) {
                 return self.on_promised(*asked, disks, cx);
+            }
+            if asked.question == Question::Prepare {
+                let journal = RecordId::own(id.partition, RegisterKey::journal().stored());
+                return cx.store.submit(journal, Task::Vote(asked));
             }
         }
         let mut grant = std::mem::take(&mut asked.grant);
@@ -182,6 +192,16 @@ impl Acceptor {
         }
         if let Some(promise) = self.promises.get_mut(&asked.partition) {
             promise.proposer = Some((asked.sender.from, cx.env.now.mono));
+        }
+        if let Question::List(scan) = &asked.question {
+            let scan = scan.clone();
+            let partition = asked.partition;
+            return cx.store.scan_range(
+                partition,
+                &scan,
+                Reading::Listing(asked.into()),
+                &mut cx.env,
+            );
         }
         match asked.question.key().map(|key| RecordId::own(asked.partition, key.stored())) {
             Some(id) => cx.store.submit(id, Task::Vote(Box::new(asked))),
@@ -248,6 +268,18 @@ pub fn vote(asked: &Asked, vote: Vote, disks: &Disks, cx: &mut Context) {
     cx.env.send_register(asked.sender.from, asked.partition, asked.sender.trace, message);
 }
 
+/// The answer to a List whose range has been read.
+pub fn listing_vote(asked: &Asked, page: Result<Page, ReadFailed>, cx: &Context) -> Vote {
+    let listing = page.ok().filter(|_| may_answer(asked, cx)).and_then(|page| {
+        let keys = page.entries.iter().map(|(key, _)| RegisterKey::from_stored(stored_name(key)?));
+        Some(Listing { keys: keys.collect::<Option<_>>()?, is_complete: page.done })
+    });
+    match listing.filter(|it| it.is_complete || !it.keys.is_empty()) {
+        Some(listing) => Vote::Granted(Grant { listing: Some(listing.into()), ..Grant::default() }),
+        None => Vote::Abstained,
+    }
+}
+
 /// Whether this node is still not confirmed long after its start, so that nothing should wait for its vote.
 pub fn is_stranded(cx: &Context) -> bool {
     let patience = CONFIRM_TIMEOUTS * cx.env.config.tuning.replica_timeout;
@@ -258,9 +290,23 @@ pub fn is_stranded(cx: &Context) -> bool {
 fn is_in_term(asked: &Asked) -> bool {
     match asked.question {
         Question::Handover { .. } | Question::Prepare => false,
-        Question::Confirm | Question::Compare | Question::Read { .. } | Question::Accept { .. } => {
-            true
+        Question::Confirm
+        | Question::Compare
+        | Question::Read { .. }
+        | Question::Accept { .. }
+        | Question::List(_) => true,
+    }
+}
+
+/// Whether the local copy has all records that the answer depends on.
+fn may_answer(asked: &Asked, cx: &Context) -> bool {
+    let partition = asked.partition;
+    match &asked.question {
+        Question::Prepare if !cx.env.has(SeededDefect::PrepareWhileRebuilding) => {
+            may_vote(partition, Some(&RegisterKey::journal()), cx)
         }
+        Question::List(_) => may_vote(partition, None, cx) && !cx.is_any_rebuilding(partition),
+        question => may_vote(partition, question.key(), cx),
     }
 }
 
@@ -307,9 +353,11 @@ fn read_or_accept(
             }
             Ok(Incoming { record: Arc::new(record), sealed: Some(state.clone()), round })
         }
-        Question::Handover { .. } | Question::Prepare | Question::Confirm | Question::Compare => {
-            Err(Vote::Abstained)
-        }
+        Question::Handover { .. }
+        | Question::Prepare
+        | Question::Confirm
+        | Question::Compare
+        | Question::List(_) => Err(Vote::Abstained),
     }
 }
 
@@ -322,9 +370,11 @@ fn skips_sync(id: &RecordId, asked: &Asked, cx: &Context) -> bool {
     let defect = match asked.question {
         Question::Accept { .. } => SeededDefect::AckBeforeSync,
         Question::Read { .. } => SeededDefect::ReadIgnoresQueue,
-        Question::Handover { .. } | Question::Prepare | Question::Confirm | Question::Compare => {
-            return false;
-        }
+        Question::Handover { .. }
+        | Question::Prepare
+        | Question::Confirm
+        | Question::Compare
+        | Question::List(_) => return false,
     };
     cx.env.has(defect) && !RegisterKey::is_promise(&id.key)
 }

@@ -10,11 +10,14 @@
 //!
 //! A base is final if it carries the current ballot, or if all replicas returned the same stamp or Merkle root.
 //! Otherwise some replica may hold a write of an earlier proposer, which a higher stamp must settle.
+//!
+//! A batch can also run a turn's [`Duty`] instead of operations.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::disks::Disks;
+use super::duty::{Conditions, Duty, Load};
 use super::round::{Round, Tally};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::expiry::{ClockBase, TOLERANCE_MS};
@@ -51,6 +54,16 @@ pub struct Batch {
     job: Option<Box<AwaitedJob>>,
     /// The clock by which its operations set, or may still set, an expiry.
     ttl_clock: Option<ClockBase>,
+    /// Set if it runs a duty.
+    pub duty: Option<Box<RunningDuty>>,
+}
+
+#[derive(Debug)]
+pub struct RunningDuty {
+    /// The state that a load has found. It is final once the batch is won.
+    pub loaded: Option<State>,
+    load: Option<Load>,
+    min_zones: MinZones,
 }
 
 #[derive(Debug)]
@@ -93,7 +106,7 @@ struct Applied {
 impl Proposing<'_> {
     /// Whether to apply a write without asking the replicas first. If they then refused it, its outcome
     /// would be unknown.
-    fn expects_success(&self, route: &Route, cx: &Context) -> bool {
+    pub fn expects_success(&self, route: &Route, cx: &Context) -> bool {
         !self.is_in_doubt && self.disks.have_room(route, cx)
     }
 }
@@ -129,8 +142,58 @@ impl Batch {
                 (round, Vec::new(), None, None)
             }
         };
-        let (voids_places, job) = (false, None);
-        Self { key, round, requests, results, gc_round, version, voids_places, job, ttl_clock }
+        Self { requests, results, version, ttl_clock, ..Self::new(key, round, gc_round) }
+    }
+
+    pub fn for_duty(
+        key: RegisterKey,
+        duty: Duty,
+        Conditions { gc_round, min_zones, trace }: Conditions,
+        ballot: Ballot,
+        route: Arc<Route>,
+        cx: &mut Context,
+    ) -> Self {
+        let running = |load| Some(Box::new(RunningDuty { loaded: None, load, min_zones }));
+        match duty {
+            Duty::Load(load) => {
+                let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
+                Self { duty: running(Some(load)), ..Self::new(key, round, gc_round) }
+            }
+            Duty::Store(record, ttl_clock) => {
+                let state = record.seal(route.partition, key.stored());
+                let accept = Question::Accept { key: key.clone(), state, round: gc_round };
+                let round = Round::start(ballot, accept, route, trace, cx);
+                let version = Some(State::of(&record).version());
+                Self { duty: running(None), version, ttl_clock, ..Self::new(key, round, gc_round) }
+            }
+        }
+    }
+
+    fn new(key: RegisterKey, round: Round, gc_round: RoundNumber) -> Self {
+        Self {
+            key,
+            round,
+            requests: Requests::new(),
+            results: Vec::new(),
+            gc_round,
+            version: None,
+            voids_places: false,
+            job: None,
+            ttl_clock: None,
+            duty: None,
+        }
+    }
+
+    pub fn has_places(&self) -> bool {
+        let requests = self.requests.iter().map(|it| &it.1);
+        requests.chain(self.results.iter().map(|it| &it.1)).any(|request| request.place.is_some())
+    }
+
+    /// Whether a quorum has granted its last round, given that it is won.
+    pub fn proves_contact(&self) -> bool {
+        // A batch that has started nothing may not have asked any peer.
+        self.results.iter().any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))))
+            || self.duty.is_some() && self.round.is_open()
     }
 
     pub fn awaits_job(&self) -> bool {
@@ -189,7 +252,8 @@ impl Batch {
             return tally;
         }
         if tally == Tally::Won
-            && needs_second_zone(&self.results, self.round.route())
+            && (needs_second_zone(&self.results, self.round.route())
+                || self.duty_needs_second_zone() && !self.is_reading())
             && !cx.env.has(SeededDefect::MajorityInOneZone)
         {
             return self.round.tally_zones();
@@ -204,6 +268,9 @@ impl Batch {
             Ok(base) => base,
             Err(tally) => return tally,
         };
+        if self.duty.is_some() {
+            return self.settle(base, term, cx);
+        }
         let evaluation = evaluate(&self.requests, &base, self.round.route(), term, cx);
         self.ttl_clock = Some(ClockBase::of(Now { wall: evaluation.time.latest, ..cx.env.now }));
         if evaluation.is_over(self.requests.len()) {
@@ -218,6 +285,42 @@ impl Batch {
         self.round.set_timer(due, &mut cx.env);
         self.job = Some(AwaitedJob { base, result: None }.into());
         Tally::Pending
+    }
+
+    /// Ends a load, or starts the Accept that makes its state final.
+    fn settle(&mut self, mut base: Base, term: &mut Proposing<'_>, cx: &mut Context) -> Tally {
+        let needs_second_zone = self.duty_needs_second_zone();
+        let Some(duty) = &mut self.duty else { unreachable!("only a duty loads") };
+        let route = self.round.route().clone();
+        base.is_final |= cx.env.has(SeededDefect::LoadDoesNotSettle);
+        let entry = duty.load.take().and_then(|load| load.entry);
+        if let Some(mut state) = entry.filter(|entry| entry.changed > base.state.changed) {
+            if cx.env.has(SeededDefect::ReplayDropsMargin) {
+                state.stamp = term.stamps.next();
+            }
+            base = Base { state, ..Base::default() };
+        }
+        let mut state = evaluate(&Requests::new(), &base, &route, term, cx).state;
+        let is_unchanged = state.stamp == base.state.stamp;
+        let is_final = is_unchanged && base.is_final && !needs_second_zone;
+        if is_unchanged && !is_final {
+            state.stamp = term.stamps.next();
+        }
+        self.version = Some(state.version());
+        let state = duty.loaded.insert(state);
+        if is_final {
+            return Tally::Won;
+        }
+        let state = state.to_record().seal(route.partition, self.key.stored());
+        let accept = Question::Accept { key: self.key.clone(), state, round: self.gc_round };
+        self.round.cancel(&mut cx.env);
+        self.round = Round::start(term.stamps.ballot, accept, route, self.round.trace(), cx);
+        Tally::Pending
+    }
+
+    fn duty_needs_second_zone(&self) -> bool {
+        self.duty.as_ref().is_some_and(|duty| duty.min_zones == MinZones::Two)
+            && zones::one_has_majority(self.round.route())
     }
 
     /// Refuses all requests if the local record is too large for each, so that the batch does not hold it
@@ -286,7 +389,9 @@ impl Batch {
     ) -> Result<Base, Tally> {
         let has = |defect| cx.env.has(defect);
         let (ballot, round) = (term.stamps.ballot, &self.round);
-        let writes = self.requests.iter().any(|it| it.1.operation.is_write());
+        let load = self.duty.as_ref().and_then(|duty| duty.load.as_ref());
+        let writes = self.requests.iter().any(|it| it.1.operation.is_write())
+            || load.is_some_and(|load| load.writes);
         if !round.is_open() {
             let own = round.own_grant().ok_or(Tally::Pending)?;
             let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
@@ -371,6 +476,19 @@ fn read(key: &RegisterKey, known: Stamp) -> Question {
     Question::Read { key: key.clone(), known }
 }
 
+/// An evaluation under the present conditions of the disks and clocks.
+pub fn begin_evaluation(
+    state: State,
+    route: &Route,
+    term: &Proposing<'_>,
+    cx: &Context,
+) -> Evaluation {
+    let mut evaluation = Evaluation::new(state, time(&cx.env), term.disks.have_room(route, cx));
+    evaluation.refuses_ttls = cx.env.refuses_ttls(route);
+    evaluation.is_time_unknown = cx.env.expiry_clock().is_unknown();
+    evaluation
+}
+
 /// Applies the requests up to the first script.
 fn evaluate(
     requests: &Requests,
@@ -379,20 +497,17 @@ fn evaluate(
     term: &mut Proposing<'_>,
     cx: &Context,
 ) -> Evaluation {
-    let (env, has_room) = (&cx.env, term.disks.have_room(route, cx));
-    let (time, mut state) = (time(env), base.state.clone());
-    let now = time.earliest;
-    if has_expired(&mut state, term.stamps.ballot, now, env) {
+    let env = &cx.env;
+    let mut evaluation = begin_evaluation(base.state.clone(), route, term, cx);
+    let state = &mut evaluation.state;
+    if has_expired(state, term.stamps.ballot, evaluation.time.earliest, env) {
         state.value = None;
         if !env.has(SeededDefect::ExpiryNotAgreed) {
             state.stamp = term.stamps.next();
             state.changed = state.stamp;
         }
     }
-    let mut evaluation = Evaluation::new(state, time, has_room);
     evaluation.voids_places = base.voids_places;
-    evaluation.refuses_ttls = env.refuses_ttls(route);
-    evaluation.is_time_unknown = env.expiry_clock().is_unknown();
     for (_, request) in requests {
         if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, env.now.mono)
             || evaluation.is_closed

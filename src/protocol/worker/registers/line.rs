@@ -100,6 +100,11 @@ impl Line {
         dropped
     }
 
+    /// Whether it has an empty place, or a request that has filled one.
+    pub fn has_places(&self) -> bool {
+        !self.held.is_empty() || self.ready.iter().any(|(_, request)| request.place.is_some())
+    }
+
     pub fn has_held_requests(&self) -> bool {
         self.held.iter().any(|it| matches!(it, Entry::Request(..)))
     }

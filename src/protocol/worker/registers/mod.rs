@@ -4,6 +4,7 @@
 //!   client ─▶ router ─ ─ ─ Forward ─ ─ ─▶ router ─▶ proposer ─ ─ Ask ─ ─▶ acceptor (each replica)
 //!             any node                    a replica   │ takeover            │ promise
 //!                                                     │ batches             │ state of each key
+//!                                                     │ turns               │ journal
 //! ```
 //!
 //! Replicas agree on each key's whole state, without a log. One replica of a partition, the
@@ -16,9 +17,11 @@ mod batch;
 mod claims;
 mod contact;
 mod disks;
+mod duty;
 mod electors;
 mod inbound;
 mod line;
+mod loading;
 mod places;
 mod proposer;
 mod queue;
@@ -31,6 +34,8 @@ mod shared;
 mod stats;
 mod takeover;
 mod term;
+mod turn;
+mod turns;
 mod warming;
 
 use std::sync::Arc;
@@ -53,7 +58,7 @@ use crate::protocol::message::{
 };
 use crate::protocol::record::Record;
 use crate::protocol::register::{Ballot, Claim, Interpreter, Job, Place, Request};
-use crate::protocol::step::{Reach, Ticket};
+use crate::protocol::step::{Page, Reach, ReadFailed, Ticket};
 use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
 /// One worker's part in the register protocol.
@@ -274,6 +279,11 @@ impl Registers {
     pub fn on_root(&self, asked: &Asked, root: Option<u128>, cx: &mut Context) {
         let root = root.filter(|_| !cx.is_any_rebuilding(asked.partition));
         acceptor::vote(asked, root.map_or(Vote::Abstained, Vote::Root), &self.proposer.disks, cx);
+    }
+
+    /// The range that a List waits for has been read.
+    pub fn on_listed(&self, asked: &Asked, page: Result<Page, ReadFailed>, cx: &mut Context) {
+        acceptor::vote(asked, acceptor::listing_vote(asked, page, cx), &self.proposer.disks, cx);
     }
 
     /// The record that a question waits for cannot be read.

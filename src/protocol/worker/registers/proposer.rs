@@ -16,10 +16,10 @@ use super::disks::Disks;
 use super::places::{Overdue, Places};
 use super::round::is_quorum;
 use super::settlement::can_settle;
-use super::shared::{Results, Shared};
+use super::shared::{Lost, Results, Shared};
 use super::stats::RegisterStats;
 use super::takeover::{Progress, Takeover, rank};
-use super::term::{Lost, Term};
+use super::term::Term;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
@@ -474,7 +474,7 @@ impl Proposer {
         }
     }
 
-    /// Runs `step` on a term, and ends the term if it has lost a round or has finished yielding.
+    /// Runs `step` on a term, and then its turns. Ends the term if it has lost a round or has finished yielding.
     fn with_term(
         &mut self,
         partition: Partition,
@@ -484,7 +484,8 @@ impl Proposer {
         let Self { terms, places, disks, results, stats, interpreter, .. } = self;
         let Some(term) = terms.get_mut(&partition) else { return };
         let (batches, interpreter) = (&mut stats.batches, *interpreter);
-        if step(term, &mut Shared { disks, results, places, batches, interpreter }, cx).is_err() {
+        let shared = &mut Shared { disks, results, places, batches, interpreter };
+        if step(term, shared, cx).and_then(|()| term.advance_turns(shared, cx)).is_err() {
             self.fail(partition, cx);
         } else if term.is_over(places) {
             self.resign(partition, cx);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::batch::{Batch, Queued, time};
 use super::line::{self, EmptyPlace, Line};
-use super::shared::{Results, Shared};
+use super::shared::{Finished, Results, Shared};
 use crate::protocol::broadcast::publish::{Message, Position};
 use crate::protocol::register::{
     Answer, Operation, Refusal, RegisterError, RegisterKey, RegisterResult, Time,
@@ -31,6 +31,11 @@ impl KeyQueue {
     /// Whether no batch is running or due.
     pub fn is_at_rest(&self) -> bool {
         self.batch.is_none() && self.line.ready.is_empty()
+    }
+
+    /// Whether a place is empty, or its request has not ended.
+    pub fn has_places(&self) -> bool {
+        self.line.has_places() || self.batch.as_ref().is_some_and(Batch::has_places)
     }
 
     /// Withdraws a request. Returns false if it has been applied, or is in a job.
@@ -103,25 +108,9 @@ impl KeyQueue {
                     let timer = Timer::Register(RegisterTimer::Watch(partition, key.clone(), op));
                     self.parked.insert(op, (request, env.timers.set(due, timer)));
                 }
-                Ok(mut answer)
-                    if answer.extras.as_ref().is_some_and(|it| !it.messages.is_empty()) =>
-                {
-                    publishing += 1;
-                    // The holder of a place publishes by itself, but only after all earlier messages.
-                    let own = answer
-                        .extras
-                        .take()
-                        .filter(|_| request.place.is_none())
-                        .unwrap_or_default();
-                    let (sent, committed) =
-                        (own.sent, Position::of_commit(key.stored(), answer.version));
-                    let message =
-                        |(channel, payload)| Message { channel, payload, sent, committed };
-                    let messages = own.messages.into_iter().map(message).collect();
-                    let publication = Publication { partition, op, answer, messages };
-                    env.emit(WorkerEffect::Publish(publication.into()));
+                result => {
+                    publishing += report(key, partition, (op, request, result), shared.results, env);
                 }
-                result => shared.results.push_back((op, result)),
             }
         }
         publishing
@@ -148,6 +137,31 @@ impl KeyQueue {
         shared.results.extend(lost.map(|it| (it.0, Err(error))));
         self.line.ready.retain(|it| it.1.place.is_none());
     }
+}
+
+/// Reports a result, or first has its messages published. Returns how many results wait for that.
+pub fn report(
+    key: &RegisterKey,
+    partition: Partition,
+    (op, request, result): Finished,
+    results: &mut Results,
+    env: &mut Env,
+) -> usize {
+    let mut answer = match result {
+        Ok(answer) if answer.has_messages() => answer,
+        result => {
+            results.push_back((op, result));
+            return 0;
+        }
+    };
+    // The holder of a place publishes by itself, but only after all earlier messages.
+    let own = answer.extras.take().filter(|_| request.place.is_none()).unwrap_or_default();
+    let sent = own.sent;
+    let committed = Position::of_commit(key.stored(), answer.version);
+    let messages =
+        own.messages.into_iter().map(|content| Message { content, sent, committed }).collect();
+    env.emit(WorkerEffect::Publish(Publication { partition, op, answer, messages }.into()));
+    1
 }
 
 fn is_complete(result: &RegisterResult) -> bool {

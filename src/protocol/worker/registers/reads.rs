@@ -45,17 +45,8 @@ pub fn read_cached(
     interpreter: Interpreter,
     cx: &mut Context,
 ) -> Option<RegisterResult> {
-    let id = RecordId::own(partition, key.stored());
-    let (stored, settled) = cx.store.cached_at_rest(&id)?;
-    let record = id.open(stored).ok().filter(|record| !record.has_freed())?;
-    let (mut state, time) = (State::of(&record), time(&cx.env));
-    let is_final = is_partition_settled
-        || [Ballot::of(state.stamp), settled].contains(&ballot)
-        || cx.env.has(SeededDefect::TrustColdCopy);
-    let is_in_doubt = state.has_ttl() && cx.env.expiry_clock().is_unknown();
-    if !is_final || is_in_doubt || has_expired(&mut state, ballot, time.earliest, &cx.env) {
-        return None;
-    }
+    let state = cached_state(partition, key, ballot, is_partition_settled, cx)?;
+    let time = time(&cx.env);
     let operation = &request.operation;
     let evaluated = operation.evaluate(&state, time, interpreter, Effort::Inline).transpose()?;
     Some(evaluated.and_then(|Output { bytes, extras, .. }| {
@@ -64,6 +55,28 @@ pub fn read_cached(
         request.allowance.check(answer.value.len())?;
         Ok(answer)
     }))
+}
+
+/// The cached state of a register, if it is final and has not expired. No batch of the key may be running.
+#[inline]
+pub fn cached_state(
+    partition: Partition,
+    key: &RegisterKey,
+    ballot: Ballot,
+    is_partition_settled: bool,
+    cx: &mut Context,
+) -> Option<State> {
+    let id = RecordId::own(partition, key.stored());
+    let (stored, settled) = cx.store.cached_at_rest(&id)?;
+    let record = id.open(stored).ok().filter(|record| !record.has_freed())?;
+    let mut state = State::of(&record);
+    let is_final = is_partition_settled
+        || [Ballot::of(state.stamp), settled].contains(&ballot)
+        || cx.env.has(SeededDefect::TrustColdCopy);
+    let may_have_expired = state.has_ttl()
+        && (cx.env.expiry_clock().is_unknown()
+            || has_expired(&mut state, ballot, time(&cx.env).earliest, &cx.env));
+    (is_final && !may_have_expired).then_some(state)
 }
 
 impl Check {

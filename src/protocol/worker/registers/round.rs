@@ -159,6 +159,10 @@ impl Round {
         &self.route
     }
 
+    pub fn trace(&self) -> Option<TraceContext> {
+        self.trace
+    }
+
     pub fn is_open(&self) -> bool {
         self.is_open
     }

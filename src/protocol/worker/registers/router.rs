@@ -93,6 +93,11 @@ impl Router {
             _ if cx.env.conditions.draining => Err(Refusal::ShuttingDown),
             None => Err(Refusal::NotBootstrapped),
             Some(_) if !cx.env.supports(Capability::Registers) => Err(Refusal::UpgradeRequired),
+            Some(_)
+                if request.operation.needs_turn() && !cx.env.supports(Capability::Transactions) =>
+            {
+                Err(Refusal::UpgradeRequired)
+            }
             Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
             Some(view) => Ok(request.key.partition(view.partitions())),
         };

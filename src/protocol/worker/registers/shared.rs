@@ -2,15 +2,27 @@
 
 use std::collections::VecDeque;
 
-use super::batch::{Proposing, Stamps};
+use super::batch::{Proposing, Queued, Stamps};
 use super::disks::Disks;
 use super::places::Places;
-use crate::protocol::register::{Interpreter, RegisterResult};
+use crate::protocol::register::{Interpreter, Refusal, RegisterError, RegisterResult, Status};
 use crate::protocol::worker::continuation::OpId;
 use crate::types::NodeId;
 
 /// The results that the router has yet to take.
 pub type Results = VecDeque<(OpId, RegisterResult)>;
+
+/// A request, and the result that it gets if its last round is won.
+pub type Finished = (OpId, Queued, RegisterResult);
+
+/// A round was lost, so the term must end.
+pub struct Lost;
+
+/// The result of a request whose last round has not been won when its term ends.
+pub fn ended((op, _, result): Finished, refusal: Refusal) -> (OpId, RegisterResult) {
+    let has_changed = result.is_ok_and(|answer| answer.status == Status::Changed);
+    (op, Err(if has_changed { RegisterError::Unknown } else { RegisterError::NotStarted(refusal) }))
+}
 
 /// What a term borrows from the proposer.
 pub struct Shared<'a> {

@@ -2,16 +2,17 @@
 //!
 //! 1. *Handover.* It asks the reachable replicas for their promises. A better or busy proposer makes it
 //!    stand back, so a planned change interrupts no write. Without a quorum, no promise is raised.
-//! 2. *Prepare.* It syncs a higher promise, and wins once a quorum has done the same.
+//! 2. *Prepare.* It syncs a higher promise, and wins once a quorum has done the same. Their grants carry
+//!    the partition's journal, if it has one.
 
 use std::sync::Arc;
 
 use super::disks::Disks;
 use super::round::{Round, Tally};
-use crate::protocol::message::{Disk, Question, Vote};
-use crate::protocol::register::Ballot;
+use crate::protocol::message::{Disk, Grant, Question, Vote};
+use crate::protocol::register::{Ballot, Journal, RegisterKey};
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::{Mono, NodeId, TraceContext};
+use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 /// For how many replica timeouts a candidate waits for a reachable replica, which may be a busy proposer.
 const HANDOVER_TIMEOUTS: u64 = 2;
@@ -52,7 +53,7 @@ impl Takeover {
     pub fn on_vote(
         &mut self,
         from: NodeId,
-        vote: Vote,
+        mut vote: Vote,
         disks: &Disks,
         cx: &mut Context,
     ) -> Progress {
@@ -61,6 +62,12 @@ impl Takeover {
         }
         if let Vote::Deferred(node) = vote {
             return Progress::Failed(Some(node));
+        }
+        if let Vote::Granted(grant) = &vote
+            && grant.state.is_some()
+            && journal_in(grant, self.round.route().partition).is_none()
+        {
+            vote = Vote::Abstained;
         }
         self.round.on_vote(from, vote);
         self.advance(disks, cx)
@@ -73,6 +80,12 @@ impl Takeover {
             Tally::Lost => Progress::Failed(None),
             _ if is_handover && round.expects_more(HANDOVER_TIMEOUTS, cx) => Progress::Pending,
             Tally::Won if is_handover => self.prepare(disks, cx),
+            // A later proposer has written the journal since this ballot was promised.
+            Tally::Won
+                if round.grants().any(|(_, grant)| Ballot::of(grant.stamp) > self.ballot) =>
+            {
+                Progress::Failed(None)
+            }
             Tally::Won => Progress::Won(self.ballot),
             Tally::Pending => {
                 if !round.is_open() && round.own_grant().is_some() {
@@ -105,6 +118,18 @@ impl Takeover {
         self.ballot = ballot;
         Progress::Pending
     }
+}
+
+/// The newest journal that the grants of a Prepare carry.
+pub fn newest_journal(prepare: &Round) -> Option<Journal> {
+    let (_, newest) = prepare.grants().max_by_key(|(_, grant)| grant.stamp)?;
+    journal_in(newest, prepare.route().partition)
+}
+
+/// `None` if the grant has none, or a corrupt one.
+fn journal_in(grant: &Grant, partition: Partition) -> Option<Journal> {
+    let record = grant.state.as_ref()?.open(partition, RegisterKey::journal().stored()).ok()?;
+    Journal::of(&record).ok().filter(|_| record.seen().highest() == grant.stamp)
 }
 
 /// Orders the replicas by how well they suit as the proposer, best first: by their disk and their speed,

@@ -1,29 +1,34 @@
 //! A term: one replica's time as the proposer of a partition, from its takeover until its ballot ends.
 //!
 //! Invariants:
-//! - A key has at most one running batch.
+//! - A key has at most one running batch. While a turn has closed its slot, only that turn starts one.
 //! - An Accept is never abandoned within its ballot. The proposer's own record of the current ballot has
 //!   therefore been accepted by a quorum whenever the next batch reads it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use super::batch::{Batch, Queued, Stamps};
+use super::batch::{Batch, Proposing, Queued, Stamps};
 use super::contact::Contact;
 use super::electors::Electors;
 use super::line::{EmptyPlace, Entered};
+use super::loading::keys_of;
 use super::places::Places;
-use super::queue::KeyQueue;
+use super::queue::{KeyQueue, report};
 use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
 use super::settlement::Settlement;
-use super::shared::{Results, Shared};
+use super::shared::{Lost, Results, Shared, ended};
+use super::takeover::newest_journal;
+use super::turn::{Progress, Surroundings, Turn};
+use super::turns::Turns;
 use crate::protocol::defect::SeededDefect;
+use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
-    Access, Ballot, Claim, Job, PlaceId, Refusal, RegisterError, RegisterKey, Status,
+    Access, Ballot, Claim, Job, PlaceId, Refusal, RegisterError, RegisterKey, RegisterResult,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
@@ -49,6 +54,8 @@ pub struct Term {
     publishing: usize,
     contact: Contact,
     pub settlement: Settlement,
+    /// `None` until the term has met a transaction, a query or a journal.
+    turns: Option<Box<Turns>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,25 +69,20 @@ enum Phase {
     Yielding,
 }
 
-/// A round was lost, so the term must end.
-pub struct Lost;
-
 impl Term {
     pub fn new(route: Arc<Route>) -> Self {
-        let (keys, rounds, contact) = (BTreeMap::new(), FxHashMap::default(), Contact::default());
-        let (stamps, check, settlement) = (None, None, Settlement::default());
-        let (phase, electors, publishing) = (Phase::Serving, Electors::default(), 0);
         Self {
             route,
-            stamps,
-            keys,
-            rounds,
-            check,
-            phase,
-            electors,
-            publishing,
-            contact,
-            settlement,
+            stamps: None,
+            keys: BTreeMap::new(),
+            rounds: FxHashMap::default(),
+            check: None,
+            phase: Phase::Serving,
+            electors: Electors::default(),
+            publishing: 0,
+            contact: Contact::default(),
+            settlement: Settlement::default(),
+            turns: None,
         }
     }
 
@@ -93,7 +95,7 @@ impl Term {
     }
 
     pub fn is_busy(&self) -> bool {
-        !self.rounds.is_empty()
+        !self.rounds.is_empty() || self.turns.as_ref().is_some_and(|it| it.is_running())
     }
 
     pub fn is_yielding(&self) -> bool {
@@ -119,6 +121,7 @@ impl Term {
 
     pub fn holds_older(&self, round: RoundNumber) -> bool {
         self.keys.values().flat_map(|queue| &queue.batch).any(|batch| batch.gc_round < round)
+            || self.turns.as_ref().is_some_and(|it| it.holds_older(round))
     }
 
     /// Returns whether a comparison has started. A running batch could make the roots differ.
@@ -136,8 +139,15 @@ impl Term {
         cx: &mut Context,
     ) {
         self.electors = Electors::new(prepare);
-        self.stamps = Some(Stamps { ballot, used: 0 });
+        let stamps = self.stamps.insert(Stamps { ballot, used: 0 });
         self.contact.on_win(&self.route, cx);
+        let ignores_journal = cx.env.has(SeededDefect::JournalNeedsLevel)
+            && !cx.env.supports(Capability::Transactions);
+        if let Some(journal) = newest_journal(prepare).filter(|_| !ignores_journal) {
+            let gc_round = cx.gc.own_round(self.route.partition);
+            self.turns.get_or_insert_default().recover(journal, gc_round, stamps, &cx.env);
+            self.start_due_batches(shared, cx);
+        }
         self.try_to_settle(cx);
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
             self.start_batch(&key, shared, cx);
@@ -152,6 +162,10 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) {
+        if request.operation.needs_turn() {
+            self.try_to_settle(cx);
+            return self.turns.get_or_insert_default().push(key, op, request);
+        }
         let stored_bytes = cx.store.cache.size_hint(self.route.partition, key.stored());
         if let Err(error) = request.admit(stored_bytes) {
             return shared.results.push_back((op, Err(error)));
@@ -197,6 +211,9 @@ impl Term {
         if access != Access::Replace && cx.store.cache.size_hint(partition, key.stored()) > 0 {
             return None;
         }
+        if self.turns.as_ref().is_some_and(|it| it.needs_slot(&key)) {
+            return None;
+        }
         if self.keys.is_empty() {
             self.electors.on_idle();
         }
@@ -218,6 +235,7 @@ impl Term {
     ) {
         let (partition, force) = (self.route.partition, force || self.is_yielding());
         let Some(key) = shared.places.key(partition, id) else { return };
+        let force = force || self.turns.as_ref().is_some_and(|it| it.needs_slot(&key));
         if let Some(queue) =
             self.keys.get_mut(&key).filter(|it| force || it.line.has_held_requests())
         {
@@ -233,6 +251,9 @@ impl Term {
 
     /// Withdraws a request. Returns false if it has been applied, or is in a job.
     pub fn cancel(&mut self, key: &RegisterKey, op: OpId, env: &mut Env) -> bool {
+        if self.turns.as_mut().is_some_and(|it| it.cancel(op)) {
+            return true;
+        }
         let Some(queue) = self.keys.get_mut(key) else { return false };
         let is_found = queue.cancel(op, env);
         if queue.is_idle() {
@@ -272,6 +293,17 @@ impl Term {
             }
             return self.advance_check(shared, cx);
         }
+        if let Some(turn) = self.turn() {
+            if let Some(round) = turn.loading().and_then(|it| it.round(call)) {
+                match vote {
+                    Some((from, vote)) => round.on_vote(from, vote),
+                    None => round.on_timer(cx),
+                }
+                return Ok(());
+            } else if vote.is_none() && turn.on_job(call, None, &cx.env) {
+                return Ok(());
+            }
+        }
         self.advance(call, shared, cx, |batch, cx| match vote {
             Some((from, vote)) => batch.on_vote(from, vote, cx),
             None => batch.on_timer(cx),
@@ -286,6 +318,9 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) -> Result<(), Lost> {
+        if self.turn().is_some_and(|turn| turn.on_job(call, Some(&job), &cx.env)) {
+            return Ok(());
+        }
         self.advance(call, shared, cx, |batch, _| batch.on_ran(job))
     }
 
@@ -314,6 +349,10 @@ impl Term {
             }
             if let Some(check) = &mut self.check {
                 check.round.restart(Question::Confirm, self.route.clone(), cx);
+            }
+            let route = self.route.clone();
+            if let Some(loading) = self.turn().and_then(Turn::loading) {
+                loading.restart(&route, cx);
             }
             self.rounds.clear();
             for (key, queue) in &mut self.keys {
@@ -345,6 +384,7 @@ impl Term {
         if let Some(check) = self.check.take() {
             check.abandon(refusal, results, env);
         }
+        self.turns.iter_mut().for_each(|turns| turns.refuse_waiting(refusal, results, env));
         self.keys.retain(|_, queue| {
             if let Some(mut batch) = queue.batch.take_if(|batch| batch.awaits_job()) {
                 batch.round.cancel(env);
@@ -363,11 +403,71 @@ impl Term {
         for batch in self.keys.into_values().filter_map(|queue| queue.batch) {
             batch.round.cancel(env);
             results.extend(batch.requests.into_iter().map(|(op, _)| (op, Err(not_started))));
-            results.extend(batch.results.into_iter().map(|(op, _, result)| {
-                let has_changed = result.is_ok_and(|answer| answer.status == Status::Changed);
-                (op, Err(if has_changed { RegisterError::Unknown } else { not_started }))
-            }));
+            results.extend(batch.results.into_iter().map(|it| ended(it, refusal)));
         }
+        self.turns.into_iter().for_each(|turns| turns.end(refusal, results, env));
+    }
+
+    /// Lets the running turn go on as far as it can, and starts the next ones. Call it after every event.
+    #[inline]
+    pub fn advance_turns(&mut self, shared: &mut Shared<'_>, cx: &mut Context) -> Result<(), Lost> {
+        while self.turns.as_ref().is_some_and(|it| it.is_running() || it.is_due())
+            && let Some(progress) = self.step_turns(shared, cx)?
+        {
+            for (op, request, result) in progress.unconfirmed {
+                self.confirm(op, &request, result, shared, cx);
+            }
+            for finished in progress.finished {
+                let key = keys_of(&finished.1)[0].clone();
+                self.publishing +=
+                    report(&key, self.route.partition, finished, shared.results, &mut cx.env);
+            }
+            self.start_due_batches(shared, cx);
+        }
+        Ok(())
+    }
+
+    /// Starts or advances a turn. `None` if that is not possible now.
+    fn step_turns(
+        &mut self,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) -> Result<Option<Progress>, Lost> {
+        let (Some(turns), Some(stamps)) = (&mut self.turns, &mut self.stamps) else {
+            return Ok(None);
+        };
+        let keys = &self.keys;
+        let term = Proposing {
+            stamps,
+            disks: shared.disks,
+            interpreter: shared.interpreter,
+            is_in_doubt: self.contact.is_in_doubt(&self.route, cx),
+            is_settled: self.settlement.is_settled(),
+            electors: None,
+        };
+        let is_running = &|key: &RegisterKey| keys.get(key).is_some_and(|it| it.batch.is_some());
+        let around =
+            &mut Surroundings { term, route: &self.route, results: shared.results, is_running };
+        if turns.is_running() {
+            return turns.advance(around, cx);
+        }
+        let mut reserved_slots = BTreeSet::new();
+        if self.phase != Phase::Serving && !cx.env.has(SeededDefect::TurnSplitsWindow) {
+            reserved_slots
+                .extend(keys.iter().filter(|it| it.1.has_places()).map(|it| it.0.own_slot()));
+        }
+        Ok(turns.start(&reserved_slots, around, cx).then(Progress::default))
+    }
+
+    fn start_due_batches(&mut self, shared: &mut Shared<'_>, cx: &mut Context) {
+        for key in self.turns.as_mut().map(|it| it.take_due_keys()).unwrap_or_default() {
+            self.keys.entry(key.clone()).or_default();
+            self.start_batch(&key, shared, cx);
+        }
+    }
+
+    fn turn(&mut self) -> Option<&mut Turn> {
+        self.turns.as_mut()?.running()
     }
 
     fn running(&self) -> impl Iterator<Item = &Round> {
@@ -385,23 +485,43 @@ impl Term {
     ) -> bool {
         let is_read = !request.operation.is_write() && !request.operation.is_watch();
         let Some(ballot) = self.ballot().filter(|_| is_read) else { return false };
+        if self.turns.as_ref().is_some_and(|it| must_wait(key, request, it, &cx.env)) {
+            return false;
+        }
         let (partition, is_settled) = (self.route.partition, self.settlement.is_settled());
         let result =
             read_cached(partition, key, request, ballot, is_settled, shared.interpreter, cx);
         let Some(result) = result.filter(|it| request.kept_place(it).is_none()) else {
             return false;
         };
-        let (answer, trace) = ((op, result), request.trace);
-        if request.confirmed == Some(ballot) || cx.env.has(SeededDefect::ReadWithoutCheck) {
+        self.confirm(op, request, result, shared, cx);
+        true
+    }
+
+    /// Reports a result that has changed nothing, once a quorum has confirmed the ballot since its request arrived.
+    fn confirm(
+        &mut self,
+        op: OpId,
+        request: &Queued,
+        result: RegisterResult,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) {
+        let Some(ballot) = self.ballot() else { unreachable!("only a won term has results") };
+        let answer = (op, result);
+        if request.confirmed == Some(ballot)
+            || cx.env.has(SeededDefect::ReadWithoutCheck)
+            || request.operation.needs_turn() && cx.env.has(SeededDefect::ReadOnlyUnconfirmed)
+        {
             self.contact.on_win(&self.route, cx);
             shared.results.push_back(answer);
         } else if let Some(check) = &mut self.check {
-            check.add(answer, trace, &cx.env);
+            check.add(answer, request.trace, &cx.env);
         } else {
             *shared.batches += 1;
-            self.check = Some(Check::start(answer, trace, ballot, self.route.clone(), cx).into());
+            self.check =
+                Some(Check::start(answer, request.trace, ballot, self.route.clone(), cx).into());
         }
-        true
     }
 
     fn advance_check(&mut self, shared: &mut Shared<'_>, cx: &mut Context) -> Result<(), Lost> {
@@ -422,18 +542,33 @@ impl Term {
             return;
         };
         queue.line.advance();
-        if queue.is_idle() {
-            self.keys.remove(key);
-        } else if queue.batch.is_none() && !queue.line.ready.is_empty() {
-            *shared.batches += 1;
-            let (requests, route) = (std::mem::take(&mut queue.line.ready), self.route.clone());
-            let is_in_doubt = self.contact.is_in_doubt(&route, cx);
+        if queue.batch.is_some() {
+            return;
+        }
+        let route = &self.route;
+        let batch = if let Some((duty, conditions)) =
+            self.turns.as_mut().and_then(|it| it.start_duty(key))
+        {
+            Batch::for_duty(key.clone(), duty, conditions, stamps.ballot, route.clone(), cx)
+        } else if let Some((_, first)) = queue.line.ready.front() {
+            if let Some(turns) = self.turns.as_mut().filter(|it| must_wait(key, first, it, &cx.env))
+            {
+                return turns.defer(key);
+            }
+            let requests = std::mem::take(&mut queue.line.ready);
+            let is_in_doubt = self.contact.is_in_doubt(route, cx);
             let mut term =
                 shared.proposing(stamps, is_in_doubt, self.settlement.is_settled(), None);
-            let batch = Batch::start(key.clone(), requests, route, &mut term, cx);
-            self.rounds.insert(batch.round.call(), key.clone());
-            queue.batch = Some(batch);
-        }
+            Batch::start(key.clone(), requests, route.clone(), &mut term, cx)
+        } else {
+            if queue.is_idle() {
+                self.keys.remove(key);
+            }
+            return;
+        };
+        *shared.batches += 1;
+        self.rounds.insert(batch.round.call(), key.clone());
+        queue.batch = Some(batch);
     }
 
     fn advance(
@@ -461,13 +596,11 @@ impl Term {
                 return Err(Lost);
             }
             Tally::Won => {
-                // A batch that has started nothing may not have asked any peer.
-                if batch
-                    .results
-                    .iter()
-                    .any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))))
-                {
+                if batch.proves_contact() {
                     self.contact.on_win(&self.route, cx);
+                }
+                if let Some((duty, turns)) = batch.duty.take().zip(self.turns.as_mut()) {
+                    turns.on_duty_done(&key, duty.loaded, batch.gc_round);
                 }
                 self.publishing +=
                     queue.finish(&key, self.phase != Phase::Yielding, shared, &mut cx.env);
@@ -476,4 +609,11 @@ impl Term {
         }
         Ok(())
     }
+}
+
+/// Whether a client's request must wait for a turn to open its slot.
+fn must_wait(key: &RegisterKey, request: &Queued, turns: &Turns, env: &Env) -> bool {
+    let passes = env.has(SeededDefect::SetPassesTurn) && request.operation.is_blind()
+        || env.has(SeededDefect::ReadPassesTurn) && !request.operation.is_write();
+    turns.is_closed(key) && !passes
 }

@@ -1,0 +1,56 @@
+//! The registers on which the transactions of a turn are evaluated, and what they have changed so far.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::journal::Journal;
+use super::key::RegisterKey;
+use super::state::State;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Workspace {
+    states: BTreeMap<RegisterKey, State>,
+    changed: BTreeSet<RegisterKey>,
+    /// The registers whose expiry a transaction has set as a TTL.
+    new_ttls: BTreeSet<RegisterKey>,
+    /// The size of all values that were stored, including those that were replaced again.
+    stored_bytes: usize,
+}
+
+impl Workspace {
+    pub(crate) fn new(states: BTreeMap<RegisterKey, State>) -> Self {
+        Self { states, ..Self::default() }
+    }
+
+    /// The changes, as the turn commits them.
+    pub(crate) fn journal(&self) -> Journal {
+        let entry = |key: &RegisterKey| (key.clone(), self.states[key].clone());
+        Journal { entries: self.changed.iter().map(entry).collect() }
+    }
+
+    pub(crate) fn into_new_ttls(self) -> BTreeSet<RegisterKey> {
+        self.new_ttls
+    }
+
+    /// All of the keys must have been loaded.
+    pub(super) fn states(&self, keys: &[RegisterKey]) -> Vec<State> {
+        keys.iter().map(|key| self.states[key].clone()).collect()
+    }
+
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.stored_bytes
+    }
+
+    /// `is_relative` if a new expiry was given as a TTL.
+    pub(super) fn store(&mut self, key: &RegisterKey, state: State, is_relative: bool) {
+        if state.expiry() != self.states[key].expiry() {
+            if is_relative && state.has_ttl() {
+                self.new_ttls.insert(key.clone());
+            } else {
+                self.new_ttls.remove(key);
+            }
+        }
+        self.stored_bytes += state.size();
+        self.changed.insert(key.clone());
+        self.states.insert(key.clone(), state);
+    }
+}

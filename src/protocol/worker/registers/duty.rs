@@ -1,0 +1,65 @@
+//! Duties: what a turn needs done to single keys. Each runs as a batch without requests.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::expiry::ClockBase;
+use crate::protocol::record::Record;
+use crate::protocol::register::{RegisterKey, State};
+use crate::protocol::zones::MinZones;
+use crate::types::{RoundNumber, TraceContext};
+
+#[derive(Debug)]
+pub enum Duty {
+    Load(Load),
+    /// A quorum must accept the record. The clock is the one by which it has got a new TTL, if it has.
+    Store(Record, Option<ClockBase>),
+}
+
+/// Reads a register, judges its expiry, and makes its state final.
+#[derive(Debug)]
+pub struct Load {
+    /// Whether the turn may change something.
+    pub writes: bool,
+    /// In a replay, the journal's entry. It is one more candidate for the base.
+    pub entry: Option<State>,
+}
+
+/// What all duties of a turn share.
+#[derive(Clone, Copy, Debug)]
+pub struct Conditions {
+    /// The lowest GC round that the turn's states derive from.
+    pub gc_round: RoundNumber,
+    pub min_zones: MinZones,
+    pub trace: Option<TraceContext>,
+}
+
+/// The duties that a turn waits for.
+#[derive(Debug, Default)]
+pub struct Duties {
+    /// Those whose key may still have a running batch.
+    due: BTreeMap<RegisterKey, Duty>,
+    running: usize,
+}
+
+impl Duties {
+    pub fn is_empty(&self) -> bool {
+        self.due.is_empty() && self.running == 0
+    }
+
+    pub fn add(&mut self, key: RegisterKey, duty: Duty) {
+        self.due.insert(key, duty);
+    }
+
+    pub fn due_keys(&self) -> Vec<RegisterKey> {
+        self.due.keys().cloned().collect()
+    }
+
+    /// The caller must run it, and then call [`Self::on_done`].
+    pub fn start(&mut self, key: &RegisterKey) -> Option<Duty> {
+        self.due.remove(key).inspect(|_| self.running += 1)
+    }
+
+    pub fn on_done(&mut self) {
+        self.running -= 1;
+    }
+}

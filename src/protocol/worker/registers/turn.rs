@@ -1,0 +1,324 @@
+//! A turn: runs transactions and queries while their slots are *closed* to all other requests.
+//!
+//! ```text
+//!   load ─▶ evaluate ─▶ commit the journal ─▶ apply it, and answer ─▶ clear it, and open the slots
+//!              └─ nothing changed: open the slots, and answer once the ballot is confirmed
+//! ```
+//!
+//! A new proposer that finds a journal stores it under its own ballot, and goes on at *apply*.
+//!
+//! Invariants:
+//! - A register is written only after the journal that holds its state is committed. Repair spreads
+//!   single records, so nothing could undo an earlier write.
+//! - The journal is cleared after all its entries are applied, and before its slots open. Otherwise a
+//!   replay could revive a register that was deleted and collected since.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::batch::{Proposing, Requests, Stamps, begin_evaluation, time};
+use super::duty::{Conditions, Duties, Duty, Load};
+use super::loading::{Loading, keys_of};
+use super::reads::cached_state;
+use super::shared::{Finished, Lost, Results, ended};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::expiry::ClockBase;
+use crate::protocol::message::CallId;
+use crate::protocol::register::{
+    Answer, Effort, Evaluation, Job, Journal, Refusal, RegisterError, RegisterKey, State, Workspace,
+};
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{RegisterTimer, Timer};
+use crate::protocol::worker::interface::{JobId, WorkerEffect};
+use crate::protocol::worker::services::{Context, Env, Route, zones};
+use crate::protocol::zones::MinZones;
+use crate::types::{Mono, Now, RoundNumber};
+
+#[derive(Debug)]
+pub struct Turn {
+    pub duties: Duties,
+    pub conditions: Conditions,
+    stage: Stage,
+}
+
+/// Each stage ends when its duties are done.
+#[derive(Debug)]
+enum Stage {
+    Loading(Loading),
+    /// Scripts run outside the worker.
+    Evaluating(Box<AwaitedJob>),
+    Committing(Vec<(RegisterKey, Duty)>, Vec<Finished>),
+    Applying(Vec<Finished>),
+    Clearing,
+    Over,
+}
+
+#[derive(Debug)]
+struct AwaitedJob {
+    call: CallId,
+    timer: TimerKey,
+    transactions: Requests,
+    /// The clock by which it sets TTLs.
+    clock: ClockBase,
+    result: Option<Evaluation>,
+}
+
+/// What a turn borrows from its term.
+pub struct Surroundings<'a> {
+    pub term: Proposing<'a>,
+    pub route: &'a Arc<Route>,
+    pub results: &'a mut Results,
+    /// Whether a batch of this key is running.
+    pub is_running: &'a dyn Fn(&RegisterKey) -> bool,
+}
+
+/// What the term must do after a turn has advanced.
+#[derive(Default)]
+pub struct Progress {
+    /// Results that changed nothing. They are valid once a quorum has confirmed the ballot.
+    pub unconfirmed: Vec<Finished>,
+    pub finished: Vec<Finished>,
+    /// Transactions that must wait for the next turn.
+    pub left: Requests,
+}
+
+impl Turn {
+    pub fn new(loading: Loading, conditions: Conditions) -> Self {
+        Self { duties: Duties::default(), conditions, stage: Stage::Loading(loading) }
+    }
+
+    /// Stores the journal of an earlier proposer under this ballot, so that no other can surface, and replays it.
+    pub fn recover(
+        journal: Journal,
+        gc_round: RoundNumber,
+        stamps: &mut Stamps,
+        env: &Env,
+    ) -> Self {
+        let stamp = stamps.next();
+        let needs_room = env.has(SeededDefect::ReplayNeedsRoom);
+        let record = if needs_room { journal.to_commit(stamp) } else { journal.to_record(stamp) };
+        let mut duties = Duties::default();
+        duties.add(RegisterKey::journal(), Duty::Store(record, None));
+        let replay = |(key, entry)| (key, Duty::Load(Load { writes: false, entry: Some(entry) }));
+        let replays = journal.entries.into_iter().map(replay).collect();
+        let conditions = Conditions { gc_round, min_zones: MinZones::One, trace: None };
+        Self { duties, conditions, stage: Stage::Committing(replays, Vec::new()) }
+    }
+
+    pub fn is_over(&self) -> bool {
+        matches!(self.stage, Stage::Over)
+    }
+
+    /// Whether it has not sent a commit, so that it may be dropped.
+    pub fn has_changed_nothing(&self) -> bool {
+        matches!(self.stage, Stage::Loading(_) | Stage::Evaluating(_))
+    }
+
+    pub fn loading(&mut self) -> Option<&mut Loading> {
+        if let Stage::Loading(loading) = &mut self.stage { Some(loading) } else { None }
+    }
+
+    /// Takes the result of its job. `None` stands for a timeout. Returns false if that is another call.
+    pub fn on_job(&mut self, call: CallId, job: Option<&Job>, env: &Env) -> bool {
+        let Stage::Evaluating(awaited) = &mut self.stage else { return false };
+        if awaited.call != call {
+            return false;
+        }
+        // A job that is late has changed nothing, so its requests are refused.
+        let refused = || {
+            let mut refused = Evaluation::new(State::default(), time(env), false);
+            let stale = Err(RegisterError::NotStarted(Refusal::Stale));
+            refused.results.resize(awaited.transactions.len(), stale);
+            refused
+        };
+        awaited.result = Some(job.map_or_else(refused, |job| job.evaluation.clone()));
+        true
+    }
+
+    /// Takes the next step. `None` if it has to wait.
+    pub fn advance(
+        &mut self,
+        around: &mut Surroundings<'_>,
+        cx: &mut Context,
+    ) -> Result<Option<Progress>, Lost> {
+        if let Stage::Loading(loading) = &mut self.stage {
+            loading.tally(cx)?;
+        }
+        if !self.duties.is_empty() {
+            return Ok(None);
+        }
+        let mut progress = Progress::default();
+        self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
+            Stage::Loading(mut loading) => {
+                let wave = loading.next_wave(around.results, &cx.env);
+                if !wave.is_empty() {
+                    self.load(wave, &mut loading, around, cx);
+                    Stage::Loading(loading)
+                } else if loading.is_listing() {
+                    self.stage = Stage::Loading(loading);
+                    return Ok(None);
+                } else {
+                    progress.unconfirmed = loading.take_pages(&cx.env);
+                    self.evaluate(loading, &mut progress, around, cx)
+                }
+            }
+            Stage::Evaluating(mut job) => {
+                let Some(evaluation) = job.result.take() else {
+                    self.stage = Stage::Evaluating(job);
+                    return Ok(None);
+                };
+                cx.env.timers.cancel(job.timer);
+                self.commit(job.transactions, evaluation, job.clock, &mut progress, around, &cx.env)
+            }
+            // Its journal is empty already.
+            Stage::Committing(applies, finished) if applies.is_empty() => {
+                progress.finished = finished;
+                Stage::Over
+            }
+            Stage::Committing(applies, mut finished) => {
+                applies.into_iter().for_each(|(key, duty)| self.duties.add(key, duty));
+                if cx.env.has(SeededDefect::ClearWithApply) {
+                    self.store_empty_journal(&mut around.term);
+                }
+                if cx.env.has(SeededDefect::AnswerBeforeApply) {
+                    progress.finished.append(&mut finished);
+                }
+                Stage::Applying(finished)
+            }
+            Stage::Applying(finished) => {
+                progress.finished = finished;
+                // A journal that survives a lost zone is only replayed again.
+                self.conditions.min_zones = MinZones::One;
+                self.store_empty_journal(&mut around.term);
+                Stage::Clearing
+            }
+            Stage::Clearing | Stage::Over => Stage::Over,
+        };
+        Ok(Some(progress))
+    }
+
+    pub fn store_empty_journal(&mut self, term: &mut Proposing<'_>) {
+        let record = Journal::default().to_record(term.stamps.next());
+        self.duties.add(RegisterKey::journal(), Duty::Store(record, None));
+    }
+
+    /// Reports all its requests. Only the transactions of a journal that was sent have an unknown outcome.
+    pub fn end(self, refusal: Refusal, results: &mut Results, env: &mut Env) {
+        let not_started = |op| (op, Err(RegisterError::NotStarted(refusal)));
+        match self.stage {
+            Stage::Loading(loading) => {
+                results.extend(loading.abandon(env).into_iter().map(not_started));
+            }
+            Stage::Evaluating(job) => {
+                env.timers.cancel(job.timer);
+                results.extend(job.transactions.iter().map(|(op, _)| not_started(*op)));
+            }
+            Stage::Committing(_, finished) if env.has(SeededDefect::CommitCalledNotStarted) => {
+                results.extend(finished.iter().map(|(op, ..)| not_started(*op)));
+            }
+            Stage::Committing(_, finished) | Stage::Applying(finished) => {
+                results.extend(finished.into_iter().map(|it| ended(it, refusal)));
+            }
+            Stage::Clearing | Stage::Over => {}
+        }
+    }
+
+    /// Takes the states that are cached and final, and reads the others behind their running batches.
+    fn load(
+        &mut self,
+        wave: BTreeSet<RegisterKey>,
+        loading: &mut Loading,
+        around: &Surroundings<'_>,
+        cx: &mut Context,
+    ) {
+        let Surroundings { term, route, is_running, .. } = around;
+        let writes = loading.writes();
+        let needs_zones =
+            self.conditions.min_zones == MinZones::Two && zones::one_has_majority(route);
+        let may_use_cache = !needs_zones && (!writes || term.expects_success(route, cx));
+        for key in wave {
+            let cached = (may_use_cache && !is_running(&key)).then(|| {
+                cached_state(route.partition, &key, term.stamps.ballot, term.is_settled, cx)
+            });
+            match cached.flatten() {
+                Some(state) => _ = loading.states.insert(key, state),
+                None => self.duties.add(key, Duty::Load(Load { writes, entry: None })),
+            }
+        }
+    }
+
+    /// Applies the transactions up to the first script, and leaves the rest to a job.
+    fn evaluate(
+        &mut self,
+        Loading { transactions, states, .. }: Loading,
+        progress: &mut Progress,
+        around: &mut Surroundings<'_>,
+        cx: &mut Context,
+    ) -> Stage {
+        let Surroundings { term, route, .. } = around;
+        let mut evaluation = begin_evaluation(State::default(), route, term, cx);
+        evaluation.workspace = Some(Box::new(Workspace::new(states)));
+        let clock = ClockBase::of(Now { wall: evaluation.time.latest, ..cx.env.now });
+        let now =
+            if cx.env.has(SeededDefect::DeadlineOnArrival) { Mono(0) } else { cx.env.now.mono };
+        for (_, request) in &transactions {
+            if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, now)
+                || evaluation.is_closed
+            {
+                break;
+            }
+        }
+        if evaluation.is_over(transactions.len()) {
+            return self.commit(transactions, evaluation, clock, progress, around, &cx.env);
+        }
+        let requests: Vec<_> = transactions.iter().map(|(_, request)| request.clone()).collect();
+        let due = requests.iter().map(|request| request.ran_by).min().unwrap_or_default();
+        let key = keys_of(&requests[0]).first().cloned();
+        let stamps = term.stamps.reserve(requests.len());
+        let call = cx.rpc.next_call(&cx.env);
+        let job = Job { key, evaluation, requests, stamps };
+        cx.env.emit(WorkerEffect::Run(JobId(route.partition, call), job.into()));
+        let timer = Timer::Register(RegisterTimer::Round(route.partition, call));
+        let timer = cx.env.timers.set(due, timer);
+        Stage::Evaluating(AwaitedJob { call, timer, transactions, clock, result: None }.into())
+    }
+
+    /// Sends the journal, if the transactions that have a result need one.
+    fn commit(
+        &mut self,
+        mut transactions: Requests,
+        evaluation: Evaluation,
+        clock: ClockBase,
+        progress: &mut Progress,
+        around: &mut Surroundings<'_>,
+        env: &Env,
+    ) -> Stage {
+        progress.left = transactions.split_off(evaluation.results.len());
+        let mut finished = Vec::new();
+        for ((op, request), result) in transactions.into_iter().zip(evaluation.results) {
+            if matches!(result, Err(RegisterError::NotStarted(_))) {
+                around.results.push_back((op, result));
+            } else {
+                finished.push((op, request, result));
+            }
+        }
+        let workspace = evaluation.workspace.unwrap_or_default();
+        let journal = workspace.journal();
+        // Messages leave only after a commit, so that they keep the order of the commits.
+        let publishes = finished.iter().any(|it| it.2.as_ref().is_ok_and(Answer::has_messages));
+        if journal.entries.is_empty() && !publishes {
+            progress.unconfirmed.append(&mut finished);
+            return Stage::Over;
+        }
+        let record = journal.to_commit(around.term.stamps.next());
+        self.duties.add(RegisterKey::journal(), Duty::Store(record, None));
+        let new_ttls = workspace.into_new_ttls();
+        let apply = |(key, state): &(RegisterKey, State)| {
+            (key.clone(), Duty::Store(state.to_record(), new_ttls.contains(key).then_some(clock)))
+        };
+        if env.has(SeededDefect::ApplyWithCommit) {
+            journal.entries.iter().map(apply).for_each(|(key, duty)| self.duties.add(key, duty));
+        }
+        Stage::Committing(journal.entries.iter().map(apply).collect(), finished)
+    }
+}

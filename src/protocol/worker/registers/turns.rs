@@ -1,0 +1,242 @@
+//! A term's transactions and queries: those that wait, and the one turn that runs.
+//!
+//! A turn takes the waiting requests in order, up to its limits. It leaves out those whose slot has places,
+//! because it could otherwise run in the middle of a pipeline's window. No place is granted in such a slot
+//! meanwhile. Between two turns, each key that has waited starts one batch, so neither kind can starve.
+
+use std::collections::BTreeSet;
+
+use super::batch::{Queued, Stamps};
+use super::duty::{Conditions, Duty};
+use super::line;
+use super::loading::{Loading, keys_of};
+use super::shared::{Lost, Results};
+use super::turn::{Progress, Surroundings, Turn};
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::register::{Journal, Refusal, RegisterError, RegisterKey, State, Transaction};
+use crate::protocol::worker::continuation::OpId;
+use crate::protocol::worker::services::{Context, Env};
+use crate::protocol::zones::MinZones;
+use crate::types::{RoundNumber, TraceContext};
+
+/// The queries of one turn. Each holds a page in memory.
+const QUERIES_MAX: usize = 16;
+
+#[derive(Debug, Default)]
+pub struct Turns {
+    waiting: Vec<Waiting>,
+    running: Option<Turn>,
+    closed: Closed,
+    /// The keys whose batches wait for their slot to open.
+    deferred: BTreeSet<RegisterKey>,
+    /// Whether a quorum has a journal, or will have one before the running turn commits.
+    has_journal: bool,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    op: OpId,
+    key: RegisterKey,
+    slot: u32,
+    request: Queued,
+}
+
+#[derive(Debug)]
+enum Closed {
+    Slots(BTreeSet<u32>),
+    /// Until a new proposer has stored and replayed the journal.
+    Partition,
+}
+
+impl Turns {
+    /// The turns of a term whose takeover has found a journal.
+    pub fn recover(
+        &mut self,
+        journal: Journal,
+        gc_round: RoundNumber,
+        stamps: &mut Stamps,
+        env: &Env,
+    ) {
+        self.has_journal = true;
+        if !(journal.entries.is_empty() && env.has(SeededDefect::EmptyJournalNotSettled)) {
+            self.running = Some(Turn::recover(journal, gc_round, stamps, env));
+            self.closed = Closed::Partition;
+        }
+    }
+
+    pub fn push(&mut self, key: &RegisterKey, op: OpId, request: Queued) {
+        self.waiting.push(Waiting { op, key: key.clone(), slot: key.own_slot(), request });
+    }
+
+    pub fn running(&mut self) -> Option<&mut Turn> {
+        self.running.as_mut()
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Whether [`Self::start`] may find a request.
+    pub fn is_due(&self) -> bool {
+        self.running.is_none() && !self.waiting.is_empty()
+    }
+
+    pub fn holds_older(&self, round: RoundNumber) -> bool {
+        self.running.as_ref().is_some_and(|turn| turn.conditions.gc_round < round)
+    }
+
+    pub fn is_closed(&self, key: &RegisterKey) -> bool {
+        match &self.closed {
+            Closed::Slots(slots) => !slots.is_empty() && slots.contains(&key.own_slot()),
+            Closed::Partition => true,
+        }
+    }
+
+    /// Whether the key's slot is closed, or a request waits to close it.
+    pub fn needs_slot(&self, key: &RegisterKey) -> bool {
+        let slot = key.own_slot();
+        self.is_closed(key) || self.waiting.iter().any(|it| it.slot == slot)
+    }
+
+    /// Notes a key whose batch must start when its slot opens.
+    pub fn defer(&mut self, key: &RegisterKey) {
+        self.deferred.insert(key.clone());
+    }
+
+    /// The keys on which a batch may be due: those of duties, and those whose slots have opened.
+    pub fn take_due_keys(&mut self) -> Vec<RegisterKey> {
+        match &self.running {
+            Some(turn) => turn.duties.due_keys(),
+            None => std::mem::take(&mut self.deferred).into_iter().collect(),
+        }
+    }
+
+    pub fn start_duty(&mut self, key: &RegisterKey) -> Option<(Duty, Conditions)> {
+        let turn = self.running.as_mut()?;
+        Some((turn.duties.start(key)?, turn.conditions))
+    }
+
+    /// The batch of a duty has ended. A turn that was dropped has no successor, so this is the running one's.
+    pub fn on_duty_done(
+        &mut self,
+        key: &RegisterKey,
+        loaded: Option<State>,
+        gc_round: RoundNumber,
+    ) {
+        let Some(turn) = &mut self.running else { return };
+        turn.duties.on_done();
+        turn.conditions.gc_round = turn.conditions.gc_round.min(gc_round);
+        if let Some((loading, state)) = turn.loading().zip(loaded) {
+            loading.states.insert(key.clone(), state);
+        }
+    }
+
+    /// Withdraws a request. Returns false unless it waits, or is a transaction that has not been evaluated.
+    pub fn cancel(&mut self, op: OpId) -> bool {
+        if let Some(index) = self.waiting.iter().position(|it| it.op == op) {
+            self.waiting.remove(index);
+            return true;
+        }
+        let loading = self.running.as_mut().and_then(Turn::loading);
+        loading.is_some_and(|loading| line::remove(&mut loading.transactions, op))
+    }
+
+    /// Begins a turn, if a request waits outside the slots that have places. Returns whether it did.
+    pub fn start(
+        &mut self,
+        reserved_slots: &BTreeSet<u32>,
+        around: &mut Surroundings<'_>,
+        cx: &mut Context,
+    ) -> bool {
+        let taken = self.take_requests(reserved_slots);
+        if taken.is_empty() {
+            return false;
+        }
+        self.closed = Closed::Slots(taken.iter().map(|it| it.slot).collect());
+        let needs_zones = taken.iter().any(|it| it.request.min_zones == MinZones::Two);
+        let conditions = Conditions {
+            gc_round: cx.gc.own_round(around.route.partition),
+            min_zones: if needs_zones { MinZones::Two } else { MinZones::One },
+            trace: taken.iter().find_map(|it| it.request.trace.filter(TraceContext::is_sampled)),
+        };
+        let mut loading = Loading::default();
+        for Waiting { op, key, request, .. } in taken {
+            if keys_of(&request).is_empty() {
+                loading.add_query(op, key, request, around.term.stamps.ballot, around.route, cx);
+            } else {
+                loading.transactions.push_back((op, request));
+            }
+        }
+        // A quorum could miss a first journal that has reached only a minority.
+        let needs_marker = loading.writes() && !self.has_journal;
+        let turn = self.running.insert(Turn::new(loading, conditions));
+        if needs_marker && !cx.env.has(SeededDefect::NoMarker) {
+            turn.store_empty_journal(&mut around.term);
+            self.has_journal = true;
+        }
+        true
+    }
+
+    /// Lets the running turn take its next step. `None` if there is none, or if it has to wait.
+    pub fn advance(
+        &mut self,
+        around: &mut Surroundings<'_>,
+        cx: &mut Context,
+    ) -> Result<Option<Progress>, Lost> {
+        let Some(turn) = &mut self.running else { return Ok(None) };
+        let Some(mut progress) = turn.advance(around, cx)? else { return Ok(None) };
+        if turn.is_over() {
+            self.running = None;
+            self.closed = Closed::default();
+        }
+        let left = progress.left.drain(..).map(|(op, request)| {
+            let key = keys_of(&request)[0].clone();
+            Waiting { op, slot: key.own_slot(), key, request }
+        });
+        self.waiting.splice(..0, left);
+        Ok(Some(progress))
+    }
+
+    /// Refuses the requests that are in no journal. The term must take no further request.
+    pub fn refuse_waiting(&mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
+        let error = RegisterError::NotStarted(refusal);
+        results.extend(self.waiting.drain(..).map(|it| (it.op, Err(error))));
+        if let Some(turn) = self.running.take_if(|turn| turn.has_changed_nothing()) {
+            turn.end(refusal, results, env);
+        }
+    }
+
+    pub fn end(self, refusal: Refusal, results: &mut Results, env: &mut Env) {
+        self.running.into_iter().for_each(|turn| turn.end(refusal, results, env));
+    }
+
+    /// The first request always fits.
+    fn take_requests(&mut self, reserved_slots: &BTreeSet<u32>) -> Vec<Waiting> {
+        let mut keys = BTreeSet::new();
+        let mut bytes = 0;
+        let mut queries = 0;
+        let mut is_first = true;
+        let fits = |it: &mut Waiting| {
+            if reserved_slots.contains(&it.slot) {
+                return false;
+            }
+            let own = keys_of(&it.request);
+            if own.is_empty() {
+                queries += 1;
+                return queries <= QUERIES_MAX;
+            } else if keys.len() <= Transaction::KEYS_MAX {
+                keys.extend(own.iter().cloned());
+            }
+            bytes += it.request.operation.value_bytes();
+            std::mem::take(&mut is_first)
+                || keys.len() <= Transaction::KEYS_MAX && bytes <= Transaction::BYTES_MAX
+        };
+        self.waiting.extract_if(.., fits).collect()
+    }
+}
+
+impl Default for Closed {
+    fn default() -> Self {
+        Self::Slots(BTreeSet::new())
+    }
+}
