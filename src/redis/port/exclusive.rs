@@ -10,18 +10,19 @@ use futures_util::future::join_all;
 use super::keyspace::{self, Scope, Walk};
 use super::node::{Cause, Failure, Node, unreadable};
 use super::routing::{Router, Shard};
+use super::target::{KeySet, Target};
 use super::transaction::Watch;
 use super::{info, pubsub};
 use crate::api::admission::access::Grant;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
-use crate::metrics::Reason;
 use crate::protocol::feature::Capability;
 use crate::protocol::register::{
     Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
 };
+use crate::redis::error_wire;
 use crate::redis::program::{self, Block};
-use crate::redis::reply::{Error, OK, Reply, SYNTAX, integer, is};
+use crate::redis::reply::{Error, OK, Protocol, Reply, SYNTAX, integer, is};
 use crate::redis::table::{Access, Command, ExclusiveCommand};
 
 /// How often RENAME copies a source that keeps changing.
@@ -97,19 +98,15 @@ impl Exclusive {
             ExclusiveCommand::Scan => keyspace::scan(node, scope, grant, args).await,
             ExclusiveCommand::FlushAll => requests.flush(0..RegisterKey::DATABASES, args).await,
             ExclusiveCommand::FlushDatabase => requests.flush(*database..database + 1, args).await,
-            ExclusiveCommand::Rename => requests.rename(&key(1), &key(2)).await,
+            ExclusiveCommand::Rename => match requests.rename_atomically(*database, args).await {
+                Some(result) => result,
+                None => requests.rename(&key(1), &key(2)).await,
+            },
             ExclusiveCommand::Info => Ok(info::fresh_report(node, grant, args).await),
             ExclusiveCommand::Pubsub => pubsub::query(node, grant, args).await,
             ExclusiveCommand::Subscription => unreachable!("the session runs it"),
             ExclusiveCommand::Watch => {
-                let result = match &*watch {
-                    Watch::Off | Watch::Failed(_) => {
-                        let answer = requests.program(&key(1), &[Block::Watch]).await;
-                        answer.map(|(version, _)| *watch = Watch::On(key(1), version))
-                    }
-                    Watch::On(old, _) if *old != key(1) => Err(several_keys(command).into()),
-                    Watch::On(..) | Watch::Broken => Ok(()),
-                };
+                let result = requests.watch(*database, &args[1..], watch).await;
                 result.inspect_err(|_| watch.fail(&args[1..])).map(|()| OK)
             }
         }
@@ -117,6 +114,57 @@ impl Exclusive {
 }
 
 impl<B: NodeApi> Requests<'_, B> {
+    /// Notes the versions of the keys that are not watched yet.
+    async fn watch(&self, database: u8, names: &[Bytes], watch: &mut Watch) -> Result<(), Failure> {
+        let mut keys = watch.keys();
+        keys.add_names(database, names.iter());
+        let target = keys.into_target(self.node.level()).map_err(|it| it.several_keys("WATCH"))?;
+        let known = match watch {
+            Watch::Broken => return Ok(()),
+            Watch::On(watched) => &watched[..],
+            Watch::Off | Watch::Failed(_) => &[],
+        };
+        let new = &target.keys()[known.len()..];
+        let answers = join_all(new.iter().map(|key| self.program(key, &[Block::Watch]))).await;
+        let mut watched = known.to_vec();
+        for (key, answer) in new.iter().zip(answers) {
+            watched.push((key.clone(), answer?.0));
+        }
+        *watch = Watch::On(watched);
+        Ok(())
+    }
+
+    /// `None` if it cannot be one transaction.
+    async fn rename_atomically(
+        &self,
+        database: u8,
+        args: &[Bytes],
+    ) -> Option<Result<Reply, Failure>> {
+        let level = self.node.level();
+        let target = KeySet::of(database, args[1..].iter()).into_target(level).ok();
+        let target = target.filter(|it| matches!(it, Target::Slot(_)))?;
+        let block = Block::Commands {
+            protocol: Protocol::Resp2,
+            watched: Vec::new(),
+            commands: vec![args.to_vec()],
+            channels: None,
+        };
+        let code = program::encode_plain(self.node.limits, level, &[block]);
+        let request = target.request(Program { code, writes: true });
+        let reply_of = |answer: Answer| {
+            let result = program::decode_output(answer.value, level).and_then(|mut it| it.pop());
+            let reply = result.ok_or_else(unreadable)??.and_then(|mut replies| replies.pop());
+            match reply.ok_or_else(unreadable)?.strip_prefix(b"-") {
+                Some(text) => Err(error_wire::decode_reply(text).into()),
+                None => Ok(OK),
+            }
+        };
+        match self.node.run(request, self.command, self.client).await {
+            Err(failure) if failure.cause == Cause::TooLarge => None,
+            result => Some(result.and_then(reply_of)),
+        }
+    }
+
     /// Copies the value, and deletes the source if it is unchanged. Otherwise it restores the
     /// destination and starts again. The value is under at least one of the keys at all times.
     async fn rename(&self, from: &RegisterKey, to: &RegisterKey) -> Result<Reply, Failure> {
@@ -187,8 +235,9 @@ impl<B: NodeApi> Requests<'_, B> {
         check_flush_mode(&args[1..])?;
         let mut has_deleted = false;
         for database in databases {
-            let mut walk =
-                Walk::start(self.node, Scope { database, shard: self.shard }, b"", 0).await?;
+            let mut walk = Walk::start(self.node, Scope { database, shard: self.shard }, b"", 0)
+                .await?
+                .replaying_journals();
             let failed =
                 |it: Failure, has_deleted| if has_deleted { it.after_changes() } else { it };
             while let Some(found) = walk.next_batch().await.map_err(|it| failed(it, has_deleted))? {
@@ -225,10 +274,12 @@ impl<B: NodeApi> Requests<'_, B> {
         key: &RegisterKey,
         blocks: &[Block],
     ) -> Result<(u64, Option<Bytes>), Failure> {
-        let code = program::encode(self.node.limits, blocks);
+        let level = self.node.level();
+        let code = program::encode_plain(self.node.limits, level, blocks);
         let writes = !matches!(blocks, [Block::Dump]);
         let answer = self.send(key, Operation::Run(Program { code, writes })).await?;
-        let output = program::decode_output(answer.value).filter(|it| it.len() == blocks.len());
+        let output =
+            program::decode_output(answer.value, level).filter(|it| it.len() == blocks.len());
         let replies = output.ok_or_else(unreadable)?.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok((answer.version, replies.into_iter().flatten().flatten().next()))
     }
@@ -245,12 +296,4 @@ pub(super) fn check_flush_mode(options: &[Bytes]) -> Result<(), Error> {
         [mode] if is(mode, "sync") || is(mode, "async") => Ok(()),
         _ => Err(SYNTAX),
     }
-}
-
-pub(super) fn several_keys(command: &Command) -> Error {
-    let name = command.name.to_uppercase();
-    Error::refusal(format!(
-        "{name} over several keys is not supported, because only one key can be changed atomically"
-    ))
-    .because(Reason::SeveralKeys)
 }

@@ -14,7 +14,7 @@ use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::metrics::{CommandMeters, ProcessUsage};
 use crate::protocol::feature::Capability;
-use crate::redis::reply::{Reply, is};
+use crate::redis::reply::{Reply, integer, is};
 
 /// Like [`report`], but it may count the keys first.
 pub(super) async fn fresh_report<B: NodeApi>(
@@ -93,10 +93,16 @@ pub(super) fn count_lookups(meters: &CommandMeters, plan: &Plan) {
     let replies =
         plan.tasks.iter().filter_map(|task| task.result.as_ref()?.as_ref().ok()?.as_ref());
     for reply in replies.flatten() {
-        // An array has the value of only one key.
-        let value =
-            reply.splitn(2, |byte| *byte == b'\n').nth(usize::from(reply.starts_with(b"*")));
-        meters.lookup(!matches!(value, Some([b'_', ..] | [b'$', b'-', ..])));
+        let mut rest = &reply[..];
+        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+            let (line, after) = rest.split_at(end + 1);
+            let length = line.strip_prefix(b"$").and_then(|it| integer(it.trim_ascii_end()).ok());
+            let length = length.and_then(|length| usize::try_from(length).ok());
+            if !line.starts_with(b"*") {
+                meters.lookup(length.is_some() || line.starts_with(b"-"));
+            }
+            rest = after.get(length.map_or(0, |length| length + 2)..).unwrap_or_default();
+        }
     }
 }
 

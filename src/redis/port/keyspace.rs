@@ -212,6 +212,11 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         Ok(Self { node, pager, partitions, _place: place })
     }
 
+    /// Makes it find all keys of the transactions that a failed proposer has left half applied.
+    pub(super) fn replaying_journals(self) -> Self {
+        Self { pager: self.pager.replaying_journals(), ..self }
+    }
+
     /// Some more keys, which may be none. `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Found>>, Failure> {
         let page = self.pager.next().await.map_err(|it| unavailable(self.node, &it))?;

@@ -3,8 +3,10 @@
 //! ```text
 //!   connection   reads, writes, and applies backpressure
 //!   session      checks each command, and keeps the connection's state
-//!   plan         turns a command or a transaction into one task for each key
+//!   plan         turns a command or a transaction into tasks: one for each key, or one for a slot
+//!   queue        holds the plans that have no reply yet, each in a typed state
 //!   pipeline     groups the tasks into rounds of requests, and keeps the replies in order
+//!   messages     keeps published messages in order
 //!   round        runs one round
 //!   node         sends a request to the core
 //! ```
@@ -12,6 +14,7 @@
 mod census;
 mod cluster;
 mod connection;
+mod durability;
 mod exclusive;
 mod hello;
 mod hub;
@@ -19,13 +22,15 @@ mod info;
 mod keyspace;
 mod login;
 mod memory;
+mod messages;
 mod node;
 mod order;
 mod pipeline;
 mod plan;
 mod pubsub;
-mod queued;
+mod queue;
 mod refusals;
+mod request;
 mod reserved;
 mod round;
 mod routing;
@@ -33,8 +38,10 @@ mod scripts;
 mod sentinel;
 mod session;
 mod slot_map;
+mod target;
 mod topology;
 mod transaction;
+mod width;
 
 use std::sync::Arc;
 use std::time::Duration;

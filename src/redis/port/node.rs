@@ -8,10 +8,12 @@ use smallvec::SmallVec;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::census::Census;
+use super::durability::Reach;
 use super::hub::Hub;
 use super::memory::Pool;
 use super::routing::Routes;
 use super::scripts::Scripts;
+use super::target::Obstacle;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::api::register_error::{explain, why_upgrade};
@@ -21,7 +23,7 @@ use crate::config::{Config, Redis};
 use crate::health::refusals::RecentRefusals;
 use crate::metrics::{CommandMeters, Limit, Reason, RequestResult, Tally};
 use crate::peers::bus::Bus;
-use crate::protocol::feature::Capability;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{
     Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
 };
@@ -29,6 +31,7 @@ use crate::redis::commands::WRONG_TYPE;
 use crate::redis::program::Limits;
 use crate::redis::reply::{Error, ErrorKind};
 use crate::redis::table::{Access, COMMANDS, Command};
+use crate::store::Durability;
 
 /// The port starts at most this part of `limits.in_flight`, and queues the rest. The core refuses
 /// requests at that limit, and also counts those of gRPC clients and of other nodes.
@@ -47,6 +50,7 @@ pub(super) struct Node<B> {
     pub(super) routes: Option<Routes>,
     pub(super) limits: Limits,
     pub(super) timeout: Duration,
+    durability: Durability,
     pub(super) scripts: Arc<Scripts>,
     pub(super) bus: Bus,
     pub(super) hub: Arc<Hub>,
@@ -76,6 +80,8 @@ pub(super) enum Cause {
     Client,
     /// A plain Get has found a collection.
     WrongType,
+    /// The values of a transaction exceed its limit.
+    TooLarge,
     DiskFull,
     Overloaded,
     /// It would move this many bytes, and has not had its turn yet. A pipeline sends it again.
@@ -119,6 +125,7 @@ impl<B: NodeApi> Node<B> {
             routes: None,
             limits,
             timeout: settings.timeouts.request,
+            durability: settings.storage.durability,
             scripts: Arc::default(),
             bus,
             hub: Arc::new(Hub::new(pool_bytes)),
@@ -225,6 +232,21 @@ impl<B: NodeApi> Node<B> {
         self.backend.view().is_some_and(|view| view.supports(capability))
     }
 
+    /// The cluster has at least this level, if it serves the port at all.
+    pub(super) fn level(&self) -> FeatureLevel {
+        self.backend.view().map_or(Capability::Registers.level(), |view| view.feature_level())
+    }
+
+    /// What every acknowledged write has reached.
+    pub(super) fn reach(&self) -> Reach {
+        let replicas = self.backend.view().map_or(0, |view| {
+            let placement = &view.reads().placement;
+            placement.members.len().min(placement.replicas.into()) / 2
+        });
+        let replicas = i64::try_from(replicas).unwrap_or(0);
+        Reach { replicas, is_synced: self.durability != Durability::Buffered }
+    }
+
     pub(super) fn require(&self, plural: &str, capability: Capability) -> Result<(), Error> {
         if self.supports(capability) { Ok(()) } else { Err(self.needs_upgrade(plural, capability)) }
     }
@@ -265,6 +287,10 @@ impl<B: NodeApi> Node<B> {
             RegisterError::WrongType => {
                 return Failure { error: WRONG_TYPE, cause: Cause::WrongType };
             }
+            RegisterError::TooLarge => {
+                let error = Obstacle::Bytes.several_keys("a transaction").unchanged();
+                return Failure { error, cause: Cause::TooLarge };
+            }
             RegisterError::Unknown => return Failure::new(Cause::Unknown, text),
             RegisterError::NotAnInteger | RegisterError::Overflow => Cause::Client,
             RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
@@ -288,6 +314,7 @@ impl Failure {
             // Sentinel clients look for another node after this code, and after no other.
             Cause::CutOff => ErrorKind::ReadOnly,
             Cause::Client | Cause::WrongType | Cause::Unknown => ErrorKind::Generic,
+            Cause::TooLarge => ErrorKind::Refused,
             // phpredis would return `ERR` as `false`, like an absent key.
             Cause::DiskFull
             | Cause::Overloaded
@@ -310,7 +337,7 @@ impl Failure {
 
     pub(super) fn result(&self) -> RequestResult {
         match self.cause {
-            Cause::Client | Cause::WrongType => RequestResult::ClientError,
+            Cause::Client | Cause::WrongType | Cause::TooLarge => RequestResult::ClientError,
             Cause::Overloaded | Cause::Oversized(_) => RequestResult::Overloaded,
             Cause::DiskFull
             | Cause::Unavailable

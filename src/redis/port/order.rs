@@ -4,27 +4,37 @@
 //! consecutive commands of one [`Class`]. A run's first key is read before the others, and its last key
 //! is written after them. A flag that is read first or set last therefore keeps its place.
 //!
-//! Runs need no reservations, so they stay fast when many connections write the same keys.
+//! Runs need no reservations, so they stay fast when many connections write the same keys. But only a
+//! reservation or a round of its own keeps a script's messages in the order of commits. A script therefore
+//! joins runs only until its proposer reports that it publishes.
 
 use bytes::Bytes;
+use rustc_hash::FxHashSet;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::plan::{Plan, Shape, Task};
+use super::target::Target;
 use crate::config::PipelineOrder;
-use crate::protocol::register::RegisterKey;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::redis::program::Block;
 use crate::redis::reply::is;
 use crate::redis::table::Run;
 
+/// The publishing scripts that a connection remembers. A forgotten one is undone once more.
+const PUBLISHERS_MAX: usize = 256;
+
 pub(super) struct Order {
     pub(super) setting: PipelineOrder,
-    /// Whether the cluster is known to have feature level 5.
-    pub(super) can_reserve: bool,
+    /// The cluster has at least this level.
+    pub(super) level: FeatureLevel,
     /// The number of the latest run.
     run: u64,
     /// What may join that run. `None` once it has ended.
     class: Option<Class>,
-    /// The key of the latest command, if it had exactly one.
-    key: Option<RegisterKey>,
+    /// The keys of the latest command, if it had one task.
+    target: Target,
+    /// The hashes of the scripts that have published.
+    publishers: FxHashSet<u64>,
 }
 
 /// Where a plan stands among the runs.
@@ -47,7 +57,14 @@ enum Class {
 
 impl Order {
     pub(super) fn new(setting: PipelineOrder) -> Self {
-        Self { setting, can_reserve: false, run: 0, class: None, key: None }
+        Self {
+            setting,
+            level: Capability::Registers.level(),
+            run: 0,
+            class: None,
+            target: Target::Node,
+            publishers: FxHashSet::default(),
+        }
     }
 
     /// Adds the next plan to the latest run, or starts a new run with it.
@@ -55,10 +72,11 @@ impl Order {
         if plan.tasks.is_empty() && !plan.publishes {
             return Position::default();
         }
-        // Only a reservation or a round of its own keeps a script's messages in the order of commits.
-        let class = Class::of(plan).filter(|_| !(self.can_reserve && names_publish(plan)));
-        let key = only_task(plan).and_then(|task| task.key.as_ref());
-        let is_same_key = key.is_some() && key == self.key.as_ref();
+        let orders_messages =
+            self.level.supports(Capability::Reservations) && plan.commits_messages();
+        let class = Class::of(plan).filter(|_| !orders_messages || self.assumes_silent(plan));
+        let target = only_task(plan).map_or(&Target::Node, |task| &task.target);
+        let is_same_key = *target != Target::Node && *target == self.target;
         let is_read = class == Some(Class::Read);
         let expires_written_key = is_same_key
             && self.class.as_ref().is_some_and(|it| *it != Class::Read)
@@ -69,13 +87,29 @@ impl Order {
             // Such a read shares the previous round, so the next read counts as the first.
             self.class = if is_read && is_same_key { None } else { class };
         }
-        self.key = key.cloned();
+        self.target = target.clone();
         Position { run: self.run, is_read, is_first: !joins }
     }
 
     /// Call it when no command waits, so that the next pipeline starts its own run.
     pub(super) fn end_run(&mut self) {
-        (self.class, self.key) = (None, None);
+        self.class = None;
+        self.target = Target::Node;
+    }
+
+    /// Whether the plan is a script that may run out of order, because its proposer would report a message.
+    pub(super) fn assumes_silent(&self, plan: &Plan) -> bool {
+        self.setting == PipelineOrder::Runs
+            && self.level.supports(Capability::PublishReports)
+            && script_hash(plan).is_some_and(|hash| !self.publishers.contains(&hash))
+    }
+
+    /// The plan's script has published. Returns whether that is news.
+    pub(super) fn note_publisher(&mut self, plan: &Plan) -> bool {
+        if self.publishers.len() >= PUBLISHERS_MAX {
+            self.publishers.clear();
+        }
+        script_hash(plan).is_some_and(|hash| self.publishers.insert(hash))
     }
 
     /// The index of the first plan that must wait for a later round, given the unfinished plans
@@ -93,7 +127,7 @@ impl Order {
         let (mut end, mut is_one_key) = (first + 1, true);
         for (at, plan, position) in open {
             let tasks = only_task(previous).zip(only_task(plan));
-            let is_same_key = tasks.is_some_and(|(before, task)| before.key == task.key);
+            let is_same_key = tasks.is_some_and(|(before, task)| before.target == task.target);
             is_one_key &= is_same_key;
             is_one_run &= position.run == start.run;
             if previous.publishes || !(is_one_key || is_one_run) {
@@ -130,18 +164,11 @@ impl Class {
     }
 }
 
-/// Whether the source of its script, or an argument, names PUBLISH.
-fn names_publish(plan: &Plan) -> bool {
-    let Some(Block::Commands { commands, channels: Some(_), .. }) =
-        only_task(plan).map(|it| &it.block)
-    else {
-        return false;
-    };
-    commands.iter().any(|args| {
-        let mut in_source =
-            args.get(1).into_iter().flat_map(|source| source.windows("publish".len()));
-        in_source.any(|it| is(it, "publish")) || args.iter().any(|it| is(it, "publish"))
-    })
+/// The hash of the source, if the plan is a call of a script that may publish.
+fn script_hash(plan: &Plan) -> Option<u64> {
+    let task = only_task(plan).filter(|_| !matches!(plan.shape, Shape::Transaction(_)))?;
+    let Block::Commands { commands, channels: Some(_), .. } = &task.block else { return None };
+    Some(xxh3_64(commands.first()?.get(1)?))
 }
 
 fn only_task(plan: &Plan) -> Option<&Task> {

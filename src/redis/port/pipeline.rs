@@ -1,80 +1,64 @@
-//! The commands of a connection that have no reply yet. It does no I/O.
+//! Runs the commands of a connection in *rounds*, and keeps their replies in order. It does no I/O.
 //!
-//! They run in *rounds*. A round has one request for each of a few keys, with that key's tasks in order.
-//! Reservations select its commands, or else [`Order`] does. Replies and published messages leave in the
-//! order of their commands.
-
-use std::collections::{BTreeMap, VecDeque};
+//! A round has one request for each of a few keys, with that key's tasks in order. [`Reserved`] selects
+//! its commands, or else [`Order`] does.
 
 use bytes::{Bytes, BytesMut};
-use smallvec::SmallVec;
 
-use super::node::{Cause, Failure, unconfirmed, unreadable};
+use super::messages::{self, Commit, MessageOrder};
+use super::node::{Cause, Failure, unreadable};
 use super::order::Order;
-use super::plan::{Plan, Task};
-use super::queued::{Queued, ROUND_BYTES, Request, SCRIPTS_WIDTH_MAX};
+use super::plan::Plan;
+use super::queue::{Queue, Queued, TaskId};
+use super::request::{Request, Returned, Round, RoundBuilder};
 use super::reserved::Reserved;
+use super::width::{ROUND_BYTES, Width};
 use crate::config::PipelineOrder;
 use crate::metrics::RequestResult;
-use crate::protocol::broadcast::publish::{Message, Position};
+use crate::protocol::broadcast::publish::Message;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::window::Candidates;
-use crate::protocol::register::{Answer, Operation, Place, Program, Reservation, Value, Write};
-use crate::redis::commands::strings::as_blind_write;
-use crate::redis::program::{self, Block, Limits};
-use crate::redis::reply::{Error, ErrorKind, OK, Reply, is};
-use crate::redis::table::Run;
+use crate::protocol::register::{Operation, Place, Program, Reservation};
+use crate::redis::program::{self, Limits};
+use crate::redis::reply::{Error, ErrorKind, OK, Reply};
 
 /// Further commands stay in the socket while so many, or so many bytes of them, wait.
 const DEPTH_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// The keys of a round. It starts narrow, because the sizes of the values are not known.
-const WIDTH_FIRST: usize = 4;
-const WIDTH_MAX: usize = 256;
-/// A request takes no further task once it has this many bytes.
-const REQUEST_BYTES: usize = 256 << 10;
 /// The most that the reply to one command or transaction may have, over all its keys.
 pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Pipeline {
-    queue: VecDeque<Queued>,
-    /// The size of the tasks in the queue.
+    queue: Queue,
+    /// The size of the plans in the queue.
     bytes: usize,
-    width: usize,
-    width_max: usize,
-    pub(super) order: Order,
+    width: Width,
+    order: Order,
     reserved: Reserved,
-    /// The position of the next messages. They can leave from different nodes.
-    sent: Position,
-}
-
-type Round = SmallVec<[Request; 1]>;
-
-/// What a request has returned.
-pub(super) enum Returned {
-    /// A plain Set has been stored.
-    Stored,
-    /// What a plain Get has found.
-    Value(Option<Bytes>),
-    Output(Bytes),
-    /// The answer of a program that orders its messages.
-    Ordered(Answer),
-    Failed(Failure),
+    messages: MessageOrder,
 }
 
 impl Pipeline {
-    /// A round has at most `width_max` keys.
+    /// A round has at most `width_max` requests.
     pub(super) fn new(width_max: usize, order: PipelineOrder) -> Self {
-        let (order, reserved) = (Order::new(order), Reserved::default());
-        let sent = Position { sequence: rand::random(), number: 1 };
         Self {
-            queue: VecDeque::new(),
+            queue: Queue::new(),
             bytes: 0,
-            width: WIDTH_FIRST,
-            width_max,
-            order,
-            reserved,
-            sent,
+            width: Width::new(width_max),
+            order: Order::new(order),
+            reserved: Reserved::default(),
+            messages: MessageOrder::new(),
         }
+    }
+
+    /// The cluster is known to have at least this feature level.
+    pub(super) fn level(&self) -> FeatureLevel {
+        self.order.level
+    }
+
+    /// It must not be called during a round.
+    pub(super) fn raise_level(&mut self, level: FeatureLevel) {
+        self.order.level = self.order.level.max(level);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -90,35 +74,20 @@ impl Pipeline {
     }
 
     pub(super) fn push(&mut self, plan: Plan) {
-        let (bytes, position) = (plan.size(), self.order.place(&plan));
-        let messages = if plan.tasks.is_empty() { plan.messages() } else { Vec::new() };
-        self.bytes += bytes;
-        self.queue.push_back(Queued {
-            plan,
-            finished: 0,
-            reply_bytes: 0,
-            bytes,
-            position,
-            messages,
-            has_places: false,
-        });
+        let position = self.order.place(&plan);
+        let queued = Queued::new(plan, position);
+        self.bytes += queued.bytes;
+        self.queue.push_back(queued);
     }
 
     /// The messages to publish before the next round.
     pub(super) fn due_messages(&self) -> Vec<Message> {
-        let due = self.queue.iter().take_while(|it| it.has_run()).flat_map(|it| &it.messages);
-        due.map(|it| Message { sent: self.sent, ..it.message.clone() }).collect()
+        self.messages.due(&self.queue)
     }
 
     /// Takes the number of receivers of each due message.
     pub(super) fn end_messages(&mut self, results: Vec<Result<usize, Failure>>) {
-        let mut results = results.into_iter();
-        self.sent.number += 1;
-        for queued in self.queue.iter_mut().take_while(|it| it.has_run()) {
-            for (message, receivers) in queued.messages.drain(..).zip(&mut results) {
-                queued.plan.end_message(&message, receivers);
-            }
-        }
+        self.messages.end_due(&mut self.queue, results);
     }
 
     /// Replaces [`ErrorKind::NeedsUpgrade`] in the replies that are next in order.
@@ -149,15 +118,12 @@ impl Pipeline {
 
     /// The commands for which to claim places now, if that can widen the next round.
     pub(super) fn candidates(&mut self) -> Option<Candidates> {
-        let Order { setting, can_reserve, .. } = self.order;
+        let setting = self.order.setting;
+        let can_reserve = self.level().supports(Capability::Reservations);
         if self.queue.len() < 2 || !can_reserve || setting == PipelineOrder::Concurrent {
             return None;
         }
-        self.reserved.select(
-            &self.queue,
-            self.width.min(self.width_max),
-            setting == PipelineOrder::Runs,
-        )
+        self.reserved.select(&self.queue, self.width.get(), setting == PipelineOrder::Runs)
     }
 
     /// Takes the answers to the claims. Returns the end of the round, unless nothing was gained.
@@ -171,133 +137,80 @@ impl Pipeline {
     }
 
     pub(super) fn has_spare_places(&self) -> bool {
-        !self.reserved.spare.is_empty()
+        self.reserved.has_spare_places()
     }
 
     /// The places to release. They stay while there are messages to publish.
     pub(super) fn take_spare_places(&mut self) -> Vec<Place> {
-        let must_wait = self.queue.iter().any(|it| it.has_places && !it.messages.is_empty());
-        if must_wait { Vec::new() } else { std::mem::take(&mut self.reserved.spare) }
+        let must_wait = self.queue.iter().any(Queued::publishes_in_places);
+        if must_wait { Vec::new() } else { self.reserved.take_spare_places() }
     }
 
-    /// With `end`, the round has the commands before that index. Otherwise it has those that still have
-    /// places, or those that the order allows.
-    pub(super) fn next_round(&self, end: Option<usize>) -> Round {
+    /// With `assigned_end`, the round has the commands before that index. Otherwise it has those that
+    /// still have places, or those that the order allows.
+    pub(super) fn next_round(&self, assigned_end: Option<usize>) -> Round {
         // Replies that wait for an earlier one must not pile up.
-        let is_ahead =
-            self.queue.iter().skip(1).map(|it| it.reply_bytes).sum::<usize>() > ROUND_BYTES;
-        let width = if is_ahead && end.is_none() { 1 } else { self.width.min(self.width_max) };
-        let (mut round, mut positions) = (Round::new(), BTreeMap::new());
-        for (index, task) in self.runnable(end) {
-            let has_place = self.queue[index.0].has_places;
-            let at = match round.first() {
-                Some(first) if first.key != task.key => {
-                    *positions.entry(&task.key).or_insert(round.len())
+        let waiting_bytes: usize = self.queue.iter().skip(1).map(|it| it.reply_bytes).sum();
+        let is_ahead = waiting_bytes > ROUND_BYTES && assigned_end.is_none();
+        let mut builder = RoundBuilder::new(if is_ahead { 1 } else { self.width.get() });
+        let end = assigned_end.or_else(|| self.reserved.end(&self.queue));
+        let commands = self.queue.iter().enumerate().take(end.unwrap_or_else(|| self.plain_end()));
+        'commands: for (command, queued) in commands {
+            for (index, task) in queued.open_tasks() {
+                let key = task.target.only_key().filter(|_| queued.is_reserved());
+                let place = key.and_then(|key| self.reserved.place(key));
+                if !builder.add(TaskId { command, task: index }, task, place) {
+                    break 'commands;
                 }
-                Some(_) | None => 0,
-            };
-            let is_script = matches!(task.command.run, Run::Script);
-            if at == width && has_place {
-                // A place takes one request, which must have all tasks of its key.
-                continue;
-            }
-            if at == width || is_script && at >= SCRIPTS_WIDTH_MAX && !has_place {
-                break;
-            } else if at == round.len() {
-                let (key, command) = (task.key.clone(), task.command);
-                let place =
-                    key.as_ref().filter(|_| has_place).and_then(|it| self.reserved.place(it));
-                let (tasks, size, orders_messages) = (SmallVec::new(), 0, false);
-                round.push(Request { key, command, place, orders_messages, tasks, size });
-            }
-            if round[at].size < REQUEST_BYTES || has_place {
-                round[at].tasks.push(index);
-                round[at].size += task.size;
-                round[at].orders_messages |= self.queue[index.0].plan.commits_messages();
             }
         }
+        let mut round = builder.finish();
         let is_alone = round.len() == 1;
-        for request in round.iter_mut().filter(|it| it.orders_messages) {
-            request.orders_messages = self.order.can_reserve
-                && (request.place.is_some() || is_alone && self.is_first_to_publish(request));
+        for request in &mut round {
+            request.publisher =
+                messages::choose_publisher(request, is_alone, &self.queue, &self.order);
         }
         round
     }
 
-    /// Whether this node has no message to send before those of the request.
-    fn is_first_to_publish(&self, request: &Request) -> bool {
-        let mut earlier = self.queue.iter().take(request.tasks.last().map_or(0, |it| it.0));
-        earlier.all(|it| it.is_done() || !it.plan.publishes && it.messages.is_empty())
-    }
-
     /// The operation that runs a request of the current round.
     pub(super) fn operation(&self, request: &Request, limits: Limits) -> Operation {
-        let tasks = || request.tasks.iter().map(|&(plan, task)| &self.queue[plan].plan.tasks[task]);
-        if let (1, Some(Block::Commands { watched: None, commands, .. })) =
-            (request.tasks.len(), tasks().next().map(|task| &task.block))
-            && let [args] = &commands[..]
-            && !request.orders_messages
-        {
-            if is(&args[0], "get") {
-                return Operation::Get;
-            } else if let Some((value, ttl_ms)) = as_blind_write(args, limits.value_bytes) {
-                let set = Write::Set { kind: Value::PLAIN, value, ttl_ms, keep_ttl: false };
-                return Operation::Write(set, None);
-            }
-        }
-        let blocks = request.tasks.iter().map(|&(plan, task)| {
-            let plan = &self.queue[plan].plan;
-            let is_ordered = request.orders_messages && plan.commits_messages();
-            (&plan.tasks[task].block, is_ordered.then(|| plan.publishes()))
-        });
-        let code = program::encode_ordered(limits, self.sent, blocks);
-        Operation::Run(Program { code, writes: tasks().any(|task| task.writes) })
+        request.plain_operation(&self.queue, limits.value_bytes).unwrap_or_else(|| {
+            let blocks = request.tasks.iter().map(|id| {
+                let plan = &self.queue[id.command].plan;
+                (&plan.tasks[id.task].block, messages::instructions(plan, request.publisher))
+            });
+            let code = program::encode(limits, self.level(), self.messages.sent(), blocks);
+            let writes = request.tasks.iter().any(|id| id.of(&self.queue).writes);
+            Operation::Run(Program { code, writes })
+        })
     }
 
     pub(super) fn end_round(&mut self, round: Round, returned: Vec<Returned>) {
-        let size = |it: &Returned| match it {
-            Returned::Output(bytes) | Returned::Value(Some(bytes)) => bytes.len(),
-            Returned::Ordered(answer) => answer.value.len(),
-            Returned::Failed(Failure { cause: Cause::Oversized(bytes), .. }) => *bytes,
-            Returned::Stored | Returned::Value(None) | Returned::Failed(_) => 0,
-        };
-        let largest = returned.iter().map(size).max().unwrap_or(0);
-        let widest = self.width.max(2 * round.len());
-        self.width = (ROUND_BYTES / largest.max(1)).clamp(1, widest.min(WIDTH_MAX));
-        let cut_off = |it: &Returned| match it {
-            Returned::Failed(failure) if failure.cause == Cause::CutOff => Some(failure.clone()),
-            _ => None,
-        };
-        let cut_off =
-            returned.iter().map(cut_off).collect::<Option<Vec<_>>>().and_then(|mut it| it.pop());
-        let mut ordered = Vec::new();
+        self.width.on_round(round.len(), returned.iter().map(Returned::size).max().unwrap_or(0));
+        let cut_off = cut_off(&returned);
+        let mut commits = Vec::new();
         for (request, mut returned) in round.iter().zip(returned) {
-            let has_failed = matches!(returned, Returned::Failed(_));
+            let has_failed = returned.failure().is_some();
             if let Returned::Ordered(answer) = &mut returned {
                 let receivers = answer.extras.take().map(|it| it.receivers).unwrap_or_default();
-                ordered.push((request, answer.version, receivers));
+                commits.push((request, Commit { version: answer.version, receivers }));
             }
             self.end_request(request, returned);
             self.reserved.on_result(request, has_failed, &self.queue);
         }
         self.reserved.repeat_lost(&mut self.queue);
         for queued in self.queue.iter_mut().filter(|it| !it.has_run()) {
-            // Each further round would wait for the whole timeout too.
-            let failure =
-                cut_off.clone().or_else(|| (queued.reply_bytes > REPLY_BYTES_MAX).then(too_large));
-            let tasks = &mut queued.plan.tasks[queued.finished..];
-            if let Some(failure) = failure {
-                tasks
-                    .iter_mut()
-                    .for_each(|task| _ = task.result.get_or_insert(Err(failure.clone())));
+            if let Some(failure) = &cut_off {
+                // Each further round would wait for the whole timeout too.
+                queued.fail(failure);
+            } else if queued.reply_bytes > REPLY_BYTES_MAX {
+                queued.fail(&too_large());
             }
-            queued.finished += tasks.iter().take_while(|task| task.result.is_some()).count();
-            if queued.has_run() {
-                queued.messages = queued.plan.messages();
-            }
+            queued.advance();
         }
-        for (request, version, receivers) in ordered {
-            self.end_ordered(request, version, receivers);
+        for (request, commit) in commits {
+            self.messages.on_commit(&mut self.queue, request, commit);
         }
         self.reserved.end_round(&self.queue);
         if self.queue.iter().all(Queued::has_run) {
@@ -305,93 +218,98 @@ impl Pipeline {
         }
     }
 
-    /// Ends the messages that the proposer has published, or marks those that this node will publish.
-    fn end_ordered(&mut self, request: &Request, version: u64, receivers: Vec<usize>) {
-        let commit = request.key.as_ref().map(|key| Position::of_commit(key.stored(), version));
-        self.sent.number += 1;
-        let mut receivers = receivers.into_iter();
-        for &(at, _) in &request.tasks {
-            let Queued { plan, messages, .. } = &mut self.queue[at];
-            if request.place.is_some() {
-                messages
-                    .iter_mut()
-                    .for_each(|it| it.message.committed = commit.unwrap_or_default());
-            } else if plan.commits_messages() {
-                for message in messages.drain(..) {
-                    plan.end_message(&message, receivers.next().ok_or_else(unconfirmed));
-                }
-            }
-        }
-    }
-
     /// The tasks that get no result here run again in the next round.
     fn end_request(&mut self, request: &Request, returned: Returned) {
-        let all = match returned {
-            Returned::Stored => return self.end_plain(request, &OK),
+        match returned {
+            Returned::Stored => self.end_plain(request, &OK),
             Returned::Value(value) => {
-                return self.end_plain(request, &value.map_or(Reply::Null, Reply::Bulk));
+                self.end_plain(request, &value.map_or(Reply::Null, Reply::Bulk));
             }
+            Returned::Output(output) => self.end_program(request, output),
+            Returned::Ordered(answer) => self.end_program(request, answer.value),
             // Within a transaction, this is the reply of the command, and not that of EXEC.
             Returned::Failed(Failure { error, cause: Cause::WrongType }) => {
-                return self.end_plain(request, &Reply::Error(error));
+                self.end_plain(request, &Reply::Error(error));
             }
-            Returned::Failed(Failure { cause: Cause::Oversized(_), .. }) => return,
-            Returned::Output(output) => program::decode_output(output).ok_or_else(unreadable),
-            Returned::Ordered(answer) => {
-                program::decode_output(answer.value).ok_or_else(unreadable)
+            Returned::Failed(Failure { cause: Cause::Oversized(_), .. }) => {}
+            Returned::Failed(failure) if failure.cause == Cause::TooLarge => {
+                self.split(request, &failure);
             }
-            Returned::Failed(failure) => Err(failure),
-        };
-        match all {
-            Ok(all) => {
-                for (&(plan, task), result) in request.tasks.iter().zip(all) {
-                    let (queued, replies) =
-                        (&mut self.queue[plan], result.iter().flatten().flatten());
-                    queued.reply_bytes += replies.map(Bytes::len).sum::<usize>();
-                    // Each such script occupies a script thread for all its time.
-                    if program::has_timed_out(&result) {
-                        self.width = 1;
-                    }
-                    queued.plan.tasks[task].result = Some(result.map_err(Failure::from));
-                }
-            }
-            Err(failure) => {
-                // A full disk has refused the whole request, but still serves reads and deletes.
-                let needs_space =
-                    |&(plan, task): &(usize, usize)| self.queue[plan].plan.tasks[task].needs_space;
-                let spares =
-                    failure.cause == Cause::DiskFull && request.tasks.iter().any(needs_space);
-                for &(plan, task) in &request.tasks {
-                    let task = &mut self.queue[plan].plan.tasks[task];
-                    task.result = (task.needs_space || !spares).then(|| Err(failure.clone()));
-                }
-            }
+            Returned::Failed(failure) => self.fail(request, &failure),
         }
     }
 
     /// Ends a request whose only command has run as a plain operation.
     fn end_plain(&mut self, request: &Request, reply: &Reply) {
-        let (queued, task) = (&mut self.queue[request.tasks[0].0], request.tasks[0].1);
+        let id = request.tasks[0];
+        let queued = &mut self.queue[id.command];
         let reply = reply.encoded(queued.plan.protocol);
         queued.reply_bytes += reply.len();
-        queued.plan.tasks[task].result = Some(Ok(Some(vec![reply])));
+        queued.plan.tasks[id.task].result = Some(Ok(Some(vec![reply])));
+    }
+
+    fn end_program(&mut self, request: &Request, output: Bytes) {
+        let Some(results) = program::decode_output(output, self.level()) else {
+            return self.fail(request, &unreadable());
+        };
+        for (id, result) in request.tasks.iter().zip(results) {
+            if result.as_ref().is_err_and(|error| error.kind == ErrorKind::NeedsOrder) {
+                return self.take_out_of_runs(id.command);
+            } else if program::has_timed_out(&result) {
+                self.width.on_stopped_script();
+            }
+            let queued = &mut self.queue[id.command];
+            // The replies of one request have a lower limit than those of a command.
+            if result.is_err() && queued.plan.may_split && !queued.plan.tasks[id.task].writes {
+                queued.plan.split();
+                continue;
+            }
+            queued.reply_bytes += result.iter().flatten().flatten().map(Bytes::len).sum::<usize>();
+            queued.plan.tasks[id.task].result = Some(result.map_err(Failure::from));
+        }
+    }
+
+    fn fail(&mut self, request: &Request, failure: &Failure) {
+        // A full disk has refused the whole request, but still serves reads and deletes.
+        let spares = failure.cause == Cause::DiskFull
+            && request.tasks.iter().any(|id| id.of(&self.queue).needs_space);
+        for id in &request.tasks {
+            let task = &mut self.queue[id.command].plan.tasks[id.task];
+            task.result = (task.needs_space || !spares).then(|| Err(failure.clone()));
+        }
+    }
+
+    /// A transaction has exceeded its limit. Its commands run key by key if they may.
+    fn split(&mut self, request: &Request, failure: &Failure) {
+        let [id] = request.tasks[..] else {
+            // Any of the tasks may be the cause.
+            for id in &request.tasks {
+                self.queue[id.command].plan.tasks[id.task].runs_alone = true;
+            }
+            return;
+        };
+        let plan = &mut self.queue[id.command].plan;
+        if plan.may_split {
+            plan.split();
+        } else {
+            plan.tasks[id.task].result = Some(Err(failure.clone()));
+        }
+    }
+
+    /// The script of this command has turned out to publish, so its calls must run in order.
+    fn take_out_of_runs(&mut self, command: usize) {
+        if self.order.note_publisher(&self.queue[command].plan) {
+            self.order.end_run();
+            for queued in self.queue.iter_mut().filter(|it| !it.is_done()) {
+                queued.position = self.order.place(&queued.plan);
+            }
+        }
     }
 
     /// The end of a round without places.
     fn plain_end(&self) -> usize {
         let open = self.queue.iter().enumerate().filter(|(_, it)| !it.is_done());
         self.order.round_end(open.map(|(at, it)| (at, &it.plan, it.position)))
-    }
-
-    /// The tasks of the next round, with the indexes of their plans and their own.
-    fn runnable(&self, end: Option<usize>) -> impl Iterator<Item = ((usize, usize), &Task)> {
-        let end =
-            end.or_else(|| self.reserved.end(&self.queue)).unwrap_or_else(|| self.plain_end());
-        let all = self.queue.iter().take(end).enumerate().flat_map(|(plan, queued)| {
-            let tasks = queued.plan.tasks.iter().enumerate().skip(queued.finished);
-            tasks.map(move |(at, task)| ((plan, at), task))
-        });
-        all.filter(|(_, task)| task.result.is_none())
     }
 }
 
@@ -400,6 +318,12 @@ pub(super) fn too_large() -> Failure {
         "the reply would exceed {REPLY_BYTES_MAX} bytes; ask for less at a time"
     ))
     .into()
+}
+
+/// The failure of a round whose requests have all found this node cut off.
+fn cut_off(returned: &[Returned]) -> Option<Failure> {
+    let is_cut_off = |it: &Returned| it.failure().is_some_and(|it| it.cause == Cause::CutOff);
+    returned.last().filter(|_| returned.iter().all(is_cut_off))?.failure().cloned()
 }
 
 #[cfg(test)]

@@ -3,15 +3,21 @@
 use std::time::Duration;
 
 use super::super::plan::Shape;
+use super::super::request::Publisher;
+use super::super::target::KeySet;
+use super::super::width::{WIDTH_FIRST, WIDTH_MAX};
 use super::*;
 use crate::config::PipelineOrder::{Concurrent, Runs, Strict};
+use crate::protocol::broadcast::publish::Content;
 use crate::protocol::codec::Write as _;
-use crate::protocol::register::{Extras, PlaceId, Reservation, Status};
-use crate::redis::reply::Protocol;
+use crate::protocol::register::{Answer, Effort, Extras, PlaceId, State, Status, Time};
+use crate::redis::INTERPRETER;
+use crate::redis::reply::{Protocol, is};
 use crate::redis::table::Command;
-use crate::types::{NodeId, Partition};
+use crate::types::{NodeId, Partition, Wall};
 
 const LIMITS: Limits = Limits { value_bytes: 100, script_time: Duration::ZERO };
+const RESERVATIONS: FeatureLevel = Capability::Reservations.level();
 
 fn pipeline(order: PipelineOrder, commands: &[&str]) -> Pipeline {
     let mut pipeline = Pipeline::new(WIDTH_MAX, order);
@@ -26,7 +32,9 @@ fn pipeline(order: PipelineOrder, commands: &[&str]) -> Pipeline {
 fn add(plan: &mut Plan, command: &str) -> Shape {
     let args: Vec<Bytes> = command.split(' ').map(|word| word.to_owned().into()).collect();
     if is(&args[0], "publish") {
-        return plan.publish(args[1].clone(), args[2].clone());
+        let content =
+            Content { channel: args[1].clone(), payload: args[2].clone(), is_sharded: false };
+        return plan.publish(content);
     }
     plan.add(0, Command::of(&args).unwrap(), args)
 }
@@ -197,7 +205,7 @@ fn place(id: u64) -> Place {
 
 /// Grants every claim, and returns the round with the keys that have a place.
 fn reserved_round(pipeline: &mut Pipeline) -> (Round, Vec<bool>) {
-    pipeline.order.can_reserve = true;
+    pipeline.raise_level(RESERVATIONS);
     let end = pipeline.candidates().and_then(|candidates| {
         let answers: Vec<_> =
             (0..).map(place).map(Reservation::Granted).take(candidates.claims.len()).collect();
@@ -230,26 +238,90 @@ fn places_are_claimed_for_mixed_commands_and_used_if_they_lengthen_the_round() {
         assert_eq!(reserved_round(&mut pipeline(order, commands)).1, places, "{commands:?}");
     }
     let mut denied = pipeline(Runs, &["SET a 1", "SET b 1", "SET c 1", "GET d"]);
-    denied.order.can_reserve = true;
+    denied.raise_level(RESERVATIONS);
     let (candidates, mut answers) = (denied.candidates().unwrap(), [Reservation::Busy; 3]);
     answers[0] = Reservation::Granted(place(0));
     assert_eq!(denied.assign(&candidates, &answers), None);
     assert_eq!((denied.take_spare_places(), denied.next_round(None).len()), (vec![place(0)], 2));
 }
 
-#[test]
-fn no_script_shares_the_run_of_one_that_names_publish() {
-    for (commands, keys) in [(["publish", "get", "get"], 1), (["get", "get", "get"], 2)] {
-        let mut it = pipeline(Runs, &[]);
-        it.order.can_reserve = true;
-        for (key, command) in commands.iter().enumerate() {
-            let mut plan = Plan::new(Protocol::Resp2);
-            plan.channels = Some(Vec::new());
-            plan.shape = add(&mut plan, &format!("EVAL x 1 {key} {command}"));
-            it.push(plan);
-        }
-        assert_eq!(it.next_round(None).len(), keys, "{commands:?}");
+/// A pipeline that calls one script on each of four keys.
+fn scripts(level: FeatureLevel, source: &str) -> Pipeline {
+    let mut it = pipeline(Runs, &[]);
+    it.raise_level(level);
+    for key in 0..4 {
+        let mut plan = Plan::new(Protocol::Resp2);
+        plan.channels = Some(vec![Bytes::new()]);
+        plan.shape = add(&mut plan, &format!("EVAL {source} 1 {key}"));
+        it.push(plan);
     }
+    it
+}
+
+/// Runs the next round without places, on empty keys. Returns who publishes for each request.
+fn interpret(it: &mut Pipeline) -> Vec<Publisher> {
+    crate::redis::script::TEST_WAIT.set(Some(Duration::from_secs(60)));
+    let limits = Limits { script_time: Duration::from_secs(60), ..LIMITS };
+    let time = Time { earliest: Wall(0), latest: Wall(0) };
+    let round = it.next_round(None);
+    let run = |request| {
+        let Operation::Run(program) = it.operation(request, limits) else { panic!("no program") };
+        let output = (INTERPRETER.on_key)(&program.code, &State::default(), time, Effort::Full);
+        Returned::Output(output.unwrap().bytes)
+    };
+    let returned = round.iter().map(run).collect();
+    let publishers = round.iter().map(|request| request.publisher).collect();
+    it.end_round(round, returned);
+    publishers
+}
+
+#[test]
+fn a_script_leaves_its_run_only_once_it_has_published() {
+    let mut silent = scripts(FeatureLevel::NEWEST, "local\tpublished");
+    assert_eq!(interpret(&mut silent), [Publisher::Nobody; 3]);
+    assert_eq!(silent.queue.iter().filter(|it| it.is_done()).count(), 3);
+
+    let mut it = scripts(FeatureLevel::NEWEST, "redis.call('PUB'..'LISH','c','m')");
+    assert_eq!(interpret(&mut it), [Publisher::Nobody; 3]);
+    assert!(it.queue.iter().all(|it| !it.has_run()));
+    assert_eq!(interpret(&mut it), [Publisher::Proposer]);
+}
+
+#[test]
+fn scripts_form_no_run_while_proposers_cannot_report_their_messages() {
+    assert_eq!(scripts(RESERVATIONS, "x").next_round(None).len(), 1);
+}
+
+/// A pipeline whose commands on several keys are transactions.
+fn transactions(order: PipelineOrder, commands: &[&str], may_split: bool) -> Pipeline {
+    let mut it = pipeline(order, &[]);
+    for command in commands {
+        let names: Vec<Bytes> = command.split(' ').skip(1).map(|it| it.to_owned().into()).collect();
+        let mut plan = Plan::new(Protocol::Resp2);
+        plan.home = KeySet::of(0, names.iter()).into_target(FeatureLevel::NEWEST).unwrap();
+        plan.may_split = may_split;
+        plan.shape = add(&mut plan, command);
+        it.push(plan);
+    }
+    it
+}
+
+#[test]
+fn requests_that_share_a_key_never_share_a_round() {
+    let commands = ["DEL {t}a {t}b", "DEL {t}c {t}d", "DEL {t}a {t}b", "DEL {t}e {t}d", "DEL {t}f"];
+    let mut it = transactions(Concurrent, &commands, true);
+    assert_eq!(round(&mut it, &[2, 1], vec![output(&[":2", ":0"]), output(&[":1"])]), ":2 :1 :0 ");
+}
+
+#[test]
+fn a_transaction_that_is_too_large_runs_key_by_key_only_if_it_may() {
+    let mut it = transactions(Runs, &["DEL {t}a {t}b"], true);
+    assert_eq!(round(&mut it, &[1], vec![failed(Cause::TooLarge)]), "");
+    assert_eq!(round(&mut it, &[1, 1], vec![output(&[":1"]), output(&[":1"])]), ":2 ");
+    let mut it = transactions(Runs, &["DEL {t}a {t}b"; 2], false);
+    assert_eq!(round(&mut it, &[2], vec![failed(Cause::TooLarge)]), "");
+    assert_eq!(round(&mut it, &[1], vec![output(&[":2"])]), ":2 ");
+    assert_eq!(round(&mut it, &[1], vec![failed(Cause::TooLarge)]), "-ERR no ");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The plan of a command or a transaction: one task for each key, and how their replies combine.
+//! The plan of a command or a transaction: its tasks, and how their replies combine.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::node::{Cause, Failure, unreadable};
+use super::target::Target;
 use crate::metrics::RequestResult;
-use crate::protocol::broadcast::publish::Message;
+use crate::protocol::broadcast::publish::{Content, Message, Position};
 use crate::protocol::register::{RegisterKey, integer};
 use crate::redis::program::{self, Block, Publishes, Replies};
 use crate::redis::reply::{Error, OK, Protocol, Reply, header};
@@ -25,27 +26,31 @@ pub(super) struct Plan {
     pub(super) protocol: Protocol,
     /// The prefixes of the channels to which its scripts may publish. `None` below feature level 4.
     pub(super) channels: Option<Vec<Bytes>>,
-    /// A transaction's only key. Scripts without a key join its task, so that all fail together.
-    pub(super) home: Option<RegisterKey>,
+    /// The keys of an atomic command or transaction. Scripts without a key join their task, so that all
+    /// fail together. Without such keys, each key has its own task.
+    pub(super) home: Target,
+    /// Whether it may run key by key, if its values turn out too large for a transaction.
+    pub(super) may_split: bool,
     /// Whether a failed transaction answers with its error for each command. phpredis takes a single
     /// error for a WATCH conflict.
     pub(super) repeats_failure: bool,
     /// Whether it has a PUBLISH outside a script.
     pub(super) publishes: bool,
     /// The task of each key, once there are several.
-    positions: BTreeMap<Option<RegisterKey>, usize>,
+    positions: BTreeMap<Target, usize>,
 }
 
-/// The commands of a plan that run together on one key.
+/// The commands of a plan that run atomically.
 pub(super) struct Task {
-    /// `None` for scripts without a key, which run on this node.
-    pub(super) key: Option<RegisterKey>,
+    pub(super) target: Target,
     pub(super) block: Block,
     /// The first of its commands.
     pub(super) command: &'static Command,
     pub(super) size: usize,
     pub(super) writes: bool,
     pub(super) needs_space: bool,
+    /// Whether no later task may share its request.
+    pub(super) runs_alone: bool,
     pub(super) result: Option<Result<Replies, Failure>>,
 }
 
@@ -60,8 +65,8 @@ pub(super) enum Shape {
     /// This reply, unless a part fails.
     Constant(Vec<Part>, Reply),
     Transaction(Vec<Shape>),
-    /// The channel and payload of a PUBLISH that has not been sent.
-    Message(Bytes, Bytes),
+    /// A PUBLISH that has not been sent.
+    Message(Content),
 }
 
 /// A message that is sent once the tasks of its plan have ended.
@@ -88,36 +93,42 @@ impl Plan {
             bytes: 0,
             protocol,
             channels: None,
-            home: None,
+            home: Target::Node,
+            may_split: false,
             repeats_failure: false,
             publishes: false,
             positions: BTreeMap::new(),
         }
     }
 
-    /// Makes the task of this key depend on its version. Call it first.
-    pub(super) fn watch(&mut self, key: RegisterKey, version: u64, exec: &'static Command) {
-        let at = self.task(Some(key), exec);
+    /// Makes it depend on the versions of the first keys of its home. Call it first.
+    pub(super) fn watch(&mut self, versions: Vec<u64>, exec: &'static Command) {
+        let at = self.task(self.home.clone(), exec);
         if let Block::Commands { watched, .. } = &mut self.tasks[at].block {
-            *watched = Some(version);
+            *watched = versions;
         }
     }
 
-    /// Adds a command whose keys are valid. One that names several keys is split.
+    /// Adds a command whose keys are valid. One that names several keys is split, unless they are its home's.
     pub(super) fn add(
         &mut self,
         database: u8,
         command: &'static Command,
         args: Vec<Bytes>,
     ) -> Shape {
-        let key_of = |name: &Bytes| RegisterKey::in_database(database, name);
-        if !names_several_keys(command, &args) {
-            let key = command.keys_in(&args).next().and_then(key_of).or_else(|| self.home.clone());
-            return Shape::One(self.add_part(key, command, args));
+        let key_of = |name: &Bytes| {
+            RegisterKey::in_database(database, name).map_or(Target::Node, Target::Key)
+        };
+        if self.home != Target::Node {
+            return Shape::One(self.add_part(self.home.clone(), command, args));
+        } else if !names_several_keys(command, &args) {
+            let target = command.keys_in(&args).next().map_or(Target::Node, key_of);
+            return Shape::One(self.add_part(target, command, args));
         }
-        let (name, width) = match command.keys {
-            Keys::Pairs => (Bytes::from("set"), 2),
-            Keys::NoKey | Keys::First | Keys::All | Keys::Counted => (args[0].clone(), 1),
+        let (name, width) = if command.keys == Keys::Pairs {
+            (Bytes::from("set"), 2)
+        } else {
+            (args[0].clone(), 1)
         };
         let parts = args[1..].chunks(width).map(|own| {
             let args = [name.clone()].into_iter().chain(own.iter().cloned()).collect();
@@ -131,18 +142,33 @@ impl Plan {
         }
     }
 
-    pub(super) fn publish(&mut self, channel: Bytes, payload: Bytes) -> Shape {
+    /// Replaces its transaction, which has not run, by a task for each key.
+    pub(super) fn split(&mut self) {
+        let database = std::mem::take(&mut self.home).keys()[0].database();
+        let Block::Commands { commands, .. } = self.tasks.remove(0).block else {
+            unreachable!("a plan has only commands");
+        };
+        self.may_split = false;
+        let add = |args: Vec<Bytes>| {
+            Some(self.add(database, Command::of(&args).expect("it was checked"), args))
+        };
+        let mut shapes: Vec<_> = commands.into_iter().map(add).collect();
+        self.shape.substitute(&mut shapes);
+    }
+
+    pub(super) fn publish(&mut self, content: Content) -> Shape {
         self.publishes = true;
-        Shape::Message(channel, payload)
+        Shape::Message(content)
     }
 
     pub(super) fn may_publish(&self) -> bool {
         self.publishes || self.channels.is_some()
     }
 
-    /// Whether its messages, if it has any, belong to a commit of one key.
+    /// Whether its messages, if it has any, belong to one commit.
     pub(super) fn commits_messages(&self) -> bool {
-        self.may_publish() && matches!(&self.tasks[..], [task] if task.writes && task.key.is_some())
+        self.may_publish()
+            && matches!(&self.tasks[..], [task] if task.writes && task.target != Target::Node)
     }
 
     /// The PUBLISH commands of a plan with one task.
@@ -152,9 +178,7 @@ impl Plan {
         for shape in shapes {
             match shape {
                 Shape::One(part) => before = part.command + 1,
-                Shape::Message(channel, payload) => {
-                    publishes.push((before, channel.clone(), payload.clone()));
-                }
+                Shape::Message(content) => publishes.push((before, content.clone())),
                 _ => {}
             }
         }
@@ -179,14 +203,13 @@ impl Plan {
         };
         for (at, shape) in shapes.iter().enumerate() {
             match shape {
-                Shape::Message(channel, payload) if has_committed => {
-                    let (channel, payload) = (channel.clone(), payload.clone());
-                    messages.push(Outgoing::new(channel, payload, Some(at)));
+                Shape::Message(content) if has_committed => {
+                    messages.push(Outgoing::new(content.clone(), Some(at)));
                 }
                 Shape::One(part) => {
                     let Some(own) = &mut of_scripts[part.task] else { continue };
-                    while let Some((_, channel, payload)) = own.next_if(|it| it.0 == part.command) {
-                        messages.push(Outgoing::new(channel, payload, None));
+                    while let Some((_, content)) = own.next_if(|it| it.0 == part.command) {
+                        messages.push(Outgoing::new(content, None));
                     }
                 }
                 _ => {}
@@ -219,13 +242,8 @@ impl Plan {
         if is_error { RequestResult::ClientError } else { result }
     }
 
-    fn add_part(
-        &mut self,
-        key: Option<RegisterKey>,
-        command: &'static Command,
-        args: Vec<Bytes>,
-    ) -> Part {
-        let at = self.task(key, command);
+    fn add_part(&mut self, target: Target, command: &'static Command, args: Vec<Bytes>) -> Part {
+        let at = self.task(target, command);
         let task = &mut self.tasks[at];
         let size = parser::size(&args);
         task.size += size;
@@ -242,27 +260,29 @@ impl Plan {
         Part { task: at, command: commands.len() - 1 }
     }
 
-    fn task(&mut self, key: Option<RegisterKey>, command: &'static Command) -> usize {
+    fn task(&mut self, target: Target, command: &'static Command) -> usize {
         let next = self.tasks.len();
         let at = match self.tasks.first() {
-            Some(first) if first.key != key => *self.positions.entry(key.clone()).or_insert(next),
+            Some(first) if first.target != target => {
+                *self.positions.entry(target.clone()).or_insert(next)
+            }
             Some(_) | None => 0,
         };
         if at == next {
             let block = Block::Commands {
                 protocol: self.protocol,
-                watched: None,
+                watched: Vec::new(),
                 commands: Vec::new(),
                 channels: None,
             };
-            let (writes, needs_space) = (false, false);
             self.tasks.push(Task {
-                key,
+                target,
                 block,
                 command,
                 size: 0,
-                writes,
-                needs_space,
+                writes: false,
+                needs_space: false,
+                runs_alone: false,
                 result: None,
             });
         }
@@ -308,7 +328,7 @@ impl Plan {
             }
             Shape::Constant(parts, reply) => self.replies(parts).map(|_| put(reply))?,
             Shape::Transaction(shapes) => {
-                let mut keyed = self.tasks.iter().filter(|task| task.key.is_some());
+                let mut keyed = self.tasks.iter().filter(|task| task.target != Target::Node);
                 match (keyed.next().and_then(|task| task.result.as_ref()), keyed.next()) {
                     (Some(Err(failure)), None) => return Err(failure.clone()),
                     (Some(Ok(None)), None) => put(&Reply::NullArray),
@@ -349,9 +369,10 @@ impl Plan {
 }
 
 impl Outgoing {
-    fn new(channel: Bytes, payload: Bytes, command: Option<usize>) -> Self {
-        let (sent, committed) = Default::default();
-        Self { message: Message { channel, payload, sent, committed }, command }
+    fn new(content: Content, command: Option<usize>) -> Self {
+        let message =
+            Message { content, sent: Position::default(), committed: Position::default() };
+        Self { message, command }
     }
 }
 
@@ -360,7 +381,7 @@ impl Shape {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Encoded(reply) => reply.len(),
-            Self::Message(channel, payload) => channel.len() + payload.len(),
+            Self::Message(content) => content.channel.len() + content.payload.len(),
             _ => 0,
         }
     }
@@ -371,6 +392,21 @@ impl Shape {
             Self::One(part) => Self::Constant(vec![part], Reply::Integer(0)),
             Self::Sum(parts) => Self::Constant(parts, Reply::Integer(0)),
             other => other,
+        }
+    }
+
+    /// Replaces each part of the only task by the shape that its command has now.
+    fn substitute(&mut self, shapes: &mut [Option<Self>]) {
+        let mut take = |part: Part| shapes[part.command].take().expect("a command has one part");
+        match self {
+            Self::One(part) => *self = take(*part),
+            Self::Constant(parts, _) => *self = take(parts[0]).without_count(),
+            Self::Transaction(all) => all.iter_mut().for_each(|shape| shape.substitute(shapes)),
+            Self::Encoded(_)
+            | Self::Failed(_)
+            | Self::Values(_)
+            | Self::Sum(_)
+            | Self::Message(_) => {}
         }
     }
 }

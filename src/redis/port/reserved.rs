@@ -2,13 +2,13 @@
 //!
 //! A request that ends early keeps its place, and the next round has only the rest of such requests.
 
-use std::collections::VecDeque;
-
 use rustc_hash::FxHashMap;
 
 use super::node::Cause;
 use super::plan::Task;
-use super::queued::{Queued, ROUND_BYTES, Request, SCRIPTS_WIDTH_MAX};
+use super::queue::{Queue, Queued};
+use super::request::Request;
+use super::width::{ROUND_BYTES, SCRIPTS_WIDTH_MAX};
 use crate::protocol::register::window::{Assignment, Candidates, Fate, Step, Window, repeat_from};
 use crate::protocol::register::{Access, Place, RegisterKey, Reservation};
 use crate::redis::program;
@@ -23,7 +23,7 @@ pub(super) struct Reserved {
     /// The places that tasks have yet to fill.
     places: FxHashMap<RegisterKey, Place>,
     /// Those that the proposers may still hold, and that no task needs.
-    pub(super) spare: Vec<Place>,
+    spare: Vec<Place>,
     has_lost: bool,
 }
 
@@ -31,7 +31,7 @@ impl Reserved {
     /// With `has_runs`, commands that are all in one run claim nothing.
     pub(super) fn select(
         &mut self,
-        queue: &VecDeque<Queued>,
+        queue: &Queue,
         width: usize,
         has_runs: bool,
     ) -> Option<Candidates> {
@@ -51,7 +51,7 @@ impl Reserved {
         candidates: &Candidates,
         answers: &[Reservation],
         plain_end: usize,
-        queue: &mut VecDeque<Queued>,
+        queue: &mut Queue,
     ) -> Option<usize> {
         let Assignment { places, unused } = self.window.assign(candidates, answers, plain_end);
         self.spare.extend(unused);
@@ -63,28 +63,34 @@ impl Reserved {
                 self.places.entry(step.key.clone()).or_insert(place);
             }
         }
-        queue.iter_mut().take(prefix).for_each(|it| it.has_places = true);
+        queue.iter_mut().take(prefix).for_each(Queued::reserve);
         end
     }
 
-    pub(super) fn place(&self, key: &RegisterKey) -> Option<Box<Place>> {
-        self.places.get(key).copied().map(Box::new)
+    pub(super) fn place(&self, key: &RegisterKey) -> Option<Place> {
+        self.places.get(key).copied()
+    }
+
+    pub(super) fn has_spare_places(&self) -> bool {
+        !self.spare.is_empty()
+    }
+
+    pub(super) fn take_spare_places(&mut self) -> Vec<Place> {
+        std::mem::take(&mut self.spare)
     }
 
     /// The end of the next round, if places are left to fill.
-    pub(super) fn end(&self, queue: &VecDeque<Queued>) -> Option<usize> {
-        (!self.places.is_empty()).then(|| queue.iter().take_while(|it| it.has_places).count())
+    pub(super) fn end(&self, queue: &Queue) -> Option<usize> {
+        if self.places.is_empty() {
+            return None;
+        }
+        queue.iter().rposition(Queued::is_reserved).map(|last| last + 1)
     }
 
     /// Forgets the place of a request that has used it up.
-    pub(super) fn on_result(
-        &mut self,
-        request: &Request,
-        has_failed: bool,
-        queue: &VecDeque<Queued>,
-    ) {
-        let (Some(key), Some(_)) = (&request.key, &request.place) else { return };
-        let mut tasks = request.tasks.iter().map(|&(plan, task)| &queue[plan].plan.tasks[task]);
+    pub(super) fn on_result(&mut self, request: &Request, has_failed: bool, queue: &Queue) {
+        let (Some(key), Some(_)) = (request.target.only_key(), &request.place) else { return };
+        let mut tasks = request.tasks.iter().map(|id| id.of(queue));
         self.has_lost |= has_failed && tasks.clone().any(|it| fate(it) == Some(Fate::Lost));
         let is_over = |task: &Task| match &task.result {
             Some(Ok(Some(replies))) => program::messages(&task.block, replies).next().is_none(),
@@ -96,7 +102,7 @@ impl Reserved {
     }
 
     /// Makes lost tasks and all later ones run again, unless a later write may have taken effect.
-    pub(super) fn repeat_lost(&mut self, queue: &mut VecDeque<Queued>) {
+    pub(super) fn repeat_lost(&mut self, queue: &mut Queue) {
         if !std::mem::take(&mut self.has_lost) {
             return;
         }
@@ -106,44 +112,40 @@ impl Reserved {
         let Some(first) = repeat_from(fates) else { return };
         self.window.on_repeat();
         for (at, queued) in queue.iter_mut().enumerate().skip(first) {
-            (queued.finished, queued.reply_bytes, queued.has_places) = (0, 0, false);
-            for task in &mut queued.plan.tasks {
-                if at > first || fate(task) == Some(Fate::Lost) {
-                    task.result = None;
-                    queued.messages.clear();
-                }
-            }
+            queued.repeat(|task| at > first || fate(task) == Some(Fate::Lost));
         }
     }
 
     /// Sets the places aside that no task needs any longer.
-    pub(super) fn end_round(&mut self, queue: &VecDeque<Queued>) {
+    pub(super) fn end_round(&mut self, queue: &Queue) {
         if self.places.is_empty() {
             return;
         }
         let mut spare = std::mem::take(&mut self.places);
-        let tasks = queue.iter().filter(|it| it.has_places).flat_map(|it| &it.plan.tasks);
-        let keys = tasks.filter(|it| it.result.is_none()).filter_map(|it| it.key.as_ref());
+        let tasks = queue.iter().filter(|it| it.is_reserved()).flat_map(Queued::open_tasks);
+        let keys = tasks.filter_map(|(_, task)| task.target.only_key());
         self.places.extend(keys.filter_map(|key| spare.remove_entry(key)));
         self.spare.extend(spare.into_values());
     }
 }
 
-/// The tasks that have not run, up to the first PUBLISH or script without a key.
-fn steps(queue: &VecDeque<Queued>, width: usize) -> impl Iterator<Item = Step<'_>> {
-    let (mut bytes, mut scripts) = (0, FxHashMap::<_, usize>::default());
+/// The tasks that have not run, up to the first PUBLISH, or task that has not exactly one key.
+fn steps(queue: &Queue, width: usize) -> impl Iterator<Item = Step<'_>> {
+    let mut bytes = 0;
+    let mut scripts = FxHashMap::<_, usize>::default();
     let fits = move |(_, queued): &(usize, &Queued)| {
         bytes += queued.bytes;
         let script = queued.plan.tasks.first().filter(|_| queued.plan.channels.is_some());
-        let count = script
-            .map_or(0, |it| *scripts.entry(it.key.clone()).and_modify(|it| *it += 1).or_insert(1));
+        let count = script.map_or(0, |it| {
+            *scripts.entry(it.target.only_key().cloned()).and_modify(|it| *it += 1).or_insert(1)
+        });
         bytes <= ROUND_BYTES
             && count <= SCRIPTS_MAX
             && !queued.plan.publishes
-            && queued.plan.tasks.iter().all(|it| it.key.is_some())
+            && queued.plan.tasks.iter().all(|it| it.target.only_key().is_some())
     };
-    queue.iter().enumerate().take_while(fits).flat_map(move |(command, Queued { plan, .. })| {
-        plan.tasks.iter().filter(|it| it.result.is_none()).filter_map(move |task| {
+    queue.iter().enumerate().take_while(fits).flat_map(move |(command, queued)| {
+        queued.open_tasks().filter_map(move |(_, task)| {
             let access = match task.command.name {
                 _ if !task.writes => Access::Read,
                 "set" | "setex" | "psetex" | "mset" => Access::Replace,
@@ -151,8 +153,8 @@ fn steps(queue: &VecDeque<Queued>, width: usize) -> impl Iterator<Item = Step<'_
             };
             let is_script = matches!(task.command.run, Run::Script);
             let keys_max = if is_script { width.min(SCRIPTS_WIDTH_MAX) } else { width };
-            let may_publish = plan.commits_messages();
-            Some(Step { command, key: task.key.as_ref()?, access, may_publish, keys_max })
+            let may_publish = queued.plan.commits_messages();
+            Some(Step { command, key: task.target.only_key()?, access, may_publish, keys_max })
         })
     })
 }

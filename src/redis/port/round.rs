@@ -6,9 +6,10 @@ use smallvec::SmallVec;
 use tokio::sync::SemaphorePermit;
 
 use super::node::Node;
-use super::pipeline::{Pipeline, Returned};
+use super::pipeline::Pipeline;
 use super::pubsub;
-use super::queued::Request;
+use super::request::{Request, Returned};
+use super::target::Target;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::protocol::register::window::Candidates;
@@ -51,37 +52,47 @@ async fn send<B: NodeApi>(
     round: &[Request],
     admission: Option<SemaphorePermit<'_>>,
 ) -> Vec<Returned> {
-    let (mut requests, mut keyless) = (Vec::with_capacity(round.len()), None);
+    let mut requests = Vec::with_capacity(round.len());
     let mut readers = SmallVec::<[fn(Answer) -> Returned; 4]>::new();
-    for request @ Request { key, command, place, .. } in round {
-        let operation = pipeline.operation(request, node.limits);
-        match (key.clone(), operation) {
-            (None, Operation::Run(program)) => {
-                let output = node.run_keyless(program, cluster_time(&node.backend)).await;
-                keyless = Some(output.map_or_else(Returned::Failed, Returned::Output));
-            }
-            (None, _) => unreachable!("only a script has no key"),
-            (Some(key), operation) => {
-                readers.push(match operation {
-                    Operation::Run(_) if request.orders_messages => Returned::Ordered,
-                    Operation::Run(_) => |answer| Returned::Output(answer.value),
-                    Operation::Write(..) => |_| Returned::Stored,
-                    Operation::Get | Operation::Watch { .. } | Operation::Fence(_) => {
-                        |answer| Returned::Value((answer.version != 0).then_some(answer.value))
-                    }
-                });
-                let (request, place) = (register::Request::new(key, operation), place.clone());
-                requests.push((register::Request { place, ..request }, *command));
-            }
-        }
+    let mut keyless = None;
+    for request @ Request { target, command, place, publisher, .. } in round {
+        let (built, read): (_, fn(Answer) -> Returned) =
+            match pipeline.operation(request, node.limits) {
+                Operation::Run(program) if *target == Target::Node => {
+                    let output = node.run_keyless(program, cluster_time(&node.backend)).await;
+                    keyless = Some(output.map_or_else(Returned::Failed, Returned::Output));
+                    continue;
+                }
+                Operation::Run(program) if publisher.keeps_commit_order() => {
+                    (target.request(program), Returned::Ordered)
+                }
+                Operation::Run(program) => {
+                    (target.request(program), |answer| Returned::Output(answer.value))
+                }
+                plain => {
+                    let read = if plain.is_write() { stored } else { found };
+                    (register::Request::new(target.keys()[0].clone(), plain), read)
+                }
+            };
+        requests.push((register::Request { place: place.clone(), ..built }, *command));
+        readers.push(read);
     }
     let results = node.run_all(requests, admission, client).await.into_iter().zip(readers);
     let mut returned: Vec<Returned> =
         results.map(|(result, read)| result.map_or_else(Returned::Failed, read)).collect();
-    if let Some((at, keyless)) = round.iter().position(|it| it.key.is_none()).zip(keyless) {
+    if let Some((at, keyless)) = round.iter().position(|it| it.target == Target::Node).zip(keyless)
+    {
         returned.insert(at, keyless);
     }
     returned
+}
+
+fn stored(_: Answer) -> Returned {
+    Returned::Stored
+}
+
+fn found(answer: Answer) -> Returned {
+    Returned::Value((answer.version != 0).then_some(answer.value))
 }
 
 /// The time for commands and scripts without a key.

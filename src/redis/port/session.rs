@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 
-use super::exclusive::{Exclusive, check_flush_mode, several_keys};
+use super::exclusive::{Exclusive, check_flush_mode};
 use super::hello::{self, Client};
 use super::login::Login;
 use super::node::Node;
@@ -15,12 +15,14 @@ use super::plan::{Plan, Shape, array_header, names_several_keys};
 use super::pubsub::{self, Subscriptions};
 use super::round::{self, cluster_time};
 use super::routing::Router;
-use super::transaction::{self, Transaction, Watch, aborted, not_atomic};
+use super::target::{KeySet, Obstacle, Target};
+use super::transaction::{self, Transaction, Watch, aborted};
 use super::{cluster, info, refusals, sentinel};
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::metrics::{Reason, RequestResult};
+use crate::protocol::broadcast::publish::Content;
 use crate::protocol::feature::Capability;
 use crate::protocol::register::RegisterKey;
 use crate::redis::channels::is_sentinel_channel;
@@ -99,8 +101,10 @@ impl<'a, B: NodeApi> Session<'a, B> {
 
     /// Without `has_memory`, a transaction takes no further command. `is_last` if no input follows.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool, is_last: bool) {
-        let order = &mut self.pipeline.order;
-        order.can_reserve = order.can_reserve || self.node.supports(Capability::Reservations);
+        // A level never falls, and the pipeline asks for nothing newer.
+        if !self.pipeline.level().supports(Capability::Transactions) {
+            self.pipeline.raise_level(self.node.level());
+        }
         let mut plan = Plan::new(self.client.protocol);
         // No slot is ever being imported, so ASKING has as little effect as READONLY.
         let asking = || {
@@ -122,7 +126,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             Err(error) => Shape::Failed(self.note_refusal(run, &watched, error).into()),
         };
         for task in &plan.tasks {
-            task.key.iter().for_each(|key| self.node.count(now, key, task.writes));
+            task.target.keys().iter().for_each(|key| self.node.count(now, key, task.writes));
         }
         self.pipeline.push(plan);
     }
@@ -150,8 +154,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
             return;
         }
         let node = self.node;
+        let level = self.pipeline.level();
         self.pipeline.explain_upgrade(|| {
-            node.needs_upgrade("this script's commands", Capability::ExtendedCommands)
+            let is_older = !level.supports(Capability::ExtendedCommands);
+            let needed =
+                if is_older { Capability::ExtendedCommands } else { Capability::Transactions };
+            node.needs_upgrade("this script's commands", needed)
         });
         self.pipeline.take_replies(out, |plan, result| {
             if let Some((command, began)) = plan.counted {
@@ -251,8 +259,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
         let command = Command::called(named, &args)?;
         let grant = self.check(command, &args)?;
         self.route(command, &args, is_last)?;
-        let is_info = matches!(command.run, Run::Connection(ConnectionCommand::Info));
-        let run = if is_info { Run::Exclusive(ExclusiveCommand::Info) } else { command.run };
+        // These two take several steps, unless they are queued in a transaction.
+        let run = match command.run {
+            Run::Connection(ConnectionCommand::Info) => Run::Exclusive(ExclusiveCommand::Info),
+            Run::Keys(_) if command.name == "rename" => Run::Exclusive(ExclusiveCommand::Rename),
+            run => run,
+        };
         let reply = match (run, &mut self.transaction) {
             (Run::Transaction(TransactionCommand::Quit), _) => {
                 self.is_closing = true;
@@ -267,15 +279,15 @@ impl<'a, B: NodeApi> Session<'a, B> {
             }
             (_, Some(_)) if !has_memory => return Err(self.node.out_of_memory()),
             (_, Some(transaction)) => {
-                transaction.queue(command, &args)?;
+                transaction.queue(self.database, command, &args)?;
                 let allows_non_atomic = self.node.settings.allow_non_atomic;
-                transaction.check_atomic(self.database, &self.watch, allows_non_atomic)?;
+                transaction.check_atomic(self.pipeline.level(), &self.watch, allows_non_atomic)?;
                 // It counts as a part of EXEC.
                 plan.counted = None;
                 Reply::status("QUEUED")
             }
             (Run::Transaction(TransactionCommand::Multi), None) => {
-                self.transaction = Some(Transaction::default());
+                self.transaction = Some(Transaction::new(&self.watch));
                 OK
             }
             (Run::Transaction(_), None) => {
@@ -286,7 +298,11 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 self.exclusive = Some(Exclusive { which, command, args, database, grant, began });
                 return Ok(None);
             }
-            (Run::Pure(_) | Run::Script | Run::Connection(_), None) => {
+            (Run::Pure(_) | Run::Keys(_) | Run::Script | Run::Connection(_), None) => {
+                if names_several_keys(command, &args) {
+                    plan.home = self.home_of(command, &args).unwrap_or_default();
+                    plan.may_split = self.may_split(command) && plan.home != Target::Node;
+                }
                 return self.plan(command, args, &grant, plan).map(Some);
             }
         };
@@ -320,19 +336,27 @@ impl<'a, B: NodeApi> Session<'a, B> {
             return Err(format!("Can't execute '{name}': {why}").into());
         }
         self.check_level(command, args)?;
-        if name == "publish" {
+        if command.is_publish() {
             pubsub::check_publish(self.node, &grant, args)?;
         }
         let most = RegisterKey::NAME_BYTES_MAX;
         if command.keys_in(args).any(|key| key.len() > most) {
             return Err(Error::refusal(format!("a key is limited to {most} bytes")));
         }
-        let needs_one_key =
-            matches!(command.run, Run::Script | Run::Exclusive(ExclusiveCommand::Watch));
-        if needs_one_key && names_several_keys(command, args) {
-            return Err(several_keys(command));
+        if !command.is_divisible() && name != "rename" && names_several_keys(command, args) {
+            self.home_of(command, args).map_err(|it| it.several_keys(&name.to_uppercase()))?;
         }
         Ok(grant)
+    }
+
+    /// Where a command runs atomically.
+    fn home_of(&self, command: &Command, args: &[Bytes]) -> Result<Target, Obstacle> {
+        KeySet::of(self.database, command.keys_in(args)).into_target(self.pipeline.level())
+    }
+
+    /// Whether a command may run key by key where it cannot be atomic.
+    fn may_split(&self, command: &Command) -> bool {
+        command.is_divisible() && (command.name != "mset" || self.node.settings.allow_non_atomic)
     }
 
     /// Refuses a command that some node lacks. The core checks the level for registers itself.
@@ -361,12 +385,17 @@ impl<'a, B: NodeApi> Session<'a, B> {
             && !self.client.has_library()
             && !transaction.is_pipelined;
         plan.repeats_failure = repeats_failure;
-        plan.home = transaction.only_key(self.database);
-        if let Watch::On(key, version) = watch {
-            plan.home = Some(key.clone());
-            plan.watch(key, version, exec);
+        let home = transaction.home(self.pipeline.level());
+        let is_divisible = transaction.is_divisible();
+        let is_replayed = home.is_err() && !is_divisible;
+        plan.home = home.unwrap_or_default();
+        if let Watch::On(watched) = watch {
+            plan.watch(watched.into_iter().map(|(_, version)| version).collect(), exec);
+        } else {
+            let is_transaction = matches!(plan.home, Target::Slot(_));
+            plan.may_split = is_transaction && is_divisible && self.node.settings.allow_non_atomic;
         }
-        self.plan_transaction(transaction, plan).or_else(|error| {
+        self.plan_transaction(transaction, is_replayed, plan).or_else(|error| {
             let counted = plan.counted;
             *plan = Plan::new(self.client.protocol);
             plan.counted = counted;
@@ -378,16 +407,17 @@ impl<'a, B: NodeApi> Session<'a, B> {
         })
     }
 
-    /// After an error, the plan must not run.
+    /// If it `is_replayed`, it runs like a pipeline. After an error, the plan must not run.
     fn plan_transaction(
         &mut self,
         transaction: Transaction,
+        is_replayed: bool,
         plan: &mut Plan,
     ) -> Result<Shape, Error> {
         // A role may have been revoked since the commands were queued.
         let grants = transaction.commands.iter().map(|(command, args)| self.check(command, args));
         let grants: Vec<Grant> = grants.collect::<Result<_, _>>()?;
-        if transaction.has_exclusive_command() {
+        if is_replayed {
             let mut header = Vec::new();
             array_header(transaction.commands.len(), &mut header);
             self.replay = Some(transaction.commands.into_iter().map(|(_, args)| args).collect());
@@ -460,8 +490,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
     fn check_pairs(&self, command: &Command, args: &[Bytes]) -> Result<(), Error> {
         if args.len().is_multiple_of(2) {
             return Err(Error::arity(command.name));
-        } else if !self.node.settings.allow_non_atomic && names_several_keys(command, args) {
-            return Err(not_atomic("MSET"));
+        } else if !self.may_split(command) {
+            self.home_of(command, args).map_err(|obstacle| obstacle.not_atomic("MSET"))?;
         }
         let mut values = args[2..].iter().step_by(2);
         values.try_for_each(|value| check_size(value.len(), self.node.limits.value_bytes))
@@ -493,7 +523,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 self.client.hello(command, args, &mut self.login, self.node.mode())?
             }
             ConnectionCommand::Info => info::report(self.node, grant, args),
-            ConnectionCommand::Publish => return Ok(plan.publish(args[1].clone(), args[2].clone())),
+            ConnectionCommand::Publish => {
+                let is_sharded = command.name == "spublish";
+                let content =
+                    Content { channel: args[1].clone(), payload: args[2].clone(), is_sharded };
+                return Ok(plan.publish(content));
+            }
             ConnectionCommand::Role => sentinel::role(),
             ConnectionCommand::Script => self.script(command, args)?,
             ConnectionCommand::Select if self.router.is_some() && integer(&args[1])? != 0 => {
@@ -515,6 +550,11 @@ impl<'a, B: NodeApi> Session<'a, B> {
             ConnectionCommand::Unwatch => {
                 self.watch = Watch::Off;
                 OK
+            }
+            ConnectionCommand::Wait => {
+                let is_alone =
+                    plan.counted.is_some_and(|(counted, _)| counted.name == command.name);
+                self.node.reach().reply(args, is_alone && self.replay.is_none())?
             }
         };
         Ok(self.encoded(&reply))

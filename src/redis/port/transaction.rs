@@ -5,7 +5,10 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::plan::names_several_keys;
+use super::target::{KeySet, Obstacle, Target};
 use crate::metrics::Reason;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::RegisterKey;
 use crate::redis::parser;
 use crate::redis::reply::{Error, ErrorKind};
@@ -20,8 +23,8 @@ const FAILED_KEYS_MAX: usize = 1024;
 pub(super) enum Watch {
     #[default]
     Off,
-    /// The key that WATCH has named, and its version then.
-    On(RegisterKey, u64),
+    /// The distinct keys that WATCH has named, and their versions then. They fit one transaction.
+    On(Vec<(RegisterKey, u64)>),
     /// WATCH does not fail in Redis, so the client may have ignored the error. It may also have put the
     /// connection back into its pool, so only a transaction on these keys is refused. They are hashed.
     Failed(HashSet<u64>),
@@ -35,15 +38,52 @@ pub(super) struct Transaction {
     bytes: usize,
     /// The first key that it names.
     key: Option<Bytes>,
-    /// Whether it names another key too, or has an exclusive command.
-    is_split: bool,
+    /// The watched keys, and all that it names.
+    keys: KeySet,
+    /// The least flexible of its commands.
+    strictest: Strictness,
     /// Whether the client has sent a command before it had the previous reply.
     pub(super) is_pipelined: bool,
     /// The reply to EXEC once a command has been refused.
     abort: Option<Error>,
 }
 
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Strictness {
+    /// It can run key by key.
+    #[default]
+    Divisible,
+    /// It needs all of its keys at once.
+    Indivisible,
+    /// RENAME, which older proposers cannot run.
+    Rename,
+    /// It cannot share a request with others.
+    Exclusive,
+}
+
+impl Strictness {
+    fn of(command: &Command, args: &[Bytes]) -> Self {
+        if matches!(command.run, Run::Exclusive(_)) {
+            Self::Exclusive
+        } else if command.name == "rename" {
+            Self::Rename
+        } else if !command.is_divisible() && names_several_keys(command, args) {
+            Self::Indivisible
+        } else {
+            Self::Divisible
+        }
+    }
+}
+
 impl Watch {
+    pub(super) fn keys(&self) -> KeySet {
+        let mut keys = KeySet::default();
+        if let Self::On(watched) = self {
+            watched.iter().for_each(|(key, _)| keys.add(key.clone()));
+        }
+        keys
+    }
+
     /// A WATCH of these keys has failed.
     pub(super) fn fail(&mut self, keys: &[Bytes]) {
         match self {
@@ -57,6 +97,10 @@ impl Watch {
 }
 
 impl Transaction {
+    pub(super) fn new(watch: &Watch) -> Self {
+        Self { keys: watch.keys(), ..Self::default() }
+    }
+
     pub(super) fn held_bytes(&self) -> usize {
         self.bytes
     }
@@ -72,7 +116,12 @@ impl Transaction {
         *self = Self { abort: Some(abort), ..Self::default() };
     }
 
-    pub(super) fn queue(&mut self, command: &'static Command, args: &[Bytes]) -> Result<(), Error> {
+    pub(super) fn queue(
+        &mut self,
+        database: u8,
+        command: &'static Command,
+        args: &[Bytes],
+    ) -> Result<(), Error> {
         use ConnectionCommand::{Auth, Hello, Select};
         let not_allowed = || format!("Command '{}' not allowed inside a transaction", command.name);
         if let Run::Transaction(_) | Run::Exclusive(ExclusiveCommand::Watch) = command.run {
@@ -88,49 +137,57 @@ impl Transaction {
         if self.bytes > BYTES_MAX {
             return Err(too_large());
         }
-        self.is_split |= matches!(command.run, Run::Exclusive(_));
-        for key in command.keys_in(args) {
-            self.is_split |= *self.key.get_or_insert_with(|| Bytes::copy_from_slice(key)) != *key;
+        self.strictest = self.strictest.max(Strictness::of(command, args));
+        self.keys.add_names(database, command.keys_in(args));
+        if self.key.is_none() {
+            self.key = command.keys_in(args).next().map(|key| Bytes::copy_from_slice(key));
         }
         // A copy, because a small argument would otherwise keep a whole read buffer alive.
         self.commands.push((command, args.iter().map(|it| Bytes::copy_from_slice(it)).collect()));
         Ok(())
     }
 
-    /// Whether it has a command that cannot share a request with others.
-    pub(super) fn has_exclusive_command(&self) -> bool {
-        self.commands.iter().any(|(command, _)| matches!(command.run, Run::Exclusive(_)))
-    }
-
     pub(super) fn first_key(&self) -> Option<&Bytes> {
         self.key.as_ref()
     }
 
-    pub(super) fn only_key(&self, database: u8) -> Option<RegisterKey> {
-        let key = self.key.as_ref().filter(|_| !self.is_split)?;
-        RegisterKey::in_database(database, key)
+    /// Where it runs atomically.
+    pub(super) fn home(&self, level: FeatureLevel) -> Result<Target, Obstacle> {
+        self.check_commands(level)?;
+        self.keys.clone().into_target(level)
+    }
+
+    /// Whether it can run as one task for each key. Otherwise it must run atomically, or like a pipeline.
+    pub(super) fn is_divisible(&self) -> bool {
+        self.strictest == Strictness::Divisible
     }
 
     /// Fails if the queued commands must be atomic and cannot be. This does not wait for EXEC, because
     /// phpredis reports any error of EXEC like a WATCH conflict.
     pub(super) fn check_atomic(
         &self,
-        database: u8,
+        level: FeatureLevel,
         watch: &Watch,
         allows_non_atomic: bool,
     ) -> Result<(), Error> {
-        if let Watch::On(watched, _) = watch {
-            let is_watched = |key: &Bytes| watched.database() == database && watched.name() == key;
-            if self.is_split || !self.key.as_ref().is_none_or(is_watched) {
-                return Err(Error::refusal(
-                    "after WATCH, a transaction can use only the watched key",
-                )
-                .because(Reason::SeveralKeys));
+        match self.keys.check(level).and_then(|()| self.check_commands(level)) {
+            Err(obstacle) if matches!(watch, Watch::On(_)) => {
+                let why = format!(
+                    "after WATCH, a transaction over several keys is not supported {obstacle}"
+                );
+                Err(Error::refusal(why).because(Reason::SeveralKeys))
             }
-        } else if self.is_split && !allows_non_atomic {
-            return Err(not_atomic("a transaction"));
+            Err(obstacle) if !allows_non_atomic => Err(obstacle.not_atomic("a transaction")),
+            Ok(()) | Err(_) => Ok(()),
         }
-        Ok(())
+    }
+
+    fn check_commands(&self, level: FeatureLevel) -> Result<(), Obstacle> {
+        match self.strictest {
+            Strictness::Exclusive => Err(Obstacle::Command),
+            Strictness::Rename if !level.supports(Capability::Transactions) => Err(Obstacle::Level),
+            Strictness::Divisible | Strictness::Indivisible | Strictness::Rename => Ok(()),
+        }
     }
 
     /// Fails if EXEC must not run it.
@@ -160,12 +217,4 @@ pub(super) fn aborted(cause: &Error) -> Error {
     let why = if hides_code { cause.message() } else { cause.text() };
     Error::new(ErrorKind::ExecAbort, format!("Transaction discarded because of: {why}"))
         .because(cause.reason())
-}
-
-pub(super) fn not_atomic(what: &str) -> Error {
-    Error::refusal(format!(
-        "{what} over several keys cannot be atomic in Coterie; use one key or a plain pipeline, or \
-         set redis.allow_non_atomic = true on the server to run it key by key"
-    ))
-    .because(Reason::NonAtomic)
 }
