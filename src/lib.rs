@@ -22,7 +22,8 @@
 //! ```
 //!
 //! [`client`] describes retries, batches and scans, [`client::Group`] sorted items, and
-//! [`client::registers`] compare-and-set, locks and watches. [`proto`] has the generated gRPC messages and stubs.
+//! [`client::registers`] compare-and-set, transactions, locks and watches. [`proto`] has
+//! the generated gRPC messages and stubs.
 //!
 //! # Features
 //!
@@ -39,6 +40,7 @@ mod codec;
 mod consistency;
 mod files;
 mod item;
+mod register_item;
 mod security;
 mod sync;
 mod text;
@@ -123,6 +125,9 @@ pub mod proto {
     pub(crate) const CLOCK: &str = "coterie-clock";
     /// The request metadata of a register write with its deadline on that clock.
     pub(crate) const DEADLINE: &str = "coterie-deadline";
+
+    /// The key, in an error's `ErrorInfo`, of the index of a transaction's step that cannot run.
+    pub(crate) const FAILED_STEP: &str = "step";
 
     /// The response metadata of `Health` and `CanRestart` with the counts of partitions.
     pub(crate) const UNDER_REPLICATED: &str = "coterie-under-replicated-partitions";

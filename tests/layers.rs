@@ -26,6 +26,7 @@ const LAYERS: &[&[&str]] = &[
         "sync",
         "files",
         "item",
+        "register_item",
         "clock_rate",
         "codec",
         "consistency",
@@ -47,6 +48,7 @@ const LAYERS: &[&[&str]] = &[
 const NEIGHBOURS: &[(&str, &str)] = &[
     // An item's name is encoded as a key.
     ("item", "types"),
+    ("register_item", "types"),
     // Settings are turned into what each driver is told.
     ("config", "store"),
     ("config", "gossip"),

@@ -66,9 +66,10 @@ const OTHER: &str = "_OTHER";
 const KV: &str = "coterie.v1.Kv/";
 const GROUPS: &str = "coterie.v1.Groups/";
 const REGISTERS: &str = "coterie.v1.Registers/";
+const REGISTER_GROUPS: &str = "coterie.v1.RegisterGroups/";
 const READS: &[&str] = &["Get", "BatchGet", "Scan", "Query"];
 const WRITES: &[&str] =
-    &["Set", "Delete", "BatchSet", "DeleteRange", "Increment", "Expire", "Load"];
+    &["Set", "Delete", "BatchSet", "DeleteRange", "Increment", "Expire", "Load", "Transact"];
 
 /// The calls of clients that have ended, by method and status.
 #[derive(Debug)]
@@ -165,7 +166,8 @@ impl Calls {
         for (names, tally, served) in
             [(READS, Tally::Read, &mut stats.gets), (WRITES, Tally::Write, &mut stats.puts)]
         {
-            for (durations, results) in self.named(REGISTERS, names).chain(self.commands(tally)) {
+            let methods = self.named(REGISTERS, names).chain(self.named(REGISTER_GROUPS, names));
+            for (durations, results) in methods.chain(self.commands(tally)) {
                 *served += durations.count();
                 stats.failures += results.failures();
             }
@@ -179,7 +181,8 @@ impl Calls {
 
     fn requests(&self, names: &[&str], keys: &ResultCounts, tally: Tally) -> Requests {
         let mut sum = Requests { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
-        let methods = [KV, GROUPS, REGISTERS].into_iter().flat_map(|it| self.named(it, names));
+        let services = [KV, GROUPS, REGISTERS, REGISTER_GROUPS];
+        let methods = services.into_iter().flat_map(|it| self.named(it, names));
         for (durations, results) in methods.chain(self.commands(tally)) {
             sum.buckets.iter_mut().zip(durations.buckets()).for_each(|(sum, count)| *sum += count);
             sum.failed += results.failures();
@@ -231,26 +234,26 @@ impl Calls {
     }
 
     fn write_results(&self, page: &mut Page) {
-        for (prefix, metric, help) in [
+        for (services, metric, help) in [
             (
-                KV,
+                &[KV][..],
                 "coterie_requests_total",
                 "Calls of the Kv service, by method and result. A batch is one call.",
             ),
             (
-                GROUPS,
+                &[GROUPS],
                 "coterie_group_requests_total",
                 "Calls of the Groups service, by method and result. A batch is one call.",
             ),
             (
-                REGISTERS,
+                &[REGISTERS, REGISTER_GROUPS],
                 "coterie_register_requests_total",
-                "Calls of the Registers service, by method and result.",
+                "Calls of the Registers and RegisterGroups services, by method and result.",
             ),
         ] {
             let family = page.family(metric, Kind::Counter, help);
             for method in &self.methods {
-                if let Some(name) = method.name.strip_prefix(prefix) {
+                if let Some(name) = services.iter().find_map(|it| method.name.strip_prefix(it)) {
                     method.results.write(name, family);
                 }
             }

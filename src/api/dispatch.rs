@@ -21,6 +21,7 @@ use super::admission::usage::Usage;
 use super::calls::Calls;
 use super::data::groups::GroupService;
 use super::data::kv::{self, KvService};
+use super::data::register_groups::RegisterGroupService;
 use super::data::registers::RegisterService;
 use super::node::NodeApi;
 use super::operator::admin::AdminService;
@@ -46,6 +47,7 @@ use crate::proto::healing_server::HealingServer;
 use crate::proto::identity::FINGERPRINT;
 use crate::proto::kv_server::{Kv as _, KvServer};
 use crate::proto::register_admin_server::RegisterAdminServer;
+use crate::proto::register_groups_server::{RegisterGroups as _, RegisterGroupsServer};
 use crate::proto::registers_server::{Registers as _, RegistersServer};
 use crate::proto::upgrade_server::UpgradeServer;
 use crate::security::Security;
@@ -62,6 +64,7 @@ pub(super) struct Dispatch<B: NodeApi> {
     keys: Arc<KvService<B>>,
     groups: Arc<GroupService<B>>,
     registers: Arc<RegisterService<B>>,
+    register_groups: Arc<RegisterGroupService<B>>,
     /// All services, for the calls that do not take the [`unary`] path.
     routes: Routes,
     security: Option<Security>,
@@ -82,6 +85,7 @@ impl<B: NodeApi> Dispatch<B> {
         let keys = Arc::new(KvService::new(backend.clone(), settings));
         let groups = Arc::new(GroupService(keys.clone()));
         let registers = Arc::new(RegisterService::new(keys.clone()));
+        let register_groups = Arc::new(RegisterGroupService(keys.clone()));
         let routes = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
             .add_service(KvServer::from_arc(keys.clone()).max_decoding_message_size(bytes_max))
             .add_service(
@@ -89,6 +93,10 @@ impl<B: NodeApi> Dispatch<B> {
             )
             .add_service(
                 RegistersServer::from_arc(registers.clone()).max_decoding_message_size(bytes_max),
+            )
+            .add_service(
+                RegisterGroupsServer::from_arc(register_groups.clone())
+                    .max_decoding_message_size(bytes_max),
             )
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
             .add_service(ClusterServer::new(ClusterService(backend.clone())))
@@ -101,6 +109,7 @@ impl<B: NodeApi> Dispatch<B> {
             keys,
             groups,
             registers,
+            register_groups,
             routes: with_reflection(routes).prepare(),
             security: backend.security(),
             calls: backend.calls(),
@@ -192,6 +201,8 @@ impl<B: NodeApi> Dispatch<B> {
                 "/coterie.v1.Registers/Get" => registers.get,
                 "/coterie.v1.Registers/Set" => registers.set,
                 "/coterie.v1.Registers/Increment" => registers.increment,
+                "/coterie.v1.RegisterGroups/Transact" => register_groups.transact,
+                "/coterie.v1.RegisterGroups/Query" => register_groups.query,
             }
         }
         self.route_through_tonic(head, body).await
@@ -267,11 +278,16 @@ pub(super) fn is_small(request: &Request<Incoming>) -> bool {
         && !request.headers().contains_key(&gzip::ENCODING)
 }
 
-/// Whether a call is for the `Kv`, `Groups` or `Registers` service.
+/// Whether a call is for the `Kv`, `Groups`, `Registers` or `RegisterGroups` service.
 fn is_for_keys(path: &str) -> bool {
-    ["/coterie.v1.Kv/", "/coterie.v1.Groups/", "/coterie.v1.Registers/"]
-        .iter()
-        .any(|it| path.starts_with(it))
+    [
+        "/coterie.v1.Kv/",
+        "/coterie.v1.Groups/",
+        "/coterie.v1.Registers/",
+        "/coterie.v1.RegisterGroups/",
+    ]
+    .iter()
+    .any(|it| path.starts_with(it))
 }
 
 /// Abandons a call at its client's deadline.

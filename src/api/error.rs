@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
 use crate::metrics::RequestResult;
-use crate::proto::ERROR_DOMAIN;
+use crate::proto::{ERROR_DOMAIN, FAILED_STEP};
 use crate::protocol::context::ContextError;
 use crate::protocol::op::{Action, Failure, Outcome, Reason};
 use crate::protocol::placement::PlanRefused;
@@ -87,6 +87,15 @@ pub(super) fn invalid(violations: Vec<FieldViolation>) -> Status {
 /// A status that says no more than its reason and its message: nothing was begun.
 pub(super) fn not_begun(reason: &str, code: Code, message: impl Into<String>) -> Status {
     status(reason, code, message.into(), nothing_begun(), None)
+}
+
+/// The status of a transaction whose step with this index was rejected. Nothing was changed.
+pub(super) fn of_step(index: usize, rejection: &Status) -> Status {
+    let reason = rejection.get_details_error_info().map(|info| info.reason).unwrap_or_default();
+    let mut metadata = nothing_begun();
+    metadata.insert(FAILED_STEP.to_owned(), index.to_string());
+    let message = format!("steps[{index}]: {}", rejection.message());
+    status(&reason, rejection.code(), message, metadata, None)
 }
 
 /// The status of a request that was turned away because too much is under way.

@@ -7,7 +7,7 @@ use super::node::NodeApi;
 use crate::protocol::control::FeatureReport;
 use crate::protocol::feature::Capability;
 use crate::protocol::op::Reason;
-use crate::protocol::register::{Refusal, RegisterError};
+use crate::protocol::register::{Refusal, RegisterError, Transaction};
 
 /// The nodes that an error lists as needing an upgrade. The message travels in a header.
 const BLOCKERS_MAX: usize = 16;
@@ -39,6 +39,13 @@ pub(crate) fn explain(
         RegisterError::WrongType => {
             rejected("WRONG_TYPE", &format!("the {noun} does not hold a plain value"))
         }
+        RegisterError::TooLarge => rejected(
+            "TRANSACTION_TOO_LARGE",
+            &format!(
+                "the {noun}s of a transaction are limited to {} MiB in total, before and after it",
+                Transaction::BYTES_MAX >> 20
+            ),
+        ),
         RegisterError::NotStarted(Refusal::UpgradeRequired) => {
             let why = why_upgrade(&format!("{noun}s"), Capability::Registers, backend);
             rejected("UPGRADE_REQUIRED", &why)

@@ -10,8 +10,10 @@ use tonic::metadata::MetadataMap;
 use tonic_types::FieldViolation;
 
 use super::error;
+use crate::proto::register_condition::Kind;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::RegisterKey;
+use crate::protocol::register::{Condition, RegisterKey};
+use crate::register_item::{self, InvalidName};
 use crate::telemetry::Caller;
 use crate::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext};
 use crate::{item, proto};
@@ -75,6 +77,48 @@ impl Fields {
                 format!("a register's key is limited to {most} bytes, but this one has {bytes}"),
             )
         })
+    }
+
+    /// The register of an item of a register group.
+    pub(super) fn register_item(&mut self, group: &[u8], sort: &[u8]) -> Option<RegisterKey> {
+        match register_item::encode(group, sort) {
+            Ok(name) => self.register_key(0, &name),
+            Err(error @ InvalidName::LongSort { .. }) => self.refuse("sort", error.to_string()),
+            Err(error) => self.refuse("group", error.to_string()),
+        }
+    }
+
+    pub(super) fn condition(
+        &mut self,
+        condition: proto::RegisterCondition,
+        bytes_max: usize,
+    ) -> Option<Condition> {
+        match condition.kind {
+            Some(Kind::Exists(exists)) => Some(Condition::Exists(exists)),
+            Some(Kind::Version(version)) => Some(Condition::Version(version)),
+            Some(Kind::Value(value)) if value.len() <= bytes_max => Some(Condition::Value(value)),
+            Some(Kind::Value(_)) => {
+                let why = format!("a value is limited to {bytes_max} bytes (limits.value_bytes)");
+                self.refuse("condition.value", why)
+            }
+            // It may be a kind that only a later release knows, so the write must not run without it.
+            None => self.refuse("condition", "set one of exists, version and value".to_owned()),
+        }
+    }
+
+    /// Parses an element of a list, and puts its position in front of the fields that are refused.
+    pub(super) fn in_element<T>(
+        &mut self,
+        list: &str,
+        index: usize,
+        parse: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let earlier = self.violations.len();
+        let parsed = parse(self);
+        for violation in &mut self.violations[earlier..] {
+            violation.field = format!("{list}[{index}].{}", violation.field);
+        }
+        parsed
     }
 
     pub(super) fn prefix(&mut self, prefix: Bytes) -> Option<Bytes> {

@@ -40,6 +40,8 @@ pub(crate) enum Rule {
     Read,
     /// A write role. The service checks each key with the [`Grant`].
     Write,
+    /// A read or a write role. The service checks each key with the [`Grant`].
+    ReadOrWrite,
     /// The monitor role, or a role on keys. The service checks the request with the [`Grant`].
     MonitorOrKey,
     Monitor,
@@ -183,6 +185,9 @@ impl Grant {
             Rule::Open | Rule::Tls | Rule::User => Ok(()),
             Rule::Read => self.check(reads, needs("a read role")),
             Rule::Write => self.check(writes, needs("a write role")),
+            Rule::ReadOrWrite => {
+                self.check(|user| reads(user) || writes(user), needs("a read or a write role"))
+            }
             Rule::MonitorOrKey => self.check(
                 |user| user.may_monitor() || reads(user) || writes(user),
                 needs("the monitor role or a role on the key"),

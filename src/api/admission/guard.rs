@@ -43,6 +43,8 @@ const RULES: &[Route] = &[
     ("coterie.v1.Registers/Scan", Rule::Read),
     ("coterie.v1.Registers/Load", Rule::Write),
     ("coterie.v1.Registers/Limits", Rule::User),
+    ("coterie.v1.RegisterGroups/Transact", Rule::ReadOrWrite),
+    ("coterie.v1.RegisterGroups/Query", Rule::Read),
     ("coterie.v1.RegisterAdmin/Inspect", Rule::Read),
     ("coterie.v1.Fencing/HighestBallot", Rule::Read),
     ("coterie.v1.Fencing/RaiseBallots", Rule::Write),

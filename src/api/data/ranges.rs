@@ -205,7 +205,7 @@ fn keys_of(group: &[u8], range: &proto::SortRange, fields: &mut Fields) -> Optio
     Some(ranges.fold(item::keys_with_prefix(group, prefix), |all, it| intersection(&all, &it)))
 }
 
-fn refuse_token(error: TokenError) -> Status {
+pub(super) fn refuse_token(error: TokenError) -> Status {
     let mut fields = Fields::default();
     let told = match error {
         TokenError::ForeignPrefix => {

@@ -18,12 +18,11 @@ use crate::api::register_error::{register_failed, upgrade_required};
 use crate::api::request::{self, Fields};
 use crate::api::scan::walk::{Scope, register_entry};
 use crate::metrics::Limit;
-use crate::proto::register_condition::Kind;
 use crate::proto::registers_server::Registers;
 use crate::proto::{self, RegisterState, RegisterWriteResponse};
 use crate::protocol::feature::Capability;
 use crate::protocol::register::{
-    self, Answer, Condition, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
+    self, Answer, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
 };
 
 /// Watches that a node serves at a time. Each reads its register about once a second.
@@ -69,7 +68,8 @@ impl<B: NodeApi> RegisterService<B> {
         call.grant.write(name)?;
         let mut fields = Fields::default();
         let (key, write) = (fields.register_key(database, name), parse(&mut fields));
-        let condition = condition.and_then(|it| self.condition(&mut fields, it));
+        let condition =
+            condition.and_then(|it| fields.condition(it, self.keys.settings.value_bytes_max));
         let (Some(key), Some(write), false) = (key, write, fields.any_refused()) else {
             return Err(fields.into_status());
         };
@@ -160,25 +160,6 @@ impl<B: NodeApi> RegisterService<B> {
             None => {
                 Err(register_failed(RegisterError::NotStarted(Refusal::NotBootstrapped), backend))
             }
-        }
-    }
-
-    fn condition(
-        &self,
-        fields: &mut Fields,
-        condition: proto::RegisterCondition,
-    ) -> Option<Condition> {
-        let bytes_max = self.keys.settings.value_bytes_max;
-        match condition.kind {
-            Some(Kind::Exists(exists)) => Some(Condition::Exists(exists)),
-            Some(Kind::Version(version)) => Some(Condition::Version(version)),
-            Some(Kind::Value(value)) if value.len() <= bytes_max => Some(Condition::Value(value)),
-            Some(Kind::Value(_)) => {
-                let why = format!("a value is limited to {bytes_max} bytes (limits.value_bytes)");
-                fields.refuse("condition.value", why)
-            }
-            // It may be a kind that only a later release knows, so the write must not run without it.
-            None => fields.refuse("condition", "set one of exists, version and value".to_owned()),
         }
     }
 
@@ -358,7 +339,7 @@ fn scope(message: &proto::RegisterScanRequest) -> Result<Scope, Status> {
     Ok(Scope::Registers((!message.all_databases).then_some(message.database)))
 }
 
-fn state(answer: Answer) -> RegisterState {
+pub(super) fn state(answer: Answer) -> RegisterState {
     RegisterState {
         version: answer.version,
         value: answer.value,

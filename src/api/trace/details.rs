@@ -19,7 +19,7 @@ pub(in crate::api) struct Details {
     pub strict: bool,
     pub batch_size: Option<usize>,
     /// The items that a query returned.
-    items: Option<usize>,
+    pub items: Option<usize>,
     /// The fewest acknowledgements of a write or a failed read, and how many of them were hints.
     acks: Option<(usize, usize)>,
     /// Whether a read has succeeded. A read is answered as soon as it has its quorum.
