@@ -9,6 +9,7 @@ use tonic_types::StatusExt;
 use super::throttle::Overload;
 use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
 use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
+use crate::register_item::InvalidName;
 
 /// A failed call.
 ///
@@ -142,6 +143,14 @@ impl Error {
         &self.inner.violations
     }
 
+    /// The index of the step of a transaction that cannot run on its item's value. The reason is then
+    /// `NOT_AN_INTEGER`, `OVERFLOW` or `WRONG_TYPE`.
+    #[must_use]
+    pub fn step(&self) -> Option<usize> {
+        let info = self.inner.status.as_ref()?.get_details_error_info()?;
+        info.metadata.get(crate::proto::FAILED_STEP)?.parse().ok()
+    }
+
     /// The address of the node that this was heard from, or that did not answer.
     #[must_use]
     pub fn node(&self) -> &str {
@@ -210,6 +219,10 @@ impl Error {
             status: None,
         };
         Self { inner: Box::new(inner) }
+    }
+
+    pub(super) fn from_name(invalid: InvalidName) -> Self {
+        Self::invalid(invalid.to_string())
     }
 
     /// A failure that the client has concluded itself. Nothing was changed.

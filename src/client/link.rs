@@ -20,6 +20,7 @@ use super::connector::{BoxError, Check};
 use super::node_clock::NodeClock;
 use super::options::Options;
 use super::transport::{ANSWER_BYTES_MAX, silent};
+use crate::proto::register_groups_client::RegisterGroupsClient;
 use crate::proto::registers_client::RegistersClient;
 use crate::sync::lock;
 
@@ -29,6 +30,7 @@ const NEW_FOR: Duration = Duration::from_millis(50);
 const READING_AGE_MAX: Duration = Duration::from_millis(250);
 
 pub(super) type Stub = RegistersClient<Connection>;
+pub(super) type GroupStub = RegisterGroupsClient<Connection>;
 type Slot = Mutex<Option<Arc<Link>>>;
 
 /// The links to one address. They are opened on first use, and take turns.
@@ -114,6 +116,10 @@ impl Links {
 impl Link {
     pub(super) fn stub(&self) -> Stub {
         Stub::new(self.connection.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    pub(super) fn group_stub(&self) -> GroupStub {
+        GroupStub::new(self.connection.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 
     /// Whether its connection has ended, although the address accepts new ones.

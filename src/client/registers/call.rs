@@ -12,7 +12,7 @@ use crate::client::call::{
 use crate::client::error::{Error, ErrorKind};
 use crate::client::follow::{self, Shared};
 use crate::client::handle::Client;
-use crate::client::link::{Link, Stub};
+use crate::client::link::{GroupStub, Link, Stub};
 use crate::client::node_clock::NodeClock;
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
@@ -39,8 +39,16 @@ pub(super) enum Kind {
     Load,
 }
 
-pub(super) struct Call<'a> {
+/// A gRPC service, whose generated client is `S`.
+struct Service<S> {
+    /// What it serves, for the error of a node that lacks it.
+    subject: &'static str,
+    stub: fn(&Link) -> S,
+}
+
+pub(super) struct Call<'a, S> {
     client: &'a Client,
+    service: Service<S>,
     method: &'static str,
     kind: Kind,
     timeout: Duration,
@@ -83,16 +91,49 @@ impl Kind {
     }
 }
 
-impl<'a> Call<'a> {
+impl<'a> Call<'a, Stub> {
     pub(super) fn new(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
-        let (client, timeout) = (&registers.client, registers.timeout);
-        Self { client, method, kind, timeout, until: within(timeout.saturating_add(kind.hold())) }
+        Self::of(registers, Service { subject: "registers", stub: Link::stub }, method, kind)
+    }
+
+    /// Runs calls until the client's throttle, if it has one, no longer asks for another.
+    pub(super) async fn throttled<R, F, Sent>(
+        registers: &'a Registers,
+        method: &'static str,
+        kind: Kind,
+        send: F,
+    ) -> Result<R, Error>
+    where
+        F: Fn(Stub, Request<()>) -> Sent,
+        Sent: Future<Output = Result<Response<R>, Status>>,
+    {
+        let call = || Self::new(registers, method, kind).run(&send);
+        let answered = match &registers.client.throttle {
+            Some(throttle) => throttle.one(call).await,
+            None => call().await,
+        };
+        Ok(answered?.response)
+    }
+}
+
+impl<'a> Call<'a, GroupStub> {
+    pub(super) fn on_group(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
+        let subject = "transactions and queries of register groups";
+        Self::of(registers, Service { subject, stub: Link::group_stub }, method, kind)
+    }
+}
+
+impl<'a, S> Call<'a, S> {
+    fn of(registers: &'a Registers, service: Service<S>, method: &'static str, kind: Kind) -> Self {
+        let timeout = registers.timeout;
+        let until = within(timeout.saturating_add(kind.hold()));
+        Self { client: &registers.client, service, method, kind, timeout, until }
     }
 
     /// `send` adds the message to a request, and sends it.
     pub(super) async fn run<R, F, Sent>(self, send: F) -> Result<Answered<R>, Error>
     where
-        F: Fn(Stub, Request<()>) -> Sent,
+        F: Fn(S, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
         let Shared { nodes, options, .. } = &*self.client.shared;
@@ -161,25 +202,6 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Runs calls until the client's throttle, if it has one, no longer asks for another.
-    pub(super) async fn throttled<R, F, Sent>(
-        registers: &'a Registers,
-        method: &'static str,
-        kind: Kind,
-        send: F,
-    ) -> Result<R, Error>
-    where
-        F: Fn(Stub, Request<()>) -> Sent,
-        Sent: Future<Output = Result<Response<R>, Status>>,
-    {
-        let call = || Self::new(registers, method, kind).run(&send);
-        let answered = match &registers.client.throttle {
-            Some(throttle) => throttle.one(call).await,
-            None => call().await,
-        };
-        Ok(answered?.response)
-    }
-
     /// How long the next attempt may take. It doubles with each attempt, in case all nodes are slow.
     fn patience(&self, attempts: u32, is_only_address: bool) -> Duration {
         let options = &self.client.shared.options;
@@ -211,7 +233,7 @@ impl<'a> Call<'a> {
         send: &F,
     ) -> Result<R, Failed>
     where
-        F: Fn(Stub, Request<()>) -> Sent,
+        F: Fn(S, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
         let Shared { nodes, follow, .. } = &*self.client.shared;
@@ -243,11 +265,12 @@ impl<'a> Call<'a> {
         send: &F,
     ) -> Result<R, Failed>
     where
-        F: Fn(Stub, Request<()>) -> Sent,
+        F: Fn(S, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
+        let subject = self.service.subject;
         let clock = self.prepare(link, patience).await;
-        let clock = clock.map_err(|status| Failed::of(status, node, false))?;
+        let clock = clock.map_err(|status| Failed::of(status, node, subject, false))?;
         let end = self.until.min(within(patience.saturating_add(self.kind.hold())));
         let (mut request, limit) = (Request::new(()), time_until(end));
         if self.kind != Kind::Scan {
@@ -259,13 +282,13 @@ impl<'a> Call<'a> {
         node.expect(request.metadata_mut());
         let span = Attempt::begin(self.method, &node.address);
         span.tell(request.metadata_mut());
-        let answer = match timeout_at(end, send(link.stub(), request)).await {
+        let answer = match timeout_at(end, send((self.service.stub)(link), request)).await {
             Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
             Ok(answer) => answer,
             Err(_) => Err(silent(limit)),
         };
         span.end(&answer);
-        let answer = answer.map_err(|status| Failed::of(status, node, self.kind.writes()));
+        let answer = answer.map_err(|status| Failed::of(status, node, subject, self.kind.writes()));
         if let Err(Failed { error, .. }) = &answer
             && self.kind.expires()
             && !error.outcome_is_known()
@@ -293,11 +316,11 @@ impl<'a> Call<'a> {
 
 impl Failed {
     /// `writes` tells whether a write was handed to the transport.
-    fn of(status: Status, node: &Node, writes: bool) -> Self {
+    fn of(status: Status, node: &Node, subject: &str, writes: bool) -> Self {
         let address = &node.address;
         if status.code() == Code::Unimplemented {
             let message = format!(
-                "the node at {address} does not serve registers and needs an upgrade; they work \
+                "the node at {address} does not serve {subject} and needs an upgrade; they work \
                  once every node is upgraded"
             );
             let error = Error::concluded(Code::FailedPrecondition, "UPGRADE_REQUIRED", message);

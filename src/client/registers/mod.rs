@@ -1,6 +1,7 @@
 //! Registers: a second key space, in which every operation on a key is linearizable.
 //!
 //! A register and an ordinary key of the same name are unrelated. `docs/registers.md` is the guide.
+//! The registers of a [`Group`] can be changed in one transaction, and read in order.
 //!
 //! Writes carry no request ID, so the client resends one only if that cannot apply it twice. After
 //! any other timeout or broken connection, [`Error::outcome_is_known`] is false. A cluster that has
@@ -43,13 +44,16 @@
 //! ```
 
 mod call;
+mod group;
 mod handle;
 #[cfg(feature = "server")]
 mod load;
 mod lock;
+mod query;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod update;
 mod wait;
 mod write;
@@ -59,11 +63,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::call::{Call, Kind};
+pub use self::group::Group;
 pub use self::handle::Registers;
 #[cfg(feature = "server")]
 pub(crate) use self::load::Load;
 pub use self::lock::Lock;
+pub use self::query::{Item, Items, Query};
 pub use self::scan::{Entry, Scan};
+pub use self::transaction::{Step, StepOutcome, TransactionOutcome};
 pub use self::update::Change;
 use self::wait::Wait;
 pub use self::write::{Condition, Outcome, Write};
@@ -169,5 +176,9 @@ impl Register {
     fn of(RegisterState { version, value, ttl_ms }: RegisterState) -> Option<Self> {
         let ttl = (ttl_ms != 0).then(|| Duration::from_millis(ttl_ms));
         (version != 0).then_some(Self { value, version, ttl })
+    }
+
+    fn integer(&self) -> Option<i64> {
+        std::str::from_utf8(&self.value).ok()?.parse().ok()
     }
 }

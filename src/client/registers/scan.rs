@@ -13,6 +13,7 @@ use crate::proto::{
     ALLOW_PARTIAL, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
     SCAN_CONSISTENCY,
 };
+use crate::register_item;
 
 /// A running scan. If it loses its node, it resumes on another.
 #[derive(Debug)]
@@ -60,6 +61,15 @@ impl Registers {
             stream: None,
             has_ended: false,
         }
+    }
+}
+
+impl Entry {
+    /// Its group and its sort key, if it is an item of a [`Group`](super::Group). A scan for a group's
+    /// name finds all its items.
+    #[must_use]
+    pub fn item(&self) -> Option<(Bytes, Bytes)> {
+        register_item::decode(&self.key).map(|name| (name.group, name.sort))
     }
 }
 
@@ -144,7 +154,7 @@ impl Scan {
     }
 }
 
-fn type_name(number: i32) -> &'static str {
+pub(super) fn type_name(number: i32) -> &'static str {
     match RegisterType::try_from(number) {
         Ok(RegisterType::String) => "string",
         Ok(RegisterType::Hash) => "hash",

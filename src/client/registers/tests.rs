@@ -12,6 +12,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::*;
 use crate::client::{Client, ErrorKind, Options};
+use crate::proto::register_groups_server::{RegisterGroups, RegisterGroupsServer};
 use crate::proto::registers_server::{self, RegistersServer};
 use crate::proto::{self, RegisterWriteResponse};
 
@@ -136,6 +137,25 @@ impl registers_server::Registers for Script {
     }
 }
 
+#[tonic::async_trait]
+impl RegisterGroups for Script {
+    async fn transact(
+        &self,
+        _: Request<proto::TransactRequest>,
+    ) -> Answer<proto::TransactResponse> {
+        let answer = self.play().await?;
+        Ok(answer.map(|it| proto::TransactResponse { succeeded: it.succeeded, results: vec![] }))
+    }
+
+    /// As an older build answers.
+    async fn query(
+        &self,
+        _: Request<proto::RegisterQueryRequest>,
+    ) -> Answer<proto::RegisterQueryResponse> {
+        Err(Status::unimplemented(""))
+    }
+}
+
 async fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -153,6 +173,7 @@ async fn scripted(steps: impl IntoIterator<Item = Step>) -> (Registers, Arc<Scri
         (Arc::new(Script { steps, ..Script::default() }), listen().await);
     let server = tonic::transport::Server::builder()
         .add_service(RegistersServer::from_arc(script.clone()))
+        .add_service(RegisterGroupsServer::from_arc(script.clone()))
         .serve_with_incoming(TcpListenerStream::new(listener));
     tokio::spawn(server);
     (connect(address), script)
@@ -199,6 +220,29 @@ async fn an_update_settles_an_unknown_outcome_only_with_proof() {
         assert_eq!(updated.map_err(|error| error.outcome_is_known()), version.ok_or(false));
         assert_eq!((calls, script.left()), (1, left));
     }
+}
+
+#[tokio::test]
+async fn a_transaction_settles_an_unknown_outcome_only_with_proof() {
+    for (version, resent, expected, left) in [
+        (7, Step::Succeed(8), Ok(true), 0),
+        (7, Step::Conflict(8), Err(false), 0),
+        (0, Step::Succeed(8), Err(false), 1),
+    ] {
+        let (registers, script) = scripted([Step::Refuse, Step::Unknown, resent]).await;
+        let step = super::Step::delete("a").when(Condition::Version(version));
+        let result = registers.group("g").transact([step]).await;
+        assert_eq!(result.map(|it| it.succeeded).map_err(|it| it.outcome_is_known()), expected);
+        assert_eq!(script.left(), left);
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_register_groups_asks_for_an_upgrade() {
+    let (registers, _) = scripted([]).await;
+    let error = registers.group("g").query(Query::all()).next().await.unwrap_err();
+    assert_eq!(error.reason(), "UPGRADE_REQUIRED");
+    assert!(error.message().contains("register groups and needs an upgrade"), "{error}");
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::options::millis;
 use crate::proto::{self, RegisterWriteResponse, register_condition};
+use crate::register_item::InvalidName;
 
 /// What must be true of a register for a write to take effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,15 +37,16 @@ pub enum Condition {
 #[must_use = "a write does nothing unless it is awaited"]
 pub struct Write {
     registers: Registers,
-    key: Bytes,
+    /// An invalid name of an item is reported when the write is awaited.
+    key: Result<Bytes, InvalidName>,
     operation: Operation,
     ttl: Option<Duration>,
     keep_ttl: bool,
     condition: Option<Condition>,
 }
 
-#[derive(Clone, Debug)]
-enum Operation {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
     Set(Bytes),
     Delete,
     Increment(i64),
@@ -83,12 +85,11 @@ impl Registers {
 
     /// Gives a register a new TTL. `None` makes it permanent.
     pub fn expire(&self, key: impl Into<Bytes>, ttl: Option<Duration>) -> Write {
-        Write { ttl, ..self.write(key.into(), Operation::Expire) }
+        self.write(key.into(), Operation::Expire).with_ttl(ttl)
     }
 
     fn write(&self, key: Bytes, operation: Operation) -> Write {
-        let registers = self.clone();
-        Write { registers, key, operation, ttl: None, keep_ttl: false, condition: None }
+        Write::new(self, Ok(key), operation)
     }
 }
 
@@ -101,7 +102,7 @@ impl Write {
     /// Makes the register expire. An increment, or a set with [`Write::keep_ttl`], does so only if
     /// it creates the register. A delete ignores it.
     pub fn ttl(self, ttl: Duration) -> Self {
-        Self { ttl: Some(ttl), ..self }
+        self.with_ttl(Some(ttl))
     }
 
     /// Makes a set keep the expiry of an existing register.
@@ -109,9 +110,21 @@ impl Write {
         Self { keep_ttl: true, ..self }
     }
 
+    pub(super) fn new(
+        registers: &Registers,
+        key: Result<Bytes, InvalidName>,
+        operation: Operation,
+    ) -> Self {
+        let registers = registers.clone();
+        Self { registers, key, operation, ttl: None, keep_ttl: false, condition: None }
+    }
+
+    pub(super) fn with_ttl(self, ttl: Option<Duration>) -> Self {
+        Self { ttl, ..self }
+    }
+
     async fn send(self) -> Result<Outcome, Error> {
-        // A register never has a version twice, but it can be absent twice.
-        let is_guarded = matches!(self.condition, Some(Condition::Version(1..)));
+        let is_guarded = self.condition.as_ref().is_some_and(Condition::holds_only_once);
         match self.send_as(if is_guarded { Kind::GuardedWrite } else { Kind::Write }).await? {
             // The earlier attempt may be what has changed the version.
             Answered { response, doubt: Some(error) } if !response.succeeded => Err(error),
@@ -126,9 +139,10 @@ impl Write {
             Operation::Increment(_) => "coterie.v1.Registers/Increment",
             Operation::Expire => "coterie.v1.Registers/Expire",
         };
-        let (write, call) = (&self, Call::new(&self.registers, method, kind));
+        let key = self.key.as_ref().map_err(|invalid| Error::from_name(*invalid))?;
+        let call = Call::new(&self.registers, method, kind);
         let Answered { response, doubt } =
-            call.run(move |stub, request| write.attempt(stub, request)).await?;
+            call.run(|stub, request| self.attempt(key.clone(), stub, request)).await?;
         let RegisterWriteResponse { succeeded, state, deleted } = response;
         let mut register = state.and_then(Register::of);
         if let (true, Some(register), Operation::Set(value)) =
@@ -141,13 +155,15 @@ impl Write {
 
     async fn attempt(
         &self,
+        key: Bytes,
         mut stub: Stub,
         request: Request<()>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
-        let (key, ttl_ms, keep_ttl) = (self.key.clone(), self.ttl.map_or(0, millis), self.keep_ttl);
+        let ttl_ms = self.ttl.map_or(0, millis);
         let condition = self.condition.clone().map(Condition::into_proto);
         match self.operation.clone() {
             Operation::Set(value) => {
+                let keep_ttl = self.keep_ttl;
                 let message = proto::RegisterSetRequest { key, value, ttl_ms, keep_ttl, condition };
                 stub.set(request.map(|()| message)).await
             }
@@ -179,11 +195,17 @@ impl Outcome {
     /// The register's value as a number, if it is one. After an increment, this is the sum.
     #[must_use]
     pub fn integer(&self) -> Option<i64> {
-        std::str::from_utf8(&self.register.as_ref()?.value).ok()?.parse().ok()
+        self.register.as_ref()?.integer()
     }
 }
 
 impl Condition {
+    /// Whether a write with this condition can take effect at most once. A register never has a version
+    /// twice, but it can be absent twice.
+    pub(super) fn holds_only_once(&self) -> bool {
+        matches!(self, Self::Version(1..))
+    }
+
     pub(super) fn into_proto(self) -> proto::RegisterCondition {
         let kind = match self {
             Self::Absent => register_condition::Kind::Exists(false),
