@@ -30,9 +30,10 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The node that you ask collects the figures of all nodes. Rates are estimated from a sample of the
-last 10 s, and an item counts for its group. Sizes are measured now, but only of the keys that the
-nodes have read or written since they started; --scan finds the others. A key that you may not read
-is shown as (hidden). Long names are cut, but never in JSON.
+last 10 s. An item of an ordinary group counts for its group, and an item of a register group has
+its own row. Sizes are measured now, but only of the keys that the nodes have read or written since
+they started; --scan finds the others. A key that you may not read is shown as (hidden). Long names
+are cut, but never in JSON.
 
 Exit codes: 0 every node responded, 4 a node is missing.
 
@@ -194,17 +195,28 @@ fn slow_cells(row: &SlowRequest) -> [String; 8] {
 /// The name, the kind and the replicas.
 fn key_cells(key: Option<&TopKey>) -> [String; 3] {
     let Some(key) = key else { return ["(hidden)", "-", "-"].map(str::to_owned) };
-    let mut name = term::cell(&key.name);
+    let (name, kind) = match (key.register_item(), key.database) {
+        (Some(item), _) if item.sort.is_empty() => {
+            (name_cell(&item.group), "register group".into())
+        }
+        (Some(item), _) => {
+            let name = format!("{}, sort {}", name_cell(&item.group), name_cell(&item.sort));
+            (name, "register item".into())
+        }
+        (None, 0) => (name_cell(&key.name), document::kind(Some(key)).into()),
+        (None, database) => (name_cell(&key.name), format!("register in database {database}")),
+    };
+    [name, kind, list(&key.replicas)]
+}
+
+fn name_cell(name: &[u8]) -> String {
+    let mut name = term::cell(name);
     let starts: Vec<usize> = name.char_indices().map(|it| it.0).collect();
     if starts.len() > NAME_CHARS_MAX {
         let kept = NAME_CHARS_MAX / 2;
         name.replace_range(starts[kept]..starts[starts.len() - kept], "…");
     }
-    let kind = match key.database {
-        0 => document::kind(Some(key)).to_owned(),
-        database => format!("register in database {database}"),
-    };
-    [name, kind, list(&key.replicas)]
+    name
 }
 
 fn list(names: &[String]) -> String {

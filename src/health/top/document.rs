@@ -97,6 +97,10 @@ fn with_key(key: Option<&TopKey>, mut fields: Value) -> Value {
     if key.kind() == Kind::Register {
         fields["database"] = key.database.into();
     }
+    if let Some(item) = key.register_item() {
+        put_bytes(&mut fields, "group", &item.group);
+        put_bytes(&mut fields, "sort", &item.sort);
+    }
     if !key.replicas.is_empty() {
         fields["replicas"] = key.replicas.clone().into();
     }

@@ -6,6 +6,7 @@ use crate::item::{self, ItemName};
 use crate::proto::top_key::Kind;
 use crate::proto::{LargeKey, TopKey};
 use crate::protocol::register::RegisterKey;
+use crate::register_item;
 use crate::types::{Key, Partition};
 
 impl TopKey {
@@ -28,6 +29,13 @@ impl TopKey {
     /// What tells it from all others.
     pub(crate) fn id(&self) -> (i32, u32, Bytes) {
         (self.kind, self.database, self.name.clone())
+    }
+
+    /// The group and the sort key, if it is an item of a register group. A query counts for the empty
+    /// sort key.
+    pub(crate) fn register_item(&self) -> Option<register_item::ItemName> {
+        let may_be_item = self.kind() == Kind::Register && self.database == 0;
+        register_item::decode(&self.name).filter(|_| may_be_item)
     }
 
     /// What a read role has to cover.

@@ -131,12 +131,15 @@ mod tests {
     #[test]
     fn quick_scripts_pass_the_slow_ones() {
         static GATE: Mutex<()> = Mutex::new(());
-        let interpreter = Interpreter(|code, _, _, effort| {
-            if code == "slow" {
-                (effort == Effort::Full).then(|| drop(lock(&GATE)))?;
-            }
-            Some(Output::new(Step::Keep, code.clone()))
-        });
+        let interpreter = Interpreter {
+            on_key: |code, _, _, effort| {
+                if code == "slow" {
+                    (effort == Effort::Full).then(|| drop(lock(&GATE)))?;
+                }
+                Some(Output::new(Step::Keep, code.clone()))
+            },
+            ..Interpreter::default()
+        };
         let pool = ScriptPool::new(interpreter, 1, SystemClock::start(), Ending::default());
         let job = |code: &'static str| {
             let time = Time { earliest: Wall(0), latest: Wall(0) };

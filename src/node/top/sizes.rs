@@ -179,8 +179,9 @@ fn measure_key(store: &dyn Store, position: &[u8], now: Wall) -> Option<LargeKey
     let (partition, key) = split(position)?;
     let stored = store.get(Space::Records, position).ok()?;
     let is_register = partition.holds_registers();
-    let is_promise = is_register && key[0] >= RegisterKey::DATABASES;
-    let bytes = stored.filter(|_| !is_promise).and_then(|it| live_bytes(position, it, now));
+    // A partition's promise and journal are records, but not registers.
+    let is_internal = is_register && key[0] >= RegisterKey::DATABASES;
+    let bytes = stored.filter(|_| !is_internal).and_then(|it| live_bytes(position, it, now));
     let key = Some(TopKey::of_stored(is_register, key));
     Some(LargeKey { key, bytes: bytes.unwrap_or(0), ..LargeKey::default() })
 }

@@ -15,7 +15,7 @@ use crate::proto::{SlowRequest, TopKey};
 use crate::protocol::message::CallId;
 use crate::protocol::op::{Action, Failure, Outcome, Reason};
 use crate::protocol::placement::View;
-use crate::protocol::register::{Operation, Refusal, RegisterError, Write};
+use crate::protocol::register::{Operation, Refusal, RegisterError, TransactionBody, Write};
 use crate::protocol::step::Ticket;
 use crate::protocol::worker::{WorkerEffect, WorkerInput};
 use crate::sync::lock;
@@ -59,7 +59,7 @@ struct Running {
     ticket: Ticket,
     start: Mono,
     deadline: Mono,
-    /// The stored key, or the start of a query's range.
+    /// The stored key, a transaction's first key, or the start of a query's range.
     key: Bytes,
     what: What,
 }
@@ -233,6 +233,11 @@ impl Running {
                     Operation::Write(Write::Increment { .. }, _) => What::Register("increment"),
                     Operation::Write(Write::Expire { .. }, _) => What::Register("expire"),
                     Operation::Run(program) => What::Program(program.code.clone()),
+                    Operation::Transact(transaction) => match transaction.body() {
+                        TransactionBody::Steps(_) => What::Register("transact"),
+                        TransactionBody::Program(program) => What::Program(program.code.clone()),
+                    },
+                    Operation::Query(_) => What::Register("query"),
                     Operation::Watch { .. } | Operation::Fence(_) => return None,
                 };
                 (ticket, deadline, request.key.stored().bytes(), what)

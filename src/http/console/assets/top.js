@@ -33,7 +33,7 @@ export function top(report) {
   ]);
   return [
     card("Load", h("p", {}, report.summary), report.warnings.map((text) => h("p", {}, badge("warn", "partial"), " ", text))),
-    section("Busiest keys and groups", ["#Share", "#Reads/s", "#Writes/s", "Replicas"], busiest, "No key stands out.", "Rates are estimated from a sample. An item counts for its group."),
+    section("Busiest keys and groups", ["#Share", "#Reads/s", "#Writes/s", "Replicas"], busiest, "No key stands out.", "Rates are estimated from a sample. An item of an ordinary group counts for its group."),
     section("Largest keys and groups", ["#Size", "#Items", "Replicas"], largest, "None found of 1 KiB or more.", [
       "This covers what the nodes have read or written since they started. ",
       h("code", {}, "coterie top --scan"),
@@ -50,13 +50,20 @@ const section = (title, headings, rows, ifEmpty, note) =>
 /** @type {(names: string[] | undefined) => string} */
 const list = (names) => names?.join(", ") || UNKNOWN;
 
-/** The name and the kind. A name that is not UTF-8 is in base64, which the Key view accepts. @type {(row: TopKey) => Content[]} */
-function named({ kind, key, key_b64, database }) {
+/** The name and the kind. @type {(row: TopKey) => Content[]} */
+function named({ kind, key, key_b64, database, group, group_b64, sort, sort_b64 }) {
   if (kind === "hidden") return [badge("none", "hidden: no read role"), UNKNOWN];
-  const name = key ?? key_b64 ?? "";
+  if (sort === "") return [shown(group, group_b64), "register group"];
+  if (sort ?? sort_b64) return [[shown(group, group_b64), ", sort ", shown(sort, sort_b64)], "register item"];
+  return [shown(key, key_b64), database ? `register in database ${database}` : kind];
+}
+
+/** A name that is not UTF-8 is in base64, which the Key view accepts. @type {(utf8: string | undefined, base64: string | undefined) => Content} */
+function shown(utf8, base64) {
+  const name = utf8 ?? base64 ?? "";
   const chars = [...name];
   const kept = NAME_CHARS_MAX / 2;
   const text = chars.length > NAME_CHARS_MAX ? [...chars.slice(0, kept), "…", ...chars.slice(-kept)].join("") : name;
   const code = h("code", { class: "name", title: name }, text);
-  return [[code, key === undefined && [" ", badge("none", "base64")]], database ? `register in database ${database}` : kind];
+  return [code, utf8 === undefined && [" ", badge("none", "base64")]];
 }

@@ -144,6 +144,11 @@ export interface TopKey {
   key?: string;
   key_b64?: string;
   database?: number;
+  /** For an item of a register group. */
+  group?: string;
+  group_b64?: string;
+  sort?: string;
+  sort_b64?: string;
   replicas?: string[];
 }
 

@@ -87,6 +87,7 @@ fn part(message: &RegisterMessage) -> Part {
                 Question::Compare => return Part::Other,
                 Question::Read { .. } => "register read",
                 Question::Accept { .. } => "register accept",
+                Question::List(_) => "register list",
             };
             Part::Question(name, *call)
         }
