@@ -17,7 +17,7 @@ pub(super) struct NameArgs {
     pub(super) key: OsString,
     /// The sort key of an item in the group KEY; the two can have 219 bytes together
     #[arg(long, allow_negative_numbers = true)]
-    sort: Option<OsString>,
+    pub(super) sort: Option<OsString>,
 }
 
 /// A valid name.
@@ -74,7 +74,11 @@ fn key_of(text: &OsString) -> anyhow::Result<Bytes> {
 }
 
 pub(super) fn shown(key: &OsString) -> String {
-    let text = term::shown(key.as_encoded_bytes());
+    shown_bytes(key.as_encoded_bytes())
+}
+
+pub(super) fn shown_bytes(key: &[u8]) -> String {
+    let text = term::shown(key);
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("`{}…`", &text[..end]),
         None => format!("`{text}`"),

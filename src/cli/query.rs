@@ -12,6 +12,7 @@ use serde_json::json;
 use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
 use super::name::{bytes_of, item_key, shown};
+use super::range::{Bound, Paging, SortRange, note_page_token};
 use super::scan::{EntryDocument, ScanOutput};
 use crate::client::{Entry, Group, Item, Options, Query};
 use crate::term::{self, Output};
@@ -35,20 +36,12 @@ Examples:
   coterie query inbox/7 --gte 2026-03 --lt 2026-06
   coterie query cart/7 --all-siblings -o json")]
 pub struct QueryArgs {
+    /// The group's name, 1 to 219 bytes
+    group: OsString,
     #[command(flatten)]
     range: SortRange,
-    /// Start at the greatest sort key
-    #[arg(long)]
-    reverse: bool,
-    /// Stop after this many items
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    limit: Option<u64>,
-    /// Continue a query that --limit ended; the group, range and direction must be the same
-    #[arg(long, value_name = "TOKEN", value_parser = args::base64)]
-    page_token: Option<Bytes>,
-    /// Print only the sort keys
-    #[arg(long, alias = "keys")]
-    keys_only: bool,
+    #[command(flatten)]
+    paging: Paging,
     /// Print all concurrent values (siblings), each on its own line, not only the latest
     #[arg(long, conflicts_with = "keys_only")]
     all_siblings: bool,
@@ -72,6 +65,8 @@ Examples:
   coterie delete-range inbox/7 --lt 2026-01
   coterie delete-range cart/7 --all")]
 pub struct DeleteRangeArgs {
+    /// The group's name, 1 to 219 bytes
+    group: OsString,
     #[command(flatten)]
     range: SortRange,
     /// Delete every item of the group
@@ -82,28 +77,6 @@ pub struct DeleteRangeArgs {
     output: Output,
     #[command(flatten)]
     common: Common,
-}
-
-/// Which items.
-#[derive(Args, Debug)]
-struct SortRange {
-    /// The group's name, 1 to 219 bytes
-    group: OsString,
-    /// Only sort keys that start with this
-    #[arg(long, allow_negative_numbers = true)]
-    prefix: Option<OsString>,
-    /// Only sort keys that are greater than or equal to this
-    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
-    gte: Option<OsString>,
-    /// Only sort keys that are greater than this
-    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
-    gt: Option<OsString>,
-    /// Only sort keys that are less than or equal to this
-    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
-    lte: Option<OsString>,
-    /// Only sort keys that are less than this
-    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
-    lt: Option<OsString>,
 }
 
 /// How both commands reach the cluster.
@@ -124,10 +97,10 @@ struct Common {
 /// # Errors
 /// If the group's name is invalid, the query fails, or standard output is closed.
 pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
-    let group = args.common.group(&args.range.group)?;
+    let group = args.common.group(&args.group)?;
     let mut items = group.query(args.query());
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
-    let failed = || format!("cannot query group {}", shown(&args.range.group));
+    let failed = || format!("cannot query group {}", shown(&args.group));
     let (mut is_empty, mut with_siblings) = (true, 0);
     while let Some(item) = items.next().await.with_context(failed)? {
         is_empty = false;
@@ -139,22 +112,14 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
         return Err(Coded::error(Exit::NotFound, "no items found"));
     }
     let is_text = args.output == ScanOutput::Tsv;
-    if with_siblings > 0 && is_text && !args.keys_only && !args.all_siblings {
+    if with_siblings > 0 && is_text && !args.paging.keys_only && !args.all_siblings {
         term::note(format_args!(
             "note: {} with concurrent values; only the latest value is shown (see all with \
              --all-siblings)",
             term::count(with_siblings, "item")
         ));
     }
-    match items.page_token().map(|token| args::to_base64(&token)) {
-        Some(token) if is_text => {
-            term::note(format_args!(
-                "note: more items may follow; continue with --page-token {token}"
-            ));
-        }
-        Some(token) => term::note(json!({ "page_token": token })),
-        None => {}
-    }
+    note_page_token(items.page_token(), args.output);
     Ok(Exit::Ok)
 }
 
@@ -164,16 +129,16 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
 /// If the group's name is invalid, no range is given, or a delete fails.
 pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
     // An unset shell variable must not widen the range.
-    let sorts: Vec<Bytes> = args.range.conditions().map(|(sort, _)| sort).collect();
+    let sorts: Vec<Bytes> = args.range.bounds().map(|(_, sort)| sort).collect();
     if !args.all && (sorts.is_empty() || sorts.iter().any(Bytes::is_empty)) {
         return Err(Coded::error(
             Exit::Usage,
             "give --prefix, --gte, --gt, --lte or --lt, none of them empty, or --all to delete the whole group",
         ));
     }
-    let group = args.common.group(&args.range.group)?;
-    let deleted = group.delete_range(args.range.query()).await.with_context(|| {
-        let group = shown(&args.range.group);
+    let group = args.common.group(&args.group)?;
+    let deleted = group.delete_range(query_of(&args.range)).await.with_context(|| {
+        let group = shown(&args.group);
         format!(
             "cannot delete the range of group {group}; some of its items may already be deleted"
         )
@@ -187,14 +152,15 @@ pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
 
 impl QueryArgs {
     fn query(&self) -> Query {
-        let mut query = self.range.query().page_token(self.page_token.clone().unwrap_or_default());
-        if let Some(limit) = self.limit {
+        let token = self.paging.page_token.clone().unwrap_or_default();
+        let mut query = query_of(&self.range).page_token(token);
+        if let Some(limit) = self.paging.limit {
             query = query.limit(limit);
         }
-        if self.reverse {
+        if self.paging.reverse {
             query = query.reverse();
         }
-        if self.keys_only {
+        if self.paging.keys_only {
             query = query.keys_only();
         }
         if self.all_siblings { query.all_siblings() } else { query }
@@ -207,10 +173,13 @@ impl QueryArgs {
             ScanOutput::Json => {
                 let key = item_key(group, &sort)?;
                 let entry = Entry { key, value, siblings, context, expires_ms, all };
-                serde_json::to_writer(&mut out, &EntryDocument::new(&entry, self.keys_only))?;
+                serde_json::to_writer(
+                    &mut out,
+                    &EntryDocument::new(&entry, self.paging.keys_only),
+                )?;
                 out.push(b'\n');
             }
-            ScanOutput::Tsv if self.keys_only => tsv::row(&[&sort], &mut out),
+            ScanOutput::Tsv if self.paging.keys_only => tsv::row(&[&sort], &mut out),
             ScanOutput::Tsv if self.all_siblings => {
                 for sibling in all {
                     tsv::row(&[&sort, &sibling.value], &mut out);
@@ -222,26 +191,6 @@ impl QueryArgs {
     }
 }
 
-/// Adds a condition to a query.
-type Restrict = fn(Query, Bytes) -> Query;
-
-impl SortRange {
-    fn conditions(&self) -> impl Iterator<Item = (Bytes, Restrict)> {
-        let flags: [(_, Restrict); 5] = [
-            (&self.prefix, Query::prefix),
-            (&self.gte, Query::gte),
-            (&self.gt, Query::gt),
-            (&self.lte, Query::lte),
-            (&self.lt, Query::lt),
-        ];
-        flags.into_iter().filter_map(|(sort, restrict)| Some((bytes_of(sort.as_ref()?), restrict)))
-    }
-
-    fn query(&self) -> Query {
-        self.conditions().fold(Query::all(), |query, (sort, restrict)| restrict(query, sort))
-    }
-}
-
 impl Common {
     fn group(&self, name: &OsString) -> anyhow::Result<Group> {
         let (name, consistency) = (bytes_of(name), self.consistency.into());
@@ -249,4 +198,14 @@ impl Common {
         let options = Options { timeout: self.timeout, consistency, ..Options::default() };
         Ok(self.target.client(options)?.group(name))
     }
+}
+
+fn query_of(range: &SortRange) -> Query {
+    range.bounds().fold(Query::all(), |query, (bound, sort)| match bound {
+        Bound::Prefix => query.prefix(sort),
+        Bound::Gte => query.gte(sort),
+        Bound::Gt => query.gt(sort),
+        Bound::Lte => query.lte(sort),
+        Bound::Lt => query.lt(sort),
+    })
 }

@@ -36,6 +36,7 @@ mod offline;
 mod process;
 mod recovery;
 mod redis_port;
+mod register_groups;
 mod registers;
 mod security;
 mod session;

@@ -41,13 +41,14 @@ Examples:
   coterie explain greeting
   coterie explain cart/7 --sort milk
   coterie explain --register locks/nightly
+  coterie explain --register inbox/7 --sort unread
   coterie explain cart/7 -o json | jq '.homes[] | select(.state != \"current\")'
   coterie get greeting --consistency all       read all replicas, which repairs stale ones")]
 pub struct ExplainArgs {
     #[command(flatten)]
     name: NameArgs,
-    /// Explain the register with this key, of up to 4095 bytes, instead of the ordinary key
-    #[arg(long, conflicts_with = "sort")]
+    /// Explain the register with this key, of up to 4095 bytes, instead of the ordinary key; with --sort, an item of a register group
+    #[arg(long)]
     register: bool,
     /// The register's Redis database, 0 to 15
     #[arg(long, value_name = "N", default_value_t = 0, requires = "register")]
@@ -64,7 +65,7 @@ pub struct ExplainArgs {
 /// If the key is none, no node answers, or standard output is closed.
 pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
     if args.register {
-        return register::explain(args.database, &args.name.key, &args.show).await;
+        return register::explain(args.database, &args.name, &args.show).await;
     }
     let key = args.name.parse()?.stored;
     let client = client(&args.show.target)?;

@@ -1,35 +1,28 @@
 //! `explain --register`.
 
-use std::ffi::OsString;
-
 use bytes::Bytes;
 
 use super::show::{self, expiry};
 use crate::cli::args::Show;
-use crate::cli::exit::{Coded, Exit};
+use crate::cli::exit::Exit;
+use crate::cli::name::NameArgs;
 use crate::cli::nodes::{ask_any, client};
+use crate::cli::register_name::{NameDocument, register_key};
 use crate::client::Client;
 use crate::health::explain::register::{Explanation, Replica, State};
-use crate::protocol::register::RegisterKey;
+use crate::register_item;
 use crate::term::{self, Output};
-use crate::transfer::syntax::ndjson::Line;
 
-pub(super) async fn explain(database: u8, key: &OsString, show: &Show) -> anyhow::Result<Exit> {
-    let name = Bytes::copy_from_slice(key.as_encoded_bytes());
-    if name.len() > RegisterKey::NAME_BYTES_MAX {
-        let (most, bytes) = (RegisterKey::NAME_BYTES_MAX, name.len());
-        let message =
-            format!("a register's key is limited to {most} bytes, but this one has {bytes}");
-        return Err(Coded::error(Exit::Usage, message));
-    }
+pub(super) async fn explain(database: u8, name: &NameArgs, show: &Show) -> anyhow::Result<Exit> {
+    let name = register_key(&name.key, name.sort.as_ref())?;
     let ask = |client: Client, address: String| {
         let name = name.clone();
         async move { client.inspect_register(&address, database, name).await }
     };
     let found = Explanation::of(&ask_any(&client(&show.target)?, ask).await?);
     match show.output {
-        Output::Json => show::keyed_json(Line::of(&name, None), &found)?,
-        Output::Text => print(key, &found)?,
+        Output::Json => show::keyed_json(NameDocument::of(database, &name), &found)?,
+        Output::Text => print(&label(database, &name), &found)?,
     }
     Ok(match (found.is_absent(), found.agree) {
         (true, _) => Exit::NotFound,
@@ -38,14 +31,20 @@ pub(super) async fn explain(database: u8, key: &OsString, show: &Show) -> anyhow
     })
 }
 
-fn print(key: &OsString, found: &Explanation) -> anyhow::Result<()> {
+fn label(database: u8, name: &Bytes) -> String {
+    match register_item::decode(name).filter(|_| database == 0) {
+        Some(item) => {
+            format!("`{}` of group `{}`", term::cell(&item.sort), term::cell(&item.group))
+        }
+        None => String::from_utf8_lossy(name).escape_debug().to_string(),
+    }
+}
+
+fn print(label: &str, found: &Explanation) -> anyhow::Result<()> {
     term::line(&found.verdict)?;
     term::line(format_args!(
-        "\nregister {}  partition {}  placement {}  reported by {}",
-        key.to_string_lossy().escape_debug(),
-        found.partition,
-        found.placement_number,
-        found.located_by
+        "\nregister {label}  partition {}  placement {}  reported by {}",
+        found.partition, found.placement_number, found.located_by
     ))?;
     let mut rows = term::table(&[
         "NODE", "STATE", "PROMISE", "STAMP", "KIND", "TYPE", "VERSION", "BYTES", "EXPIRES",

@@ -13,9 +13,9 @@ use crate::term::{coarse, now_ms, table};
 use crate::transfer::syntax::ndjson::Line;
 
 #[derive(Serialize)]
-struct Keyed<T> {
+struct Keyed<K, T> {
     #[serde(flatten)]
-    key: Line,
+    key: K,
     #[serde(flatten)]
     found: T,
 }
@@ -31,7 +31,7 @@ pub(super) fn json(
 }
 
 /// Prints the key, and the fields of `found`.
-pub(super) fn keyed_json(key: Line, found: impl Serialize) -> anyhow::Result<()> {
+pub(super) fn keyed_json(key: impl Serialize, found: impl Serialize) -> anyhow::Result<()> {
     term::json(&Keyed { key, found })
 }
 

@@ -7,20 +7,23 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 
 use crate::cli::args::{self, Target};
-use crate::cli::exit::{Coded, Exit};
 use crate::cli::name;
+use crate::cli::range::{Paging, SortRange};
+use crate::cli::register_name::{item_key, register_key};
 use crate::cli::scan::ScanOutput;
 use crate::client::Options;
-use crate::client::registers::{Condition, Registers};
-use crate::protocol::register::RegisterKey;
+use crate::client::registers::{Condition, Group, Registers};
 use crate::term::Output;
 
-/// Update keys atomically: compare-and-set, counters, locks and watches
+/// Update keys atomically: compare-and-set, counters, locks, watches and transactions
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Registers are a second key space, in which every operation is linearizable and needs a majority of
 the key's replicas. `coterie get`, `set`, `delete` and `scan` do not see registers, and these
 commands do not see ordinary keys.
+
+A register group holds registers that are named by sort keys. `transact` changes several of them
+atomically, and `query` lists them in order. With --sort, the other commands work on one of them.
 
 Exit codes: 0 success, 1 error, 2 usage error, 3 not found, 4 unavailable and nothing was changed,
 5 the outcome of a write is unknown, 6 a condition did not hold, 7 a lock was lost.
@@ -31,7 +34,8 @@ Examples:
   coterie register increment visits
   coterie register set order/17 worker-1 --if-absent --ttl 1d
   coterie register update config -- jq -cj '.replicas += 1'
-  coterie register lock nightly -- ./report.sh")]
+  coterie register lock nightly -- ./report.sh
+  coterie register get inbox/7 --sort unread")]
 pub struct RegisterArgs {
     #[command(subcommand)]
     pub(super) command: Command,
@@ -156,10 +160,63 @@ Examples:
         #[arg(long, value_name = "DURATION", value_parser = args::duration)]
         wait: Option<Duration>,
     },
+    /// Read and change several items of a register group atomically
+    #[command(
+        after_help = r#"STEPS is a JSON array of 1 to 256 objects, each for a different item. A step has `op` and `sort`:
+
+  op         Other fields
+  get
+  set        value; optionally ttl, such as "30m", and "keep_ttl": true
+  delete
+  increment  optionally delta (by default 1) and ttl
+  expire     ttl, or "never": true
+
+Any step can have one condition: "if_absent": true, "if_present": true, "if_version": "VERSION" or
+"if_value": "VALUE". The fields work like the flags of the commands with the same names. For bytes
+that are not text, give base64 in sort_b64, value_b64 or if_value_b64.
+
+Each line of output has a step's sort key, `ok`, the item's version (0 if it does not exist), and
+the value after a get or an increment. If a condition does not hold, or an item to expire does not
+exist, nothing is changed. The lines then have `failed` or `skipped`, and the current states.
+
+To make a transaction safe to repeat after exit code 5, add a step that sets a marker item with
+a unique sort key, if_absent and a ttl.
+
+Exit codes: 0 applied, 1 a step cannot run, 2 the steps are invalid, 6 a condition did not hold.
+`coterie register --help` lists the others.
+
+Examples:
+  coterie register transact inbox/7 '[
+    {"op": "set", "sort": "msg/42", "value": "hello", "if_absent": true},
+    {"op": "increment", "sort": "unread"}]'
+  coterie register transact inbox/7 -o json < steps.json"#
+    )]
+    Transact(TransactArgs),
+    /// List the items of a register group, in the order of their sort keys
+    #[command(after_help = "\
+Each line has an item's sort key, a tab and its value. With -o json, it also has the version and the
+TTL. Sort keys are compared byte by byte, so `10` comes before `9`.
+
+A query reads pages of up to 256 items or 1 MiB. Each page is linearizable, and never shows half of
+a transaction. Several pages are not a snapshot.
+
+If --limit leaves items out, standard error has a token for --page-token. With -o json, that line
+is {\"page_token\":\"…\"}.
+
+Exit codes: 0 found, 3 no items match. `coterie register --help` lists the others.
+
+Examples:
+  coterie register query inbox/7
+  coterie register query inbox/7 --prefix msg/ --reverse --limit 20
+  coterie register query inbox/7 --gte msg/40 --lt msg/50 -o json")]
+    Query(QueryArgs),
     /// List the registers that start with a prefix, and their values
     #[command(after_help = "\
 Registers are ordered by partition, and bytewise within each partition. A scan is not a snapshot
 and is not linearizable: it can show a write with an unknown outcome that never takes effect.
+
+The line of a register group's item has its group, a tab and its sort key in place of the key, and
+ends with a tab and `(item)`. A scan can show half of a transaction, unlike `register query`.
 
 Exit codes: 0 found, 3 no registers match. `coterie register --help` lists the others.
 
@@ -201,8 +258,11 @@ Examples:
 /// One register, and how to reach it.
 #[derive(Args, Debug)]
 pub(super) struct Subject {
-    /// The register's key, at most 4095 bytes
+    /// The register's key, at most 4095 bytes; with --sort, the register group
     key: OsString,
+    /// The sort key of an item in the register group KEY
+    #[arg(long, allow_negative_numbers = true)]
+    sort: Option<OsString>,
     #[command(flatten)]
     target: Target,
     /// Timeout for each request, including retries
@@ -234,6 +294,42 @@ pub(super) struct ConditionArgs {
     /// Only if the register has this value
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     if_value: Option<OsString>,
+}
+
+/// One register group, and how to reach it.
+#[derive(Args, Debug)]
+pub(super) struct GroupArgs {
+    /// The register group's name, which cannot be empty or contain braces
+    group: OsString,
+    #[command(flatten)]
+    target: Target,
+    /// Timeout for each request, including retries
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
+    timeout: Duration,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct TransactArgs {
+    #[command(flatten)]
+    pub(super) group: GroupArgs,
+    /// The steps, as a JSON array; by default or with `-`, they are read from standard input
+    pub(super) steps: Option<OsString>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(super) output: Output,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct QueryArgs {
+    #[command(flatten)]
+    pub(super) range: SortRange,
+    #[command(flatten)]
+    pub(super) paging: Paging,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(super) output: ScanOutput,
+    #[command(flatten)]
+    pub(super) group: GroupArgs,
 }
 
 #[derive(Args, Debug)]
@@ -293,20 +389,32 @@ pub(super) struct LockArgs {
 impl Subject {
     /// The cluster's registers, and the key.
     pub(super) fn open(&self) -> anyhow::Result<(Registers, Bytes)> {
-        let (key, most) = (self.key.as_encoded_bytes(), RegisterKey::NAME_BYTES_MAX);
-        if key.len() > most {
-            let length = key.len();
-            let why =
-                format!("a register's key has at most {most} bytes, but this one has {length}");
-            return Err(Coded::error(Exit::Usage, why));
-        }
+        let key = register_key(&self.key, self.sort.as_ref())?;
         let client = self.target.client(Options { timeout: self.timeout, ..Options::default() })?;
-        Ok((client.registers(), Bytes::copy_from_slice(key)))
+        Ok((client.registers(), key))
     }
 
     /// The key, for a message.
     pub(super) fn name(&self) -> String {
-        name::shown(&self.key)
+        let key = name::shown(&self.key);
+        match &self.sort {
+            Some(sort) => format!("{} of group {key}", name::shown(sort)),
+            None => key,
+        }
+    }
+}
+
+impl GroupArgs {
+    pub(super) fn open(&self) -> anyhow::Result<Group> {
+        let group = name::bytes_of(&self.group);
+        item_key(&group, b"")?;
+        let client = self.target.client(Options { timeout: self.timeout, ..Options::default() })?;
+        Ok(client.registers().group(group))
+    }
+
+    /// The group's name, for a message.
+    pub(super) fn name(&self) -> String {
+        name::shown(&self.group)
     }
 }
 

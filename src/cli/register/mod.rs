@@ -1,9 +1,13 @@
 //! `register`: atomic operations on the second key space.
 
 mod args;
+mod listing;
 mod lock;
 mod output;
+mod query;
 mod scan;
+mod steps;
+mod transact;
 mod update;
 
 use std::process::ExitCode;
@@ -53,6 +57,8 @@ pub async fn register(args: RegisterArgs) -> anyhow::Result<ExitCode> {
                 .await
         }
         Command::Watch { common, after, wait } => watch(&common, after, wait).await,
+        Command::Transact(args) => transact::transact(&args).await,
+        Command::Query(args) => query::query(&args).await,
         Command::Scan(args) => scan::scan(args).await,
         Command::Update(args) => update::update(&args).await,
         Command::Lock(args) => lock::lock(&args).await,

@@ -83,7 +83,7 @@ pub(super) fn write_failed(error: anyhow::Error, verb: &str, subject: &Subject) 
     ))
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
     Set,
     Delete,

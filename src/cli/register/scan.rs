@@ -4,28 +4,15 @@ use std::io::{self, BufWriter, Write as _};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use serde::Serialize;
 
 use super::args::ScanArgs;
+use super::listing::Listed;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::scan::ScanOutput;
 use crate::client::Options;
 use crate::client::registers::Entry;
-use crate::term;
-use crate::transfer::syntax::ndjson::Line;
 use crate::transfer::syntax::tsv;
-
-#[derive(Serialize)]
-struct EntryDocument {
-    #[serde(flatten)]
-    record: Line,
-    /// Only for a collection, which has no value here.
-    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    collection: Option<&'static str>,
-    version: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_ms: Option<u64>,
-}
+use crate::{register_item, term};
 
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
@@ -49,27 +36,26 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn line(entry: &Entry, args: &ScanArgs) -> serde_json::Result<Vec<u8>> {
-    let collection = (entry.type_name != "string").then_some(entry.type_name);
-    let value = (!args.keys && collection.is_none()).then_some(&entry.value[..]);
+    let listed = Listed {
+        value: (!args.keys).then_some(&entry.value[..]),
+        type_name: entry.type_name,
+        version: entry.version,
+        expires_ms: entry.expires_ms,
+        ttl: None,
+    };
     let mut line = Vec::new();
     match args.output {
         ScanOutput::Tsv => {
-            tsv::escape(&entry.key, &mut line);
-            if let Some(value) = value {
-                line.push(b'\t');
-                tsv::escape(value, &mut line);
-            } else if let Some(name) = collection.filter(|_| !args.keys) {
-                // No string has a third column.
-                line.extend(format!("\t\t{name}").bytes());
-            }
+            let item = register_item::decode(&entry.key);
+            let mut columns: Vec<&[u8]> = match &item {
+                Some(item) => vec![&item.group, &item.sort],
+                None => vec![&entry.key],
+            };
+            columns.extend(listed.columns());
+            columns.extend(item.as_ref().map(|_| &b"(item)"[..]));
+            tsv::row(&columns, &mut line);
         }
-        ScanOutput::Json => {
-            let (record, version) = (Line::of(&entry.key, value), entry.version.to_string());
-            let document =
-                EntryDocument { record, collection, version, expires_ms: entry.expires_ms };
-            serde_json::to_writer(&mut line, &document)?;
-        }
+        ScanOutput::Json => listed.json_line(&entry.key, &mut line)?,
     }
-    line.push(b'\n');
     Ok(line)
 }

@@ -5,3 +5,5 @@ pub mod csv;
 mod fields;
 pub mod ndjson;
 pub mod tsv;
+
+pub(crate) use self::fields::Fields;

@@ -1,0 +1,84 @@
+//! The flags that select items of a group, and those that page through them.
+
+use std::ffi::OsString;
+
+use bytes::Bytes;
+use clap::Args;
+use serde_json::json;
+
+use super::args;
+use super::name::bytes_of;
+use super::scan::ScanOutput;
+use crate::term;
+
+/// Which items.
+#[derive(Args, Debug)]
+pub(super) struct SortRange {
+    /// Only sort keys that start with this
+    #[arg(long, allow_negative_numbers = true)]
+    prefix: Option<OsString>,
+    /// Only sort keys that are greater than or equal to this
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
+    gte: Option<OsString>,
+    /// Only sort keys that are greater than this
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
+    gt: Option<OsString>,
+    /// Only sort keys that are less than or equal to this
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
+    lte: Option<OsString>,
+    /// Only sort keys that are less than this
+    #[arg(long, value_name = "SORT", allow_negative_numbers = true)]
+    lt: Option<OsString>,
+}
+
+/// One of the flags of a [`SortRange`].
+#[derive(Clone, Copy)]
+pub(super) enum Bound {
+    Prefix,
+    Gte,
+    Gt,
+    Lte,
+    Lt,
+}
+
+/// How a query lists its range.
+#[derive(Args, Debug)]
+pub(super) struct Paging {
+    /// Start at the greatest sort key
+    #[arg(long)]
+    pub(super) reverse: bool,
+    /// Stop after this many items
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) limit: Option<u64>,
+    /// Continue a query that --limit ended; the group, range and direction must be the same
+    #[arg(long, value_name = "TOKEN", value_parser = args::base64)]
+    pub(super) page_token: Option<Bytes>,
+    /// Print only the sort keys
+    #[arg(long, alias = "keys")]
+    pub(super) keys_only: bool,
+}
+
+impl SortRange {
+    /// The flags that were given.
+    pub(super) fn bounds(&self) -> impl Iterator<Item = (Bound, Bytes)> {
+        let flags = [
+            (Bound::Prefix, &self.prefix),
+            (Bound::Gte, &self.gte),
+            (Bound::Gt, &self.gt),
+            (Bound::Lte, &self.lte),
+            (Bound::Lt, &self.lt),
+        ];
+        flags.into_iter().filter_map(|(bound, sort)| Some((bound, bytes_of(sort.as_ref()?))))
+    }
+}
+
+/// Tells on standard error how to continue a query that `--limit` has ended.
+pub(super) fn note_page_token(token: Option<Bytes>, output: ScanOutput) {
+    let Some(token) = token.map(|token| args::to_base64(&token)) else { return };
+    match output {
+        ScanOutput::Tsv => term::note(format_args!(
+            "note: more items may follow; continue with --page-token {token}"
+        )),
+        ScanOutput::Json => term::note(json!({ "page_token": token })),
+    }
+}
