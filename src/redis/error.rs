@@ -31,6 +31,9 @@ pub(super) enum ErrorKind {
     Stopped,
     /// The refusal of a script that needs a higher feature level. The port names the nodes to upgrade.
     NeedsUpgrade,
+    /// The refusal of a script that has published where its messages could lose their order. The port
+    /// sends it again, so no client sees this.
+    NeedsOrder,
     /// A text that includes its code, such as a script's own error. It decides nothing.
     Verbatim,
     ClusterDown,
@@ -52,7 +55,7 @@ impl ErrorKind {
     pub(super) fn prefix(self) -> &'static str {
         match self {
             Self::Generic => "ERR ",
-            Self::Refused | Self::Stopped | Self::NeedsUpgrade => "REFUSED ",
+            Self::Refused | Self::Stopped | Self::NeedsUpgrade | Self::NeedsOrder => "REFUSED ",
             Self::Verbatim => "",
             Self::ClusterDown => "CLUSTERDOWN ",
             Self::CrossSlot => "CROSSSLOT ",
@@ -120,6 +123,10 @@ impl Error {
         self
     }
 
+    pub(super) fn says_unchanged(&self) -> bool {
+        self.says_unchanged
+    }
+
     /// Sets what the operator is told. `None` hides an error that follows from an earlier refusal.
     pub(super) fn because(self, reason: impl Into<Option<Reason>>) -> Self {
         Self { reason: reason.into(), ..self }
@@ -149,7 +156,8 @@ impl Error {
 
     /// Whether it rolls back its script or transaction.
     pub(super) fn is_refusal(&self) -> bool {
-        matches!(self.kind, ErrorKind::Refused | ErrorKind::Stopped | ErrorKind::NeedsUpgrade)
+        use ErrorKind::{NeedsOrder, NeedsUpgrade, Refused, Stopped};
+        matches!(self.kind, Refused | Stopped | NeedsUpgrade | NeedsOrder)
     }
 
     pub(super) fn why(&self) -> &str {

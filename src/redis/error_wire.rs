@@ -1,21 +1,43 @@
 //! Errors on their way from a proposer to the port.
 //!
-//! The released format carries only text, so this file restores the kind from it. Every release
-//! matches these phrases, so they must not change.
+//! ```text
+//!   with codes   0 ‖ kind ‖ reason ‖ says unchanged ‖ has a command ‖ [unsupported command] ‖ text
+//!   released     the text of the reply, which starts with a letter
+//! ```
+//!
+//! Below feature level 6 an error travels as text, and this file restores the kind from it. Every
+//! release matches these phrases, so they must not change.
 
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::error::{Error, ErrorKind};
 use crate::api::register_error::NOTHING_CHANGED;
 use crate::metrics::Reason;
+use crate::protocol::codec::{DecodeError, Reader, Write as _};
+use crate::protocol::feature::{Capability, FeatureLevel};
 
 pub(super) const NEEDS_UPGRADE: Error = Error::of(ErrorKind::NeedsUpgrade, UPGRADE).unchanged();
 pub(super) const UNKNOWN_COMMAND: &str = "unknown command '";
 const UPGRADE: &str = "the script calls a command that needs every node upgraded";
 const STOPPED_START: &str = "the script was stopped after ";
 const STOPPED_END: &str = " (see redis.script_time)";
+
+const HAS_CODES: u8 = 0;
+// A code is a position in one of these tables, so they can only grow. The first row stands for all
+// that are not listed.
+const KIND_CODES: [ErrorKind; 4] =
+    [ErrorKind::Refused, ErrorKind::Stopped, ErrorKind::NeedsUpgrade, ErrorKind::NeedsOrder];
+const REASON_CODES: [Option<Reason>; 7] = [
+    Some(Reason::Other),
+    None,
+    Some(Reason::SeveralKeys),
+    Some(Reason::Unsupported),
+    Some(Reason::ValueSize),
+    Some(Reason::ScriptTime),
+    Some(Reason::Upgrade),
+];
 
 /// A phrase of each refusal that has a reason of its own.
 const REASONS: &[(&str, Reason)] = &[
@@ -53,13 +75,58 @@ pub(super) fn stopped(after: Duration) -> Error {
     Error::new(ErrorKind::Stopped, format!("{STOPPED_START}{after:?}{STOPPED_END}")).unchanged()
 }
 
-/// Encodes the error of a failed block.
-pub(super) fn encode(error: &Error) -> String {
+/// Encodes the error of a failed block, for a program of this level.
+pub(super) fn encode(error: &Error, level: FeatureLevel) -> Vec<u8> {
+    if !level.supports(Capability::RefusalCodes) {
+        return encode_text(error).into();
+    }
+    let mut out = vec![HAS_CODES];
+    out.varint(code_of(&KIND_CODES, &error.kind));
+    out.varint(code_of(&REASON_CODES, &error.reason()));
+    out.bool(error.says_unchanged());
+    out.bool(error.unsupported().is_some());
+    if let Some(command) = error.unsupported() {
+        out.bytes(command.as_bytes());
+    }
+    out.bytes(error.why().as_bytes());
+    out
+}
+
+/// Decodes the error of a failed block, in either format. It is always a refusal.
+pub(super) fn decode(encoded: Bytes) -> Option<Error> {
+    if encoded.first() == Some(&HAS_CODES) {
+        decode_codes(Reader::new(encoded)).ok()
+    } else {
+        decode_text(str::from_utf8(&encoded).ok()?)
+    }
+}
+
+fn decode_codes(mut reader: Reader) -> Result<Error, DecodeError> {
+    reader.u8()?;
+    let kind = with_code(&KIND_CODES, reader.varint()?);
+    let reason = with_code(&REASON_CODES, reader.varint()?);
+    let says_unchanged = reader.bool()?;
+    let unsupported = reader.bool()?.then(|| reader.text()).transpose()?;
+    let mut error = Error::new(kind, reader.text()?).because(reason);
+    if let Some(command) = unsupported {
+        error = error.with_unsupported(command);
+    }
+    Ok(if says_unchanged { error.unchanged() } else { error })
+}
+
+fn code_of<T: PartialEq>(table: &[T], value: &T) -> u64 {
+    table.iter().position(|row| row == value).unwrap_or(0) as u64
+}
+
+fn with_code<T: Copy>(table: &[T], code: u64) -> T {
+    *usize::try_from(code).ok().and_then(|code| table.get(code)).unwrap_or(&table[0])
+}
+
+fn encode_text(error: &Error) -> String {
     if error.kind == ErrorKind::Stopped { format!("ERR {}", error.message()) } else { error.text() }
 }
 
-/// Decodes the error of a failed block. It is a refusal, whatever its code.
-pub(super) fn decode(text: &str) -> Option<Error> {
+fn decode_text(text: &str) -> Option<Error> {
     let (_code, message) = text.split_once(' ')?;
     let Some(why) = message.strip_suffix(NOTHING_CHANGED) else {
         return Some(refusal(message));
@@ -92,7 +159,7 @@ pub(super) fn decode_reply(line: &[u8]) -> Error {
 /// the same bytes. That only narrows the next round of its own connection.
 pub(super) fn is_stopped(reply: &[u8]) -> bool {
     let text = reply.strip_prefix(b"-").and_then(|it| str::from_utf8(it.trim_ascii_end()).ok());
-    text.and_then(decode).is_some_and(|error| error.kind == ErrorKind::Stopped)
+    text.and_then(decode_text).is_some_and(|error| error.kind == ErrorKind::Stopped)
 }
 
 /// Appends a proposer's encoded reply. The refusal of an older proposer gets the current code.
@@ -124,10 +191,30 @@ mod tests {
             (NEEDS_UPGRADE, "REFUSED the script calls a command that needs every node upgraded"),
             (unknown.unchanged(), "REFUSED unknown command 'xadd', or not supported by Coterie"),
         ] {
-            assert_eq!(encode(&error), format!("{text}; nothing was changed"));
-            assert_eq!(decode(&encode(&error)), Some(error));
+            assert_eq!(encode_text(&error), format!("{text}; nothing was changed"));
+            let encoded = encode(&error, Capability::Reservations.level());
+            assert_eq!(decode(encoded.into()), Some(error));
         }
         assert!(!is_stopped(b"-ERR the script was stopped after a failed check\r\n"));
+    }
+
+    #[test]
+    fn with_codes_the_text_of_an_error_decides_nothing() {
+        for error in [
+            stopped(Duration::from_millis(20)),
+            NEEDS_UPGRADE,
+            unknown_command(b"xadd").unchanged(),
+            Error::of(ErrorKind::NeedsOrder, "later"),
+            Error::refusal("reworded").because(Reason::ValueSize),
+            Error::refusal(UPGRADE).unchanged(),
+            Error::refusal("a script can access only one key"),
+        ] {
+            let decoded = decode(encode(&error, FeatureLevel::NEWEST).into()).unwrap();
+            assert_eq!(decoded.kind, error.kind);
+            assert_eq!(decoded.reason(), error.reason());
+            assert_eq!(decoded.unsupported(), error.unsupported());
+            assert_eq!(decoded.text(), error.text());
+        }
     }
 
     #[test]

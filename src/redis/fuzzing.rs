@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::program::{self, Block, INTERPRETER, Limits};
+use super::interpreter::INTERPRETER;
+use super::program::{self, Block, Limits};
 use super::reply::Protocol;
 use super::table::{Command, Run};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{Effort, Kind, Output, State, Step, Time};
 use crate::types::Wall;
 
@@ -43,6 +45,7 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
         "HSET k a 1 b 2;HINCRBYFLOAT k a .5;HRANDFIELD k -2;HSCAN k 0 MATCH a*;HDEL k a",
         "SADD k a b c;SMISMEMBER k a;SRANDMEMBER k 2;SPOP k 2",
         "RPUSH k a b;LINSERT k AFTER a c;LPOS k a RANK -1;LSET k 0 b;LREM k -1 b;LTRIM k 0 0",
+        "RPUSH k a b;LMOVE k k LEFT RIGHT;RPOPLPUSH k k;RENAMENX k k;DEL k k;MSETNX k 1 k 2;MGET k k",
     ];
     seeds.map(Vec::from).into()
 }
@@ -51,7 +54,8 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
 pub(crate) fn commands(input: Bytes) -> bool {
     let mut state = State::default();
     Vec::from(input).split(|byte| *byte == b';').map(words).all(|args| {
-        let is_pure = Command::of(&args).is_ok_and(|it| matches!(it.run, Run::Pure(_)));
+        let is_pure =
+            Command::of(&args).is_ok_and(|it| matches!(it.run, Run::Pure(_) | Run::Keys(_)));
         is_pure && run(&mut state, args).is_some()
     })
 }
@@ -72,11 +76,11 @@ pub(crate) fn json(input: Bytes) -> bool {
 /// Asserts that a command stores only valid values, and none if it fails. `None` if it is refused.
 fn run(state: &mut State, args: Vec<Bytes>) -> Option<Bytes> {
     let (protocol, channels) = (Protocol::Resp2, Some(Vec::new()));
-    let block = Block::Commands { protocol, watched: None, commands: vec![args], channels };
-    let code = program::encode(LIMITS, [&block]);
+    let block = Block::Commands { protocol, watched: Vec::new(), commands: vec![args], channels };
+    let code = program::encode_plain(LIMITS, FeatureLevel::NEWEST, &[block]);
     let Output { step, bytes: output, .. } =
-        INTERPRETER.0(&code, state, TIME, Effort::Full).unwrap();
-    let replies = program::decode_output(output).unwrap().remove(0);
+        (INTERPRETER.on_key)(&code, state, TIME, Effort::Full).unwrap();
+    let replies = program::decode_output(output, FeatureLevel::NEWEST).unwrap().remove(0);
     let reply = replies.ok().map(|it| it.unwrap().remove(0));
     if let Step::Store(value) | Step::StoreUntil(value) = step {
         assert!(reply.as_ref().is_some_and(|it| !it.starts_with(b"-")), "{reply:?}");

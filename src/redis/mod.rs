@@ -1,14 +1,14 @@
 //! The Redis port: RESP2 and RESP3 on top of registers.
 //!
 //! ```text
-//!   any node                                      the key's proposer
-//!   parser ─▶ port (session ─▶ pipeline) ─ ─ ─▶   program ─▶ commands, script
-//!                     └──────────────── table ───────┘
+//!   any node                                          the keys' proposer
+//!   parser ─▶ port (session ─▶ pipeline) ─ program ─▶ interpreter ─▶ commands, script
+//!                     └──────────────── table ───────────┘
 //! ```
 //!
-//! A command is a pure function of one key's state and the time. The port packs the commands for a key
-//! into a register program, which the core runs atomically without looking inside. docs/redis.md
-//! describes what clients see.
+//! A command is a pure function of its keys' states and the time. The port packs the commands for a key,
+//! or for several keys of one slot, into a register program. The core runs that atomically without
+//! looking inside. docs/redis.md describes what clients see.
 
 mod channels;
 pub(crate) mod client;
@@ -18,6 +18,7 @@ mod error_wire;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod glob;
+mod interpreter;
 pub(crate) mod parser;
 mod port;
 mod program;
@@ -27,7 +28,8 @@ pub(crate) mod support;
 mod table;
 mod unsupported;
 
-pub(crate) use self::port::{Announcement, Host, Server};
+pub(crate) use self::interpreter::INTERPRETER;
 #[cfg(any(test, fuzzing))]
-pub(crate) use self::program::check_stored;
-pub(crate) use self::program::{INTERPRETER, first_command};
+pub(crate) use self::interpreter::check_stored;
+pub(crate) use self::port::{Announcement, Host, Server};
+pub(crate) use self::program::first_command;

@@ -1,46 +1,49 @@
-//! What the port sends to a key's proposer, and the interpreter that runs it there.
+//! The format of what the port sends to a proposer, and of what the interpreter returns.
 //!
 //! ```text
 //!   code     value limit ‖ script time ‖ block...
-//!   block    0 ‖ protocol ‖ watched version + 1, or 0 ‖ count ‖ (count ‖ argument...)...
+//!   block    0 ‖ protocol ‖ first watched version + 1, or 0 ‖ count ‖ (count ‖ argument...)...
 //!            1 (watch)   2 (dump)   3 ‖ dumped value (restore)
 //!            4 ‖ count ‖ channel prefix... ‖ the fields of 0
 //!            5 ‖ position ‖ count ‖ message... ‖ a block whose messages keep the order of commits
-//!   output   for each block that ran: 0 (watched key has changed)   1 ‖ error   count + 2 ‖ reply...
-//!   message  index of the command ‖ channel ‖ payload; these follow the replies, and count as such
+//!            6 ‖ feature level ‖ the first block
+//!            7 ‖ a block whose scripts must not publish
+//!            8 ‖ count ‖ further watched version... ‖ a block of commands
+//!   output   for each block that ran: 0 (a watched key has changed)   1 ‖ error   count + 2 ‖ reply...
+//!   message  index of the command, plus 2^32 if sharded ‖ channel ‖ payload
 //! ```
 //!
 //! Numbers are varints, and byte strings start with their length. A *block* is one command or one
-//! transaction. A program blocks its key and its output travels in one message, so it stops early
-//! if it has used much of either. The port then sends the remaining blocks again.
+//! transaction. The messages of its scripts follow its replies, and count as such. Tags 6 to 8 exist
+//! from feature level 6.
 
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
 
-use super::commands::Entry;
 use super::error_wire;
-use super::reply::{Error, ErrorKind, Protocol, Reply};
-use super::script::{self, Allowance, Message};
-use super::table::{Command, Run};
-use crate::protocol::broadcast::publish::Position;
+use super::reply::{Error, ErrorKind, Protocol};
+use super::table::Command;
+use crate::protocol::broadcast::publish::{Content, Position};
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
-use crate::protocol::register::{Effort, Extras, Interpreter, Output, State, Step, Time, Value};
+use crate::protocol::feature::{Capability, FeatureLevel};
+use crate::protocol::register::Value;
 use crate::types::Wall;
 
-/// No further block starts once a program has replied or copied this much.
-const WORK_BYTES: usize = 1 << 20;
 /// What a request, or the replies of a block, may hold besides one value.
 const SLACK_BYTES: usize = 8 << 20;
-/// The scripts of one transaction may together run this many times as long as one may.
-const SCRIPTS_PER_BLOCK: u32 = 5;
-const ORDERED: u8 = 5;
+/// No block has this many commands, so a message's index has room for the flag.
+const SHARDED: u64 = 1 << 32;
 
-pub(crate) const INTERPRETER: Interpreter = Interpreter(|code, state, time, effort| {
-    // The port reports an empty output as an error.
-    interpret(code.clone(), state, time, effort)
-        .unwrap_or(Some(Output::new(Step::Keep, Bytes::new())))
-});
+const COMMANDS: u8 = 0;
+const WATCH: u8 = 1;
+const DUMP: u8 = 2;
+const RESTORE: u8 = 3;
+const COMMANDS_WITH_CHANNELS: u8 = 4;
+const ORDERED: u8 = 5;
+const LEVEL: u8 = 6;
+const FORBIDDEN: u8 = 7;
+const FURTHER_WATCHED: u8 = 8;
 
 /// The settings of the client's node that apply on the proposer.
 #[derive(Clone, Copy, Debug)]
@@ -49,12 +52,13 @@ pub(super) struct Limits {
     pub(super) script_time: Duration,
 }
 
+/// Only `Commands` can be part of a program on several keys.
 #[derive(Clone, Debug)]
 pub(super) enum Block {
     Commands {
         protocol: Protocol,
-        /// They run only if the key, or its tombstone, still has this version.
-        watched: Option<u64>,
+        /// They run only if the program's first keys, or their tombstones, still have these versions.
+        watched: Vec<u64>,
         commands: Vec<Vec<Bytes>>,
         /// The prefixes of the channels that scripts may publish to. `None` below feature level 4,
         /// whose commands they then cannot call.
@@ -67,28 +71,37 @@ pub(super) enum Block {
     Restore(Bytes),
 }
 
-/// The encoded replies of a block. `None` if its watched key has changed.
+/// What happens to the messages of a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Messages {
+    /// The port publishes them once it has the output.
+    Deferred,
+    /// The core keeps them in the order of commits, together with these. Needs feature level 5.
+    Ordered(Publishes),
+    /// If a script publishes, the block fails with [`ErrorKind::NeedsOrder`], and no later block runs.
+    /// Needs [`Capability::PublishReports`].
+    Forbidden,
+}
+
+/// The encoded replies of a block. `None` if a watched key has changed.
 pub(super) type Replies = Option<Vec<Bytes>>;
 
-/// The PUBLISH commands of a transaction: how many commands of its block precede each, its channel and
-/// its payload.
-pub(super) type Publishes = Vec<(usize, Bytes, Bytes)>;
+/// The PUBLISH commands of a transaction, and how many commands of its block precede each.
+pub(super) type Publishes = Vec<(usize, Content)>;
 
-/// The position and the encoded [`Publishes`] of a block whose messages keep the order of commits.
-type Order = (Position, Vec<Bytes>);
-
-struct Machine {
-    entry: Entry,
-    limits: Limits,
-    script_time_used: Duration,
-    /// `None` once a script has needed more. The program then has no result.
-    effort: Option<Effort>,
-    /// The bytes of all replies so far, also of those that were too large, and of all copies for undoing.
-    work: usize,
+/// Reads a program's code, one block at a time.
+pub(super) struct Decoder {
+    reader: Reader,
+    pub(super) limits: Limits,
+    /// The level that the code has stated so far, or else the first that has programs.
+    pub(super) level: FeatureLevel,
+    /// The position of the latest block with ordered messages.
+    pub(super) sent: Position,
 }
 
 impl Block {
-    fn commands(&self) -> usize {
+    /// The number of replies that precede its messages.
+    pub(super) fn commands(&self) -> usize {
         if let Self::Commands { commands, .. } = self { commands.len() } else { 1 }
     }
 }
@@ -100,99 +113,125 @@ impl Limits {
     }
 }
 
-pub(super) fn encode<'a>(limits: Limits, blocks: impl IntoIterator<Item = &'a Block>) -> Bytes {
-    encode_ordered(limits, Position::default(), blocks.into_iter().map(|block| (block, None)))
+impl Decoder {
+    pub(super) fn new(code: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(code);
+        let value_bytes =
+            usize::try_from(reader.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
+        let limits = Limits { value_bytes, script_time: Duration::from_micros(reader.varint()?) };
+        Ok(Self { reader, limits, level: Capability::Registers.level(), sent: Position::default() })
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        self.reader.is_at_end()
+    }
+
+    pub(super) fn next_block(&mut self) -> Result<(Block, Messages), DecodeError> {
+        let code = &mut self.reader;
+        let mut messages = Messages::Deferred;
+        let mut watched = Vec::new();
+        let block = loop {
+            match code.u8()? {
+                LEVEL => self.level = FeatureLevel(code.u16()?),
+                ORDERED => {
+                    self.sent = Position { sequence: code.u64()?, number: code.varint()? };
+                    messages = Messages::Ordered(decode_messages(&decode_list(code)?).collect());
+                }
+                FORBIDDEN => messages = Messages::Forbidden,
+                FURTHER_WATCHED => {
+                    watched =
+                        (0..code.count(1)?).map(|_| code.varint()).collect::<Result<_, _>>()?;
+                }
+                COMMANDS => break decode_commands(code, watched, None)?,
+                COMMANDS_WITH_CHANNELS => {
+                    let channels = decode_list(code)?;
+                    break decode_commands(code, watched, Some(channels))?;
+                }
+                WATCH => break Block::Watch,
+                DUMP => break Block::Dump,
+                RESTORE => break Block::Restore(code.bytes()?),
+                _ => return Err(DecodeError::Malformed("block")),
+            }
+        };
+        Ok((block, messages))
+    }
 }
 
-/// The core keeps the messages of a block in the order of commits if it comes with [`Publishes`]. That
-/// needs feature level 5. `sent` is their position among the messages of their connection.
-pub(super) fn encode_ordered<'a>(
+/// `sent` is the position of the ordered messages among all of their connection.
+pub(super) fn encode<'a>(
     limits: Limits,
+    level: FeatureLevel,
     sent: Position,
-    blocks: impl Iterator<Item = (&'a Block, Option<Publishes>)>,
+    blocks: impl Iterator<Item = (&'a Block, Messages)>,
 ) -> Bytes {
     let mut code = Vec::new();
     code.varint(limits.value_bytes as u64);
     code.varint(u64::try_from(limits.script_time.as_micros()).unwrap_or(u64::MAX));
-    for (block, publishes) in blocks {
-        if let Some(publishes) = publishes {
-            code.put_u8(ORDERED);
-            code.put_u64_le(sent.sequence);
-            code.varint(sent.number);
-            let encoded = publishes
-                .into_iter()
-                .map(|(at, channel, payload)| encode_message(at, (channel, payload)));
-            encode_list(&encoded.collect::<Vec<_>>(), &mut code);
-        }
-        match block {
-            Block::Commands { protocol, watched, commands, channels } => {
-                code.put_u8(if channels.is_some() { 4 } else { 0 });
-                if let Some(prefixes) = channels {
-                    encode_list(prefixes, &mut code);
-                }
-                code.put_u8(*protocol as u8);
-                code.varint(watched.map_or(0, |version| version + 1));
-                code.varint(commands.len() as u64);
-                commands.iter().for_each(|args| encode_list(args, &mut code));
+    if level.supports(Capability::RefusalCodes) {
+        code.put_u8(LEVEL);
+        code.put_u16_le(level.0);
+    }
+    for (block, messages) in blocks {
+        match messages {
+            Messages::Deferred => {}
+            Messages::Ordered(publishes) => {
+                code.put_u8(ORDERED);
+                code.put_u64_le(sent.sequence);
+                code.varint(sent.number);
+                code.varint(publishes.len() as u64);
+                publishes
+                    .iter()
+                    .for_each(|(at, content)| code.bytes(&encode_message(*at, content)));
             }
-            Block::Watch => code.put_u8(1),
-            Block::Dump => code.put_u8(2),
-            Block::Restore(dumped) => {
-                code.put_u8(3);
-                code.bytes(dumped);
-            }
+            Messages::Forbidden => code.put_u8(FORBIDDEN),
         }
+        encode_block(block, &mut code);
     }
     code.into()
 }
 
+/// For blocks whose messages are deferred.
+pub(super) fn encode_plain(limits: Limits, level: FeatureLevel, blocks: &[Block]) -> Bytes {
+    encode(limits, level, Position::default(), blocks.iter().map(|it| (it, Messages::Deferred)))
+}
+
 /// The name of a program's first command, as the command table spells it.
 pub(crate) fn first_command(code: &Bytes) -> Option<&'static str> {
-    let mut code = Reader::new(code.clone());
-    decode_limits(&mut code).ok()?;
-    let (_, Block::Commands { commands, .. }) = decode_block(&mut code).ok()? else { return None };
+    let (block, _) = Decoder::new(code.clone()).ok()?.next_block().ok()?;
+    let Block::Commands { commands, .. } = block else { return None };
     Some(Command::named(commands.first()?.first()?)?.name)
 }
 
-fn encode_list(list: &[Bytes], code: &mut Vec<u8>) {
-    code.varint(list.len() as u64);
-    list.iter().for_each(|bytes| code.bytes(bytes));
-}
-
-fn decode_list(code: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
-    (0..code.count(1)?).map(|_| code.bytes()).collect()
-}
-
-fn encode_message(command: usize, (channel, payload): Message) -> Bytes {
-    let mut encoded = Vec::new();
-    encoded.varint(command as u64);
-    encoded.bytes(&channel);
-    encoded.put_slice(&payload);
-    encoded.into()
-}
-
-/// What the scripts of a block have published: the index of the command, the channel and the payload.
-pub(super) fn messages<'a>(
-    block: &Block,
-    replies: &'a [Bytes],
-) -> impl Iterator<Item = (usize, Bytes, Bytes)> + use<'a> {
-    decode_messages(replies.get(block.commands()..).unwrap_or_default())
-}
-
-fn decode_messages(encoded: &[Bytes]) -> impl Iterator<Item = (usize, Bytes, Bytes)> {
-    encoded.iter().filter_map(|encoded| {
-        let mut reader = Reader::new(encoded.clone());
-        Some((usize::try_from(reader.varint().ok()?).ok()?, reader.bytes().ok()?, reader.rest()))
-    })
+/// Appends the result of a block to the output of a program of this level.
+pub(super) fn encode_result(
+    result: &Result<Replies, Error>,
+    level: FeatureLevel,
+    output: &mut Vec<u8>,
+) {
+    match result {
+        Ok(None) => output.varint(0),
+        Err(error) => {
+            output.varint(1);
+            output.bytes(&error_wire::encode(error, level));
+        }
+        Ok(Some(replies)) => {
+            output.varint(replies.len() as u64 + 2);
+            replies.iter().for_each(|reply| output.bytes(reply));
+        }
+    }
 }
 
 /// The result of each block that ran. A block that has failed is refused, and has changed nothing.
-pub(super) fn decode_output(output: Bytes) -> Option<Vec<Result<Replies, Error>>> {
-    let (mut reader, mut all) = (Reader::new(output), Vec::new());
+pub(super) fn decode_output(
+    output: Bytes,
+    level: FeatureLevel,
+) -> Option<Vec<Result<Replies, Error>>> {
+    let mut reader = Reader::new(output);
+    let mut all = Vec::new();
     while all.is_empty() || !reader.is_at_end() {
         all.push(match reader.varint().ok()? {
             0 => Ok(None),
-            1 => Err(error_wire::decode(&reader.text().ok()?)?),
+            1 => Err(advise_upgrade(error_wire::decode(reader.bytes().ok()?)?, level)),
             count => Ok(Some((2..count).map(|_| reader.bytes().ok()).collect::<Option<_>>()?)),
         });
     }
@@ -207,204 +246,33 @@ pub(super) fn has_timed_out(result: &Result<Replies, Error>) -> bool {
     }
 }
 
-fn interpret(
-    code: Bytes,
-    state: &State,
-    time: Time,
-    effort: Effort,
-) -> Result<Option<Output>, DecodeError> {
-    let mut code = Reader::new(code);
-    let limits = decode_limits(&mut code)?;
-    let entry = Entry::new(state.value.clone(), time, limits.value_bytes);
-    let mut machine =
-        Machine { entry, limits, script_time_used: Duration::ZERO, effort: Some(effort), work: 0 };
-    let (mut output, mut extras) = (Vec::new(), Extras::default());
-    while !code.is_at_end()
-        && machine.effort.is_some()
-        && machine.work < WORK_BYTES
-        && machine.script_time_used <= limits.script_time
-    {
-        let (order, block) = decode_block(&mut code)?;
-        let (sent, publishes) = order.unzip();
-        extras.sent = sent.unwrap_or(extras.sent);
-        let commands = block.commands();
-        match machine.run(block, state.changed.0) {
-            Ok(None) => output.varint(0),
-            Err(error) => {
-                output.varint(1);
-                output.bytes(error_wire::encode(&error).as_bytes());
-            }
-            Ok(Some(replies)) => {
-                output.varint(replies.len() as u64 + 2);
-                replies.iter().for_each(|reply| output.bytes(reply));
-                if let (Some(publishes), Some(of_scripts)) = (publishes, replies.get(commands..)) {
-                    let mut own: Vec<_> =
-                        decode_messages(&publishes).chain(decode_messages(of_scripts)).collect();
-                    own.sort_by_key(|it| it.0);
-                    extras
-                        .messages
-                        .extend(own.into_iter().map(|(_, channel, payload)| (channel, payload)));
-                }
-            }
-        }
-    }
-    extras.is_partial = !code.is_at_end();
-    let extras = (extras.is_partial || !extras.messages.is_empty()).then(|| Box::new(extras));
-    Ok(machine.effort.map(|_| Output {
-        step: machine.entry.into_step(),
-        bytes: output.into(),
-        extras,
-    }))
+/// What the scripts of a block have published, with the index of each one's command.
+pub(super) fn messages<'a>(
+    block: &Block,
+    replies: &'a [Bytes],
+) -> impl Iterator<Item = (usize, Content)> + use<'a> {
+    decode_messages(replies.get(block.commands()..).unwrap_or_default())
 }
 
-fn decode_limits(code: &mut Reader) -> Result<Limits, DecodeError> {
-    let value_bytes =
-        usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
-    Ok(Limits { value_bytes, script_time: Duration::from_micros(code.varint()?) })
+pub(super) fn encode_message(command: usize, content: &Content) -> Bytes {
+    let mut encoded = Vec::new();
+    encoded.varint(command as u64 + if content.is_sharded { SHARDED } else { 0 });
+    encoded.bytes(&content.channel);
+    encoded.put_slice(&content.payload);
+    encoded.into()
 }
 
-fn decode_block(code: &mut Reader) -> Result<(Option<Order>, Block), DecodeError> {
-    let (order, tag) = match code.u8()? {
-        ORDERED => {
-            let sent = Position { sequence: code.u64()?, number: code.varint()? };
-            (Some((sent, decode_list(code)?)), code.u8()?)
-        }
-        tag => (None, tag),
-    };
-    let block = match tag {
-        0 | 4 => {
-            let channels = (tag == 4).then(|| decode_list(code)).transpose()?;
-            let protocol = if code.u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
-            let (watched, count) = (code.varint()?.checked_sub(1), code.count(1)?);
-            let commands = (0..count).map(|_| decode_list(code)).collect::<Result<_, _>>()?;
-            Block::Commands { protocol, watched, commands, channels }
-        }
-        1 => Block::Watch,
-        2 => Block::Dump,
-        3 => Block::Restore(code.bytes()?),
-        _ => return Err(DecodeError::Malformed("block")),
-    };
-    Ok((order, block))
+pub(super) fn decode_messages(encoded: &[Bytes]) -> impl Iterator<Item = (usize, Content)> {
+    encoded.iter().filter_map(|encoded| {
+        let mut reader = Reader::new(encoded.clone());
+        let index = reader.varint().ok()?;
+        let channel = reader.bytes().ok()?;
+        let content = Content { channel, payload: reader.rest(), is_sharded: index >= SHARDED };
+        Some((usize::try_from(index % SHARDED).ok()?, content))
+    })
 }
 
-impl Machine {
-    /// `version` is that of the state before the program.
-    fn run(&mut self, block: Block, version: u64) -> Result<Replies, Error> {
-        let mut replies = Vec::new();
-        match block {
-            Block::Commands { watched: Some(watched), .. }
-                if watched != version || self.entry.is_changed() =>
-            {
-                return Ok(None);
-            }
-            Block::Commands { protocol, commands, channels, .. } => {
-                replies = self.run_all(commands, protocol, channels.as_deref())?;
-            }
-            // Without a tombstone, a key that is created and deleted again could look unchanged.
-            Block::Watch if version == 0 => self.entry.replace(None),
-            Block::Watch => {}
-            Block::Dump => replies.extend(self.entry.stored().map(dump)),
-            Block::Restore(dumped) => {
-                self.entry.replace(Some(undump(dumped).map_err(|why| why.to_string())?));
-            }
-        }
-        Ok(Some(replies))
-    }
-
-    /// Runs a command or a transaction whole, or else undoes it.
-    fn run_all(
-        &mut self,
-        commands: Vec<Vec<Bytes>>,
-        protocol: Protocol,
-        channels: Option<&[Bytes]>,
-    ) -> Result<Vec<Bytes>, Error> {
-        // Undoing a write copies its collection. One write returns no more than the key has held.
-        let is_one_write =
-            matches!(&commands[..], [args] if Command::of(args).is_ok_and(Command::writes));
-        let before = (!is_one_write).then(|| self.entry.clone());
-        if commands.len() > 1 {
-            self.work += self.entry.size();
-        }
-        let bytes_max = self.limits.message_bytes();
-        let (bytes_end, time_max) =
-            (self.work + bytes_max, self.limits.script_time * SCRIPTS_PER_BLOCK);
-        let (mut replies, mut messages) = (Vec::with_capacity(commands.len()), Vec::new());
-        let mut commands = commands.into_iter();
-        let refusal = loop {
-            let Some(args) = commands.next() else {
-                replies.append(&mut messages);
-                return Ok(replies);
-            };
-            let (reply, published) = match self.run_command(args, channels) {
-                Ok(result) => result,
-                Err(error) if error.is_refusal() => break error,
-                Err(error) => (Reply::Error(error), Vec::new()),
-            };
-            for message in published {
-                let encoded = encode_message(replies.len(), message);
-                self.work += size_of::<Bytes>() + encoded.len();
-                messages.push(encoded);
-            }
-            self.work += reply.size();
-            if !is_one_write && self.script_time_used > time_max {
-                break error_wire::stopped(time_max);
-            } else if !is_one_write && self.work > bytes_end {
-                break Error::refusal(format!("the reply would exceed {bytes_max} bytes"));
-            }
-            replies.push(reply.encoded(protocol));
-        };
-        if let Some(before) = before {
-            self.entry = before;
-        }
-        let refusal = refusal.unchanged();
-        self.work += error_wire::encode(&refusal).len();
-        Err(refusal)
-    }
-
-    fn run_command(
-        &mut self,
-        args: Vec<Bytes>,
-        channels: Option<&[Bytes]>,
-    ) -> Result<(Reply, Vec<Message>), Error> {
-        let command = Command::of(&args)?;
-        match command.run {
-            Run::Pure(run) => Ok((run(&mut self.entry, &args)?, Vec::new())),
-            Run::Script => self.run_script(args, command.writes(), channels),
-            Run::Connection(_) | Run::Transaction(_) | Run::Exclusive(_) => {
-                Err(Error::refusal("this command cannot run on a key"))
-            }
-        }
-    }
-
-    fn run_script(
-        &mut self,
-        args: Vec<Bytes>,
-        may_write: bool,
-        channels: Option<&[Bytes]>,
-    ) -> Result<(Reply, Vec<Message>), Error> {
-        let (limit, room) = (self.limits.script_time, self.limits.message_bytes());
-        let time = match self.effort {
-            Some(Effort::Full) => limit,
-            Some(Effort::Quick) => Effort::SLICE.min(limit),
-            Some(Effort::Inline) | None => {
-                self.effort = None;
-                return Ok((Reply::Null, Vec::new()));
-            }
-        };
-        let (payload_bytes, channels) = (self.limits.value_bytes, channels.map(<[Bytes]>::to_vec));
-        let allowance = Allowance { may_write, time, room, payload_bytes, channels };
-        let (outcome, took) = script::run(&mut self.entry, args, allowance);
-        self.script_time_used = self.script_time_used.saturating_add(took);
-        // An abandoned script has used up all time, and must not run again.
-        if took != Duration::MAX && outcome.as_ref().is_err_and(|it| it.kind == ErrorKind::Stopped)
-        {
-            self.effort.take_if(|effort| *effort == Effort::Quick);
-        }
-        outcome
-    }
-}
-
-fn dump(Value { kind, bytes, expiry, margin_ms }: Value) -> Bytes {
+pub(super) fn dump(Value { kind, bytes, expiry, margin_ms }: Value) -> Bytes {
     let mut dumped = vec![kind];
     dumped.varint(expiry.map_or(0, |expiry| expiry.0));
     dumped.put_u32_le(margin_ms);
@@ -414,25 +282,68 @@ fn dump(Value { kind, bytes, expiry, margin_ms }: Value) -> Bytes {
 
 pub(super) fn undump(dumped: Bytes) -> Result<Value, DecodeError> {
     let mut reader = Reader::new(dumped);
-    let (kind, expiry, margin_ms) = (reader.u8()?, reader.varint()?, reader.u32()?);
-    Ok(Value {
-        kind,
-        bytes: reader.rest(),
-        expiry: (expiry != 0).then_some(Wall(expiry)),
-        margin_ms,
-    })
+    let kind = reader.u8()?;
+    let expiry = Some(Wall(reader.varint()?)).filter(|expiry| expiry.0 != 0);
+    let margin_ms = reader.u32()?;
+    Ok(Value { kind, bytes: reader.rest(), expiry, margin_ms })
 }
 
-/// For the fuzz target: whether a stored value decodes. If so, it must encode to the same bytes.
-#[cfg(any(test, fuzzing))]
-pub(crate) fn check_stored(kind: u8, bytes: Bytes) -> bool {
-    let known = crate::protocol::register::Kind::from_number(kind);
-    let is_canonical = known.is_none_or(|kind| kind.decode(bytes.clone()).is_ok());
-    let value = Some(Value { kind, bytes, expiry: None, margin_ms: 0 });
-    let mut entry = Entry::new(value.clone(), Time { earliest: Wall(0), latest: Wall(0) }, 0);
-    let is_valid = entry.decode().is_ok() && is_canonical;
-    assert_eq!(entry.stored(), value);
-    is_valid
+/// A proposer calls a command unknown if the level lacks it, because older builds do.
+fn advise_upgrade(error: Error, level: FeatureLevel) -> Error {
+    let command = error.unsupported().and_then(|name| Command::named(name.as_bytes()));
+    let is_newer = command.is_some_and(|command| !level.supports(command.capability()));
+    if is_newer { error_wire::NEEDS_UPGRADE } else { error }
+}
+
+fn encode_block(block: &Block, code: &mut Vec<u8>) {
+    match block {
+        Block::Commands { protocol, watched, commands, channels } => {
+            if let [_, further @ ..] = &watched[..]
+                && !further.is_empty()
+            {
+                code.put_u8(FURTHER_WATCHED);
+                code.varint(further.len() as u64);
+                further.iter().for_each(|version| code.varint(*version));
+            }
+            code.put_u8(if channels.is_some() { COMMANDS_WITH_CHANNELS } else { COMMANDS });
+            if let Some(prefixes) = channels {
+                encode_list(prefixes, code);
+            }
+            code.put_u8(*protocol as u8);
+            code.varint(watched.first().map_or(0, |version| version + 1));
+            code.varint(commands.len() as u64);
+            commands.iter().for_each(|args| encode_list(args, code));
+        }
+        Block::Watch => code.put_u8(WATCH),
+        Block::Dump => code.put_u8(DUMP),
+        Block::Restore(dumped) => {
+            code.put_u8(RESTORE);
+            code.bytes(dumped);
+        }
+    }
+}
+
+/// `watched` has all versions but the first.
+fn decode_commands(
+    code: &mut Reader,
+    mut watched: Vec<u64>,
+    channels: Option<Vec<Bytes>>,
+) -> Result<Block, DecodeError> {
+    let protocol = if code.u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    if let Some(first) = code.varint()?.checked_sub(1) {
+        watched.insert(0, first);
+    }
+    let commands = (0..code.count(1)?).map(|_| decode_list(code)).collect::<Result<_, _>>()?;
+    Ok(Block::Commands { protocol, watched, commands, channels })
+}
+
+fn encode_list(list: &[Bytes], code: &mut Vec<u8>) {
+    code.varint(list.len() as u64);
+    list.iter().for_each(|bytes| code.bytes(bytes));
+}
+
+fn decode_list(code: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
+    (0..code.count(1)?).map(|_| code.bytes()).collect()
 }
 
 #[cfg(test)]

@@ -27,11 +27,16 @@ impl Support {
     pub(crate) fn of(name: &str) -> Self {
         let has = |list: &str, name: &str| list.split(' ').any(|it| it == name);
         match name {
-            "mset" | "exec" => Self::Conditional("several keys need redis.allow_non_atomic"),
-            "watch" => Self::Conditional("one key, and its transaction can use no other"),
-            "rename" => Self::Conditional("not atomic"),
+            "mset" | "exec" => {
+                Self::Conditional("several keys need one hash tag, or redis.allow_non_atomic")
+            }
+            "watch" => Self::Conditional("several keys, with its transaction's, need one hash tag"),
+            "rename" => Self::Conditional("atomic only if both keys have one hash tag"),
+            "lmove" | "msetnx" | "renamenx" | "rpoplpush" | "smove" => {
+                Self::Conditional("several keys need one hash tag")
+            }
             "eval" | "eval_ro" | "evalsha" | "evalsha_ro" => {
-                Self::Conditional("only KEYS[1], without cmsgpack or struct")
+                Self::Conditional("only KEYS of one hash tag, without cmsgpack or struct")
             }
             "client|caching" | "client|reply" | "client|tracking" => Self::Missing,
             _ if has(SUBCOMMANDS, name) || Command::named(name.as_bytes()).is_some() => Self::Full,

@@ -6,13 +6,15 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use self::Access::{Erase, Open, Read, Scan, Update, User, Write};
-use self::Keys::{All, Counted, First, NoKey, Pairs};
+use self::Keys::{All, Counted, First, FirstTwo, NoKey, Pairs};
 use self::Run::{Connection, Exclusive, Pure, Script, Transaction};
 use super::commands::keys::Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::commands::lists::End::{Left, Right};
 use super::commands::sorted_sets::By::{Lex, Rank, Score};
 use super::commands::sorted_sets::Order::{Ascending, Descending};
-use super::commands::{self, Entry, bits, hashes, keys, lists, select, sets, sorted_sets, strings};
+use super::commands::{
+    self, Entry, Keyspace, bits, hashes, keys, lists, select, sets, sorted_sets, strings,
+};
 use super::reply::{Error, OK, Outcome, Reply, integer};
 use super::unsupported::unknown_command;
 use crate::protocol::feature::Capability;
@@ -39,6 +41,7 @@ pub(super) struct Command {
 pub(super) enum Keys {
     NoKey,
     First,
+    FirstTwo,
     All,
     /// Keys and values alternate.
     Pairs,
@@ -67,10 +70,11 @@ pub(super) enum Access {
 /// Where a command runs.
 #[derive(Clone, Copy)]
 pub(super) enum Run {
-    /// On the proposer of its key, or in place if it has none. The function sees only one key: the port
-    /// splits a command that names several.
+    /// On the proposer of its only key, or in place if it has none.
     Pure(fn(&mut Entry, &[Bytes]) -> Outcome),
-    /// Like `Pure`, but never from within a script.
+    /// On the proposer of its keys, which must all belong to its program.
+    Keys(fn(&mut Keyspace, &[Bytes]) -> Outcome),
+    /// Like `Keys`, but never from within a script.
     Script,
     Connection(ConnectionCommand),
     Transaction(TransactionCommand),
@@ -92,6 +96,7 @@ pub(super) enum ConnectionCommand {
     Select,
     Sentinel,
     Unwatch,
+    Wait,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +116,7 @@ pub(super) enum ExclusiveCommand {
     Info,
     Keys,
     Pubsub,
+    /// RENAME of keys that cannot share a program.
     Rename,
     Scan,
     Subscription,
@@ -145,6 +151,8 @@ pub(super) static COMMANDS: &[Command] = table! {
     "readonly", 1, NoKey, User, Pure(|_, _| Ok(OK));
     "select", 2, NoKey, User, Connection(ConnectionCommand::Select);
     "time", 1, NoKey, User, Pure(|entry, _| Ok(commands::time(entry)));
+    "wait", 3, NoKey, User, Connection(ConnectionCommand::Wait);
+    "waitaof", 4, NoKey, User, Connection(ConnectionCommand::Wait);
 
     "decr", 2, First, Update, Pure(|entry, _| strings::increment(entry, -1));
     "decrby", 3, First, Update, Pure(strings::decrement_by);
@@ -154,8 +162,8 @@ pub(super) static COMMANDS: &[Command] = table! {
     "getset", 3, First, Update, Pure(strings::get_and_set);
     "incr", 2, First, Update, Pure(|entry, _| strings::increment(entry, 1));
     "incrby", 3, First, Update, Pure(|entry, args| strings::increment(entry, integer(&args[2])?));
-    "mget", -2, All, Read, Pure(|entry, args| Ok(strings::get_many(entry, args)));
-    "mset", -3, Pairs, Write, Pure(strings::set_many);
+    "mget", -2, All, Read, Run::Keys(strings::get_many);
+    "mset", -3, Pairs, Write, Run::Keys(strings::set_many);
     "psetex", 4, First, Write, Pure(|entry, args| strings::set_with_ttl(entry, args, Millis));
     "set", -3, First, Write, Pure(strings::set);
     "setex", 4, First, Write, Pure(|entry, args| strings::set_with_ttl(entry, args, Seconds));
@@ -163,8 +171,8 @@ pub(super) static COMMANDS: &[Command] = table! {
     "strlen", 2, First, Read, Pure(|entry, _| strings::length(entry));
 
     "dbsize", 1, NoKey, Scan, Exclusive(ExclusiveCommand::Count);
-    "del", -2, All, Write, Pure(|entry, _| Ok(keys::delete(entry)));
-    "exists", -2, All, Read, Pure(|entry, args| Ok(keys::exists(entry, args)));
+    "del", -2, All, Write, Run::Keys(keys::delete);
+    "exists", -2, All, Read, Run::Keys(keys::exists);
     "expire", -3, First, Update, Pure(|entry, args| keys::expire(entry, args, Seconds));
     "expireat", -3, First, Update, Pure(|entry, args| keys::expire(entry, args, UnixSeconds));
     "expiretime", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, UnixSeconds)));
@@ -176,11 +184,11 @@ pub(super) static COMMANDS: &[Command] = table! {
     "pexpireat", -3, First, Update, Pure(|entry, args| keys::expire(entry, args, UnixMillis));
     "pexpiretime", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, UnixMillis)));
     "pttl", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, Millis)));
-    "rename", 3, All, Update, Exclusive(ExclusiveCommand::Rename);
+    "rename", 3, All, Update, Run::Keys(keys::rename);
     "scan", -2, NoKey, Scan, Exclusive(ExclusiveCommand::Scan);
     "ttl", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, Seconds)));
     "type", 2, First, Read, Pure(|entry, _| Ok(keys::kind(entry)));
-    "unlink", -2, All, Write, Pure(|entry, _| Ok(keys::delete(entry)));
+    "unlink", -2, All, Write, Run::Keys(keys::delete);
 
     "hdel", -3, First, Update, Pure(hashes::delete);
     "hexists", 3, First, Read, Pure(hashes::contains);
@@ -244,7 +252,7 @@ pub(super) static COMMANDS: &[Command] = table! {
     "setbit", 4, First, Update, Pure(bits::set);
     "setrange", 4, First, Update, Pure(strings::set_range);
     "substr", 4, First, Read, Pure(strings::get_range);
-    "touch", -2, All, Read, Pure(|entry, args| Ok(keys::exists(entry, args)));
+    "touch", -2, All, Read, Run::Keys(keys::exists);
 
     "hincrbyfloat", 4, First, Update, Pure(hashes::increment_float);
     "hrandfield", -2, First, Read, Pure(|entry, args| select::random(entry, args, Kind::Hash));
@@ -292,6 +300,19 @@ pub(super) static COMMANDS: &[Command] = table! {
     "zrevrank", -3, First, Read, Pure(|entry, args| sorted_sets::rank(entry, args, Descending));
     "zscan", -3, First, Read, Pure(sorted_sets::scan);
     "zscore", 3, First, Read, Pure(sorted_sets::score);
+
+    [Transactions]
+    "lmove", 5, FirstTwo, Update, Run::Keys(lists::move_between_ends);
+    "msetnx", -3, Pairs, Update, Run::Keys(strings::set_many_if_absent);
+    "renamenx", 3, All, Update, Run::Keys(keys::rename_if_absent);
+    "rpoplpush", 3, FirstTwo, Update,
+        Run::Keys(|keyspace, args| lists::move_element(keyspace, args, Right, Left));
+    "smove", 4, FirstTwo, Update, Run::Keys(sets::move_member);
+
+    [ShardChannels]
+    "spublish", 3, NoKey, User, Connection(ConnectionCommand::Publish);
+    "ssubscribe", -2, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
+    "sunsubscribe", -1, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
 };
 
 static POSITIONS: LazyLock<FxHashMap<&'static [u8], usize>> =
@@ -339,6 +360,21 @@ impl Command {
         matches!(self.run, Exclusive(ExclusiveCommand::Subscription))
     }
 
+    /// Whether the port may run it key by key, if its keys cannot share a program.
+    pub(super) fn is_divisible(&self) -> bool {
+        matches!(self.name, "del" | "exists" | "mget" | "mset" | "touch" | "unlink")
+    }
+
+    /// Whether it is PUBLISH or SPUBLISH.
+    pub(super) fn is_publish(&self) -> bool {
+        matches!(self.run, Connection(ConnectionCommand::Publish))
+    }
+
+    /// Whether a script may call it.
+    pub(super) fn is_for_scripts(&self) -> bool {
+        matches!(self.run, Pure(_) | Run::Keys(_)) || self.is_publish()
+    }
+
     pub(super) fn writes(&self) -> bool {
         matches!(self.access, Write | Update | Erase)
     }
@@ -353,11 +389,27 @@ impl Command {
         let (keys, step) = match self.keys {
             NoKey => (&[][..], 1),
             First => (&args[1..2], 1),
+            FirstTwo => (&args[1..3], 1),
             All => (&args[1..], 1),
             Pairs => (&args[1..], 2),
             Counted => (script_keys(args).unwrap_or_default(), 1),
         };
         keys.iter().step_by(step)
+    }
+
+    /// Runs a command on data, other than a script.
+    pub(super) fn run_on(&self, keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+        match self.run {
+            Pure(run) if self.keys == NoKey => run(keyspace.first(), args),
+            Pure(run) => run(keyspace.entry(&args[1])?, args),
+            Run::Keys(run) => {
+                keyspace.check(self.keys_in(args))?;
+                run(keyspace, args)
+            }
+            Script | Connection(_) | Transaction(_) | Exclusive(_) => {
+                Err(Error::refusal("this command cannot run on a key"))
+            }
+        }
     }
 
     /// Its entry in the reply to COMMAND.
@@ -366,14 +418,15 @@ impl Command {
             (self.writes(), "write"),
             (matches!(self.access, Read | Scan), "readonly"),
             (self.access == Open, "no_auth"),
-            (!matches!(self.run, Pure(_) | Connection(ConnectionCommand::Publish)), "noscript"),
-            (self.is_subscription() || matches!(self.name, "publish" | "pubsub"), "pubsub"),
+            (!self.is_for_scripts(), "noscript"),
+            (self.is_subscription() || self.is_publish() || self.name == "pubsub", "pubsub"),
             (self.keys == Counted, "movablekeys"),
         ];
         let flags = flags.into_iter().filter(|flag| flag.0).map(|flag| Reply::status(flag.1));
         let first_last_and_step = match self.keys {
             NoKey | Counted => [0, 0, 0],
             First => [1, 1, 1],
+            FirstTwo => [1, 2, 1],
             All => [1, if self.arity < 0 { -1 } else { i64::from(self.arity) - 1 }, 1],
             Pairs => [1, -1, 2],
         };

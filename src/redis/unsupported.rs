@@ -10,13 +10,12 @@ const DATA_COMMANDS: &str = "\
     bitfield bitfield_ro bitop blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy \
     delex delifeq digest dump fcall fcall_ro function geoadd geodist geohash geopos georadius \
     georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat \
-    hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl lcs lmove \
-    lmpop migrate move msetex msetnx object pfadd pfcount pfmerge randomkey renamenx restore \
-    rpoplpush sdiff sdiffstore sinter sintercard sinterstore smove sort sort_ro spublish ssubscribe \
-    sunion sunionstore swapdb vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange \
-    vrem vsetattr vsim wait waitaof xack xackdel xadd xautoclaim xclaim xdel xdelex xgroup xinfo xlen \
-    xpending xrange xread xreadgroup xrevrange xsetid xtrim zdiff zdiffstore zinter zintercard \
-    zinterstore zmpop zrangestore zunion zunionstore";
+    hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl lcs \
+    lmpop migrate move msetex object pfadd pfcount pfmerge randomkey restore sdiff sdiffstore \
+    sinter sintercard sinterstore sort sort_ro sunion sunionstore swapdb vadd vcard vdim vemb \
+    vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xack xackdel xadd \
+    xautoclaim xclaim xdel xdelex xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange \
+    xsetid xtrim zdiff zdiffstore zinter zintercard zinterstore zmpop zrangestore zunion zunionstore";
 
 /// Whether Redis has this command on data, and Coterie does not. Those of modules contain a dot.
 pub(super) fn is_data_command(name: &[u8]) -> bool {
@@ -25,7 +24,15 @@ pub(super) fn is_data_command(name: &[u8]) -> bool {
 
 /// The error for a name that is not in the command table.
 pub(super) fn unknown_command(name: &[u8]) -> Error {
-    let kind = if is_data_command(name) { ErrorKind::Refused } else { ErrorKind::Generic };
+    unknown(if is_data_command(name) { ErrorKind::Refused } else { ErrorKind::Generic }, name)
+}
+
+/// The error for a command on data that is not supported.
+pub(super) fn unknown_data_command(name: &[u8]) -> Error {
+    unknown(ErrorKind::Refused, name)
+}
+
+fn unknown(kind: ErrorKind, name: &[u8]) -> Error {
     let why = format!("{UNKNOWN_COMMAND}{}', or not supported by Coterie", quoted(name));
     Error::new(kind, why).with_unsupported(quoted(name))
 }

@@ -31,14 +31,24 @@ pub(in crate::redis) struct Entry {
     collection: Option<Arc<Collection>>,
     size_max: usize,
     is_changed: bool,
-    /// Whether the last new expiry was given as a point in time.
-    is_absolute: bool,
+    origin: ExpiryOrigin,
     time: Time,
+}
+
+/// Where an entry's expiry comes from. The core may postpone only a new TTL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ExpiryOrigin {
+    /// No command of the program has set it.
+    Stored,
+    NewTtl,
+    /// A command has given it as a point in time, or has moved it from another key.
+    Fixed,
 }
 
 impl Entry {
     pub(in crate::redis) fn new(value: Option<Value>, time: Time, size_max: usize) -> Self {
-        Self { value, collection: None, size_max, is_changed: false, is_absolute: false, time }
+        let origin = ExpiryOrigin::Stored;
+        Self { value, collection: None, size_max, is_changed: false, origin, time }
     }
 
     /// The stored size of the value.
@@ -56,10 +66,10 @@ impl Entry {
         if self.collection.as_deref().is_some_and(Collection::is_worth_caching) {
             LAST.set(stored.clone().zip(self.collection));
         }
-        match (self.is_changed, self.is_absolute) {
+        match (self.is_changed, self.origin) {
             (false, _) => Step::Keep,
-            (true, false) => Step::Store(stored),
-            (true, true) => Step::StoreUntil(stored),
+            (true, ExpiryOrigin::Stored | ExpiryOrigin::NewTtl) => Step::Store(stored),
+            (true, ExpiryOrigin::Fixed) => Step::StoreUntil(stored),
         }
     }
 
@@ -75,7 +85,7 @@ impl Entry {
     pub(in crate::redis) fn replace(&mut self, value: Option<Value>) {
         *self = Self {
             is_changed: true,
-            is_absolute: self.is_absolute,
+            origin: self.origin,
             ..Self::new(value, self.time, self.size_max)
         };
     }
@@ -120,6 +130,20 @@ impl Entry {
         existed
     }
 
+    /// Deletes the key. Returns its value and expiry, as the entry of another key.
+    pub(super) fn take(&mut self) -> Self {
+        let is_new = self.origin == ExpiryOrigin::NewTtl;
+        let origin = if is_new { ExpiryOrigin::NewTtl } else { ExpiryOrigin::Fixed };
+        let taken = Self { is_changed: true, origin, ..self.clone() };
+        self.delete();
+        taken
+    }
+
+    /// Fails if a string of this size cannot be stored.
+    pub(super) fn check_fits(&self, size: usize) -> Result<(), Error> {
+        check_size(size, self.size_max)
+    }
+
     /// The expiry that a client has set, without the margin for clock skew.
     pub(super) fn expiry(&self) -> Option<i64> {
         let value = self.value.as_ref()?;
@@ -128,7 +152,7 @@ impl Entry {
 
     /// An expiry in the past, or a TTL that is not positive, deletes the key.
     pub(super) fn set_expiry(&mut self, expiry: Option<i64>, is_absolute: bool) {
-        self.is_absolute = is_absolute;
+        self.origin = if is_absolute { ExpiryOrigin::Fixed } else { ExpiryOrigin::NewTtl };
         let now = if is_absolute { self.time.earliest } else { self.time.latest };
         let expiry = expiry.map(|at| Wall(u64::try_from(at).unwrap_or(0)));
         if expiry.is_some_and(|at| at <= now) {
@@ -145,7 +169,7 @@ impl Entry {
 
     /// Replaces a value of any type, and keeps the expiry.
     pub(super) fn set_string(&mut self, bytes: Bytes) -> Result<(), Error> {
-        check_size(bytes.len(), self.size_max)?;
+        self.check_fits(bytes.len())?;
         let old = self.value.take().unwrap_or(empty(Kind::String));
         self.replace(Some(Value { kind: Value::PLAIN, bytes, ..old }));
         Ok(())
@@ -160,7 +184,7 @@ impl Entry {
     pub(super) fn overwrite(&mut self, offset: usize, patch: &[u8]) -> Result<usize, Error> {
         let end = offset + patch.len();
         let size = self.bytes()?.len().max(end);
-        check_size(size, self.size_max)?;
+        self.check_fits(size)?;
         let value = self.value.get_or_insert(empty(Kind::String));
         // This copies only a buffer that is shared.
         let mut string = Vec::from(std::mem::take(&mut value.bytes));
@@ -231,7 +255,7 @@ impl Entry {
         result
     }
 
-    fn check_kind(&self, kind: Kind) -> Result<(), Error> {
+    pub(super) fn check_kind(&self, kind: Kind) -> Result<(), Error> {
         if self.exists() && self.kind() != Some(kind) { Err(WRONG_TYPE) } else { Ok(()) }
     }
 }

@@ -1,10 +1,10 @@
-//! Commands for keys of any type: existence and expiry.
+//! Commands for keys of any type: existence, names and expiry.
 
 use bytes::Bytes;
 
-use super::Entry;
+use super::{Entry, Keyspace};
 use crate::protocol::register::Kind;
-use crate::redis::reply::{Error, Outcome, Reply, integer, is, quoted};
+use crate::redis::reply::{Error, OK, Outcome, Reply, integer, is, quoted};
 
 /// How a command states or reports an expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,13 +76,31 @@ pub(in crate::redis) fn persist(entry: &mut Entry) -> Reply {
     Reply::count(had_expiry)
 }
 
-pub(in crate::redis) fn delete(entry: &mut Entry) -> Reply {
-    Reply::count(entry.delete())
+pub(in crate::redis) fn delete(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    count(keyspace, &args[1..], Entry::delete)
 }
 
-/// The key counts as often as it is named.
-pub(in crate::redis) fn exists(entry: &Entry, args: &[Bytes]) -> Reply {
-    Reply::count(if entry.exists() { args.len() - 1 } else { 0 })
+/// A key counts as often as it is named.
+pub(in crate::redis) fn exists(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    count(keyspace, &args[1..], |entry| entry.exists())
+}
+
+pub(in crate::redis) fn rename(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    if !keyspace.entry(&args[1])?.exists() {
+        return Err(Error::fixed("no such key"));
+    }
+    if args[1] != args[2] {
+        let moved = keyspace.entry(&args[1])?.take();
+        *keyspace.entry(&args[2])? = moved;
+    }
+    Ok(OK)
+}
+
+pub(in crate::redis) fn rename_if_absent(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    if keyspace.entry(&args[1])?.exists() && keyspace.entry(&args[2])?.exists() {
+        return Ok(Reply::Integer(0));
+    }
+    rename(keyspace, args).map(|_| Reply::Integer(1))
 }
 
 pub(in crate::redis) fn kind(entry: &Entry) -> Reply {
@@ -91,4 +109,10 @@ pub(in crate::redis) fn kind(entry: &Entry) -> Reply {
 
 pub(super) fn invalid_expiry(args: &[Bytes]) -> Error {
     format!("invalid expire time in '{}' command", quoted(&args[0].to_ascii_lowercase())).into()
+}
+
+/// The number of names for whose entry `visit` returns true.
+fn count(keyspace: &mut Keyspace, names: &[Bytes], visit: fn(&mut Entry) -> bool) -> Outcome {
+    let counts = names.iter().map(|name| keyspace.entry(name).map(visit).map(i64::from));
+    counts.sum::<Result<_, _>>().map(Reply::Integer)
 }

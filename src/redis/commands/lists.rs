@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Entry, directed, index_range, unsigned};
+use super::{Entry, Keyspace, directed, index_range, unsigned};
 use crate::protocol::register::Kind::List;
 use crate::redis::reply::{Error, OK, Outcome, Reply, SYNTAX, integer, is, quoted};
 
@@ -17,6 +17,18 @@ const ZERO_RANK: Error = Error::fixed(
 pub(in crate::redis) enum End {
     Left,
     Right,
+}
+
+impl End {
+    fn parse(word: &[u8]) -> Result<Self, Error> {
+        let ends = [("left", Self::Left), ("right", Self::Right)];
+        ends.into_iter().find(|(name, _)| is(word, name)).map(|(_, end)| end).ok_or(SYNTAX)
+    }
+
+    /// The indexes of the `count` elements at this end of a list.
+    fn range(self, count: usize, length: usize) -> Range<usize> {
+        if self == Self::Left { 0..count } else { length - count..length }
+    }
 }
 
 pub(in crate::redis) fn length(entry: &mut Entry) -> Outcome {
@@ -44,8 +56,8 @@ pub(in crate::redis) fn pop(entry: &mut Entry, args: &[Bytes], end: End) -> Outc
         _ => return Err(Error::arity(&quoted(&args[0].to_ascii_lowercase()))),
     };
     let list = entry.collection(List)?;
-    let (length, taken) = (list.len(), count.unwrap_or(1).min(list.len()));
-    let range = if end == End::Left { 0..taken } else { length - taken..length };
+    let length = list.len();
+    let range = end.range(count.unwrap_or(1).min(length), length);
     let mut popped = read(entry, range.clone())?;
     if end == End::Right {
         popped.reverse();
@@ -56,6 +68,38 @@ pub(in crate::redis) fn pop(entry: &mut Entry, args: &[Bytes], end: End) -> Outc
         Some(_) if length == 0 => Reply::NullArray,
         Some(_) => Reply::Array(popped),
     })
+}
+
+/// `LMOVE source destination from to`.
+pub(in crate::redis) fn move_between_ends(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    move_element(keyspace, args, End::parse(&args[3])?, End::parse(&args[4])?)
+}
+
+pub(in crate::redis) fn move_element(
+    keyspace: &mut Keyspace,
+    args: &[Bytes],
+    from: End,
+    to: End,
+) -> Outcome {
+    let source = keyspace.entry(&args[1])?.collection(List)?;
+    if source.is_empty() {
+        return Ok(Reply::Null);
+    }
+    let taken = from.range(1, source.len());
+    let moved: Vec<_> = source.starting_at(taken.start).take(1).map(|item| item.0).collect();
+    let destination = keyspace.entry(&args[2])?;
+    let insertion = (to.range(0, destination.collection(List)?.len()), &moved[..]);
+    let removal = (taken, &[][..]);
+    if args[1] == args[2] {
+        // In one step, the list neither exceeds its limit nor becomes empty and loses its TTL.
+        let edits = if to == End::Left { [insertion, removal] } else { [removal, insertion] };
+        destination.edit(List, &edits)?;
+    } else {
+        // Only the insertion can fail.
+        destination.edit(List, &[insertion])?;
+        keyspace.entry(&args[1])?.edit(List, &[removal])?;
+    }
+    Ok(Reply::optional(moved.first()))
 }
 
 pub(in crate::redis) fn index(entry: &mut Entry, args: &[Bytes]) -> Outcome {

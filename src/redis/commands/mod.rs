@@ -1,4 +1,4 @@
-//! The commands that depend only on one key's state, the time and, for samples, chance.
+//! The commands that depend only on their keys' states, the time and, for samples, chance.
 //!
 //! Each gets its arguments with the command's name first, and in a number that the table allows. A
 //! command that fails changes nothing.
@@ -9,6 +9,7 @@ mod entry;
 mod float;
 pub(super) mod hashes;
 pub(super) mod keys;
+mod keyspace;
 pub(super) mod lists;
 pub(super) mod select;
 pub(super) mod sets;
@@ -22,6 +23,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 pub(super) use self::entry::{Entry, WRONG_TYPE, check_size};
+pub(super) use self::keyspace::Keyspace;
 use super::reply::{Error, Outcome, Reply, integer};
 
 pub(super) fn ping(_: &mut Entry, args: &[Bytes]) -> Outcome {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::select::sample;
-use super::{Entry, bulk, unsigned};
+use super::{Entry, Keyspace, bulk, unsigned};
 use crate::protocol::register::Kind;
 use crate::redis::reply::{Outcome, Reply, SYNTAX};
 
@@ -30,6 +30,23 @@ pub(in crate::redis) fn add(entry: &mut Entry, args: &[Bytes]) -> Outcome {
 
 pub(in crate::redis) fn remove(entry: &mut Entry, args: &[Bytes]) -> Outcome {
     entry.remove(Kind::Set, &args[2..]).map(Reply::count)
+}
+
+/// `SMOVE source destination member`.
+pub(in crate::redis) fn move_member(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    let source = keyspace.entry(&args[1])?.collection(Kind::Set)?;
+    if source.is_empty() {
+        return Ok(Reply::Integer(0));
+    }
+    let is_member = !source.find(&args[3]).is_empty();
+    let destination = keyspace.entry(&args[2])?;
+    destination.check_kind(Kind::Set)?;
+    if is_member && args[1] != args[2] {
+        // Only the insertion can fail.
+        destination.insert(Kind::Set, [&args[3..]])?;
+        keyspace.entry(&args[1])?.remove(Kind::Set, &args[3..])?;
+    }
+    Ok(Reply::count(is_member))
 }
 
 pub(in crate::redis) fn pop(entry: &mut Entry, args: &[Bytes]) -> Outcome {

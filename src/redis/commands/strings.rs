@@ -1,12 +1,14 @@
 //! Commands for strings.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::float::{Float, NOT_A_FLOAT};
 use super::keys::{Unit, invalid_expiry};
-use super::{Entry, add, bulk, from_start, index_range};
+use super::{Entry, Keyspace, add, bulk, from_start, index_range};
+use crate::metrics::Reason;
 use crate::redis::reply::{Error, NOT_AN_INTEGER, OK, Outcome, Reply, SYNTAX, integer, is};
 
 /// Beyond this, Redis fails too.
@@ -60,7 +62,7 @@ impl<'a> Options<'a> {
                 options.must_exist.replace(is(word, "xx")).is_none_or(|old| old == is(word, "xx"))
             } else if let Some(name) = COMPARISONS.iter().find(|name| is(word, name)) {
                 let why = format!("Coterie lacks the option '{name}'; use WATCH or a script");
-                return Err(Error::refusal(why));
+                return Err(Error::refusal(why).because(Reason::Unsupported));
             } else {
                 let ttl = match UNITS.iter().find(|(name, _)| is(word, name)) {
                     Some((_, unit)) => Ttl::Set(*unit, words.next().ok_or(SYNTAX)?),
@@ -119,8 +121,9 @@ pub(in crate::redis) fn get(entry: &Entry) -> Outcome {
 }
 
 /// For MGET, a key of another type is absent.
-pub(in crate::redis) fn get_many(entry: &Entry, args: &[Bytes]) -> Reply {
-    Reply::Array(vec![get(entry).unwrap_or(Reply::Null); args.len() - 1])
+pub(in crate::redis) fn get_many(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    let values = args[1..].iter().map(|name| Ok(get(keyspace.entry(name)?).unwrap_or(Reply::Null)));
+    values.collect::<Result<_, _>>().map(Reply::Array)
 }
 
 pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
@@ -136,12 +139,18 @@ pub(in crate::redis) fn set_if_absent(entry: &mut Entry, args: &[Bytes]) -> Outc
     Ok(Reply::count(store(entry, args, &args[2], &options)? == OK))
 }
 
-/// Every pair names the same key, so the last value remains.
-pub(in crate::redis) fn set_many(entry: &mut Entry, args: &[Bytes]) -> Outcome {
-    if args.len().is_multiple_of(2) {
-        return Err(Error::arity("mset"));
+pub(in crate::redis) fn set_many(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    store_all(keyspace, pairs("mset", args)?).map(|()| OK)
+}
+
+pub(in crate::redis) fn set_many_if_absent(keyspace: &mut Keyspace, args: &[Bytes]) -> Outcome {
+    let pairs = pairs("msetnx", args)?;
+    for name in pairs.keys() {
+        if keyspace.entry(name)?.exists() {
+            return Ok(Reply::Integer(0));
+        }
     }
-    store(entry, args, &args[args.len() - 1], &Options::default())
+    store_all(keyspace, pairs).map(|()| Reply::Integer(1))
 }
 
 pub(in crate::redis) fn get_and_set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
@@ -216,6 +225,27 @@ pub(super) fn string_range(first: i64, last: i64, length: usize) -> Range<usize>
 /// For GETRANGE and BITCOUNT such a range is empty, even if both ends lie before the start.
 pub(super) fn is_reversed(first: i64, last: i64) -> bool {
     last < first && first < 0
+}
+
+/// The value for each key of MSET or MSETNX. The last of a name wins.
+fn pairs<'a>(command: &str, args: &'a [Bytes]) -> Result<BTreeMap<&'a Bytes, &'a Bytes>, Error> {
+    if args.len().is_multiple_of(2) {
+        return Err(Error::arity(command));
+    }
+    Ok(args[1..].chunks(2).map(|pair| (&pair[0], &pair[1])).collect())
+}
+
+/// Stores all of the values, or none.
+fn store_all(keyspace: &mut Keyspace, pairs: BTreeMap<&Bytes, &Bytes>) -> Result<(), Error> {
+    for (name, value) in &pairs {
+        keyspace.entry(name)?.check_fits(value.len())?;
+    }
+    for (name, value) in pairs {
+        let entry = keyspace.entry(name)?;
+        entry.set_string(value.clone())?;
+        entry.set_expiry(None, false);
+    }
+    Ok(())
 }
 
 fn with_ttl(unit: Unit, number: &Bytes) -> Options<'_> {

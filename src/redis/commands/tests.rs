@@ -6,10 +6,10 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::Entry;
+use super::{Entry, Keyspace};
 use crate::protocol::register::{Kind, Step, Time, encode_elements};
 use crate::redis::reply::{Protocol, Reply};
-use crate::redis::table::{Command, Run};
+use crate::redis::table::Command;
 use crate::types::Wall;
 
 const TIME: Time = Time { earliest: Wall(0), latest: Wall(0) };
@@ -29,11 +29,11 @@ fn commands_handle_their_edge_cases() {
         RPUSH k a b a => :3; LINSERT k AFTER b a => :4; LPOS k a RANK -2 COUNT 0 => *2 :2 :0;
         LPOS k b MAXLEN 1 => $-1; LREM k -2 a => :2; LSET k -1 c => +OK;
         LSET k 2 c => -ERR index; LRANGE k 0 -1 => *2 $1 a $1 c; SET k a IFEQ b => -REFUSED";
-    let mut entry = Entry::new(None, TIME, 1 << 20);
+    let mut keyspace = Keyspace::of_one(Entry::new(None, TIME, 1 << 20));
     for (line, expected) in lines.split(';').map(|it| it.split_once(" => ").unwrap()) {
         let args: Vec<_> = line.split_whitespace().map(Bytes::from).collect();
-        let Run::Pure(run) = Command::of(&args).unwrap().run else { panic!("{line}") };
-        let reply = Reply::from(run(&mut entry, &args)).encoded(Protocol::Resp2);
+        let outcome = Command::of(&args).unwrap().run_on(&mut keyspace, &args);
+        let reply = Reply::from(outcome).encoded(Protocol::Resp2);
         let reply = String::from_utf8_lossy(&reply).replace("\r\n", " ");
         assert!(reply.starts_with(&format!("{expected} ")), "{line} => {reply}");
     }

@@ -11,7 +11,8 @@ use super::convert::{shortened, to_lua, to_reply};
 use super::json;
 use super::running::{Allowance, Running, check_limits};
 use super::source::translated;
-use crate::redis::commands::Entry;
+use crate::metrics::Reason;
+use crate::redis::commands::Keyspace;
 use crate::redis::reply::{Error, Reply, quoted};
 use crate::redis::table::script_keys;
 use crate::sync::pool::cpu_time;
@@ -27,7 +28,7 @@ const KEPT_BYTES_MAX: usize = 8 << 20;
 const PROLOGUE: &[u8] = b"local KEYS, ARGV = ...; ";
 
 pub(super) struct Call {
-    pub(super) entry: Entry,
+    pub(super) keyspace: Keyspace,
     pub(super) args: Vec<Bytes>,
     pub(super) allowance: Allowance,
 }
@@ -63,7 +64,10 @@ impl Machine {
         let sha1hex = lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?;
         // Takes the name of what Coterie lacks, or nothing after a failed allocation.
         let refuse = lua.create_function(|lua, what: Option<String>| {
-            let lacks = |what| Error::refusal(format!("{what} is not supported by Coterie"));
+            let lacks = |what| {
+                Error::refusal(format!("{what} is not supported by Coterie"))
+                    .because(Reason::Unsupported)
+            };
             if let Some(mut running) = lua.app_data_mut::<Running>() {
                 running.refusal.get_or_insert_with(|| what.map_or_else(out_of_memory, lacks));
             }
@@ -122,7 +126,8 @@ impl Machine {
         let list = |all| to_lua(&self.lua, Reply::Array(Reply::bulks(all)));
         let lists = list(keys).and_then(|keys| Ok((keys, list(arguments)?)));
         call.allowance.may_write &= !declares_no_writes(source)?;
-        self.lua.set_app_data(Running::start(call.entry, keys.first().cloned(), call.allowance));
+        call.keyspace.check(keys.iter())?;
+        self.lua.set_app_data(Running::start(call.keyspace, keys, call.allowance));
         let result: mlua::Result<(bool, Value)> =
             lists.and_then(|(keys, arguments)| self.start.call((function, keys, arguments)));
         let running: Running = self.lua.remove_app_data().expect("it was set above");

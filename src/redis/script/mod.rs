@@ -1,4 +1,4 @@
-//! Runs Lua scripts on one key, in Luau's sandbox.
+//! Runs Lua scripts on their declared keys, in Luau's sandbox.
 //!
 //! A script that raises an error keeps its earlier writes, as in Redis. A script that exceeds a limit,
 //! or needs something that only Redis has, is refused and changes nothing.
@@ -21,24 +21,28 @@ pub(super) use self::machine::sha1_hex;
 #[cfg(test)]
 pub(super) use self::runner::TEST_WAIT;
 use self::runner::{WAIT_MAX, with_machine};
-pub(super) use self::running::{Allowance, Message};
-use super::commands::Entry;
+pub(super) use self::running::{Allowance, Permissions};
+use super::commands::{Entry, Keyspace};
 use super::error_wire::stopped;
 use super::reply::{Error, Reply};
+use super::table::script_keys;
+use crate::protocol::broadcast::publish::Content;
 
 /// Runs `EVAL source count key... argument...`. Also returns the CPU time that it took.
 pub(super) fn run(
-    entry: &mut Entry,
+    keyspace: &mut Keyspace,
     args: Vec<Bytes>,
     allowance: Allowance,
-) -> (Result<(Reply, Vec<Message>), Error>, Duration) {
+) -> (Result<(Reply, Vec<Content>), Error>, Duration) {
     // The copy shares the decoded elements, and later commands need not decode them again. A command
     // that needs them reports a failure.
-    let _ = entry.decode();
-    let call = Call { entry: entry.clone(), args, allowance };
+    for name in script_keys(&args).unwrap_or_default() {
+        let _ = keyspace.entry(name).and_then(Entry::decode);
+    }
+    let call = Call { keyspace: keyspace.clone(), args, allowance };
     match with_machine(|machine| machine.run(call)) {
         Ok(Some((Ok((reply, ended)), took))) => {
-            *entry = ended.entry;
+            *keyspace = ended.keyspace;
             (Ok((reply, ended.messages)), took)
         }
         Ok(Some((Err(error), took))) => (Err(error), took),

@@ -1,24 +1,29 @@
 //! What a running script works on, and the commands that it calls.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mlua::{Lua, MultiValue, Value};
 
 use super::convert::to_argument;
-use crate::protocol::feature::Capability;
+use crate::metrics::Reason;
+use crate::protocol::broadcast::publish::Content;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::redis::channels::check_channel;
-use crate::redis::commands::{Entry, check_size};
+use crate::redis::commands::{Keyspace, check_size};
 use crate::redis::error_wire::{NEEDS_UPGRADE, stopped};
 use crate::redis::reply::{Error, ErrorKind, Outcome, Reply, is};
-use crate::redis::table::{Command, Run};
-use crate::redis::unsupported::unknown_command;
+use crate::redis::table::{Command, ConnectionCommand, Run};
+use crate::redis::unsupported::{unknown_command, unknown_data_command};
 use crate::sync::pool::cpu_time;
 
 const TOO_LARGE: Error =
     Error::of(ErrorKind::Refused, "a command or its reply is too large for a script");
 const READ_ONLY: Error = Error::fixed("Write commands are not allowed from read-only scripts.");
-/// Commands on the server or on several keys that only Redis lets a script call.
+const NEEDS_ORDER: Error =
+    Error::of(ErrorKind::NeedsOrder, "the script publishes, so it must run in order");
+/// Commands that only Redis lets a script call. That holds for RENAME only below feature level 6.
 const SERVER_COMMANDS: &str = "cluster command commandlog dbsize flushall flushdb info keys \
     lastsave lolwut memory pubsub rename scan select slowlog";
 /// What a message takes besides its channel and payload.
@@ -31,20 +36,28 @@ pub(in crate::redis) struct Allowance {
     /// Bounds the bytes of its reply and messages together, and of each command that it runs.
     pub(in crate::redis) room: usize,
     pub(in crate::redis) payload_bytes: usize,
-    /// The prefixes of the channels that it may publish to. `None` below feature level 4.
-    pub(in crate::redis) channels: Option<Vec<Bytes>>,
+    pub(in crate::redis) permissions: Permissions,
 }
 
-/// A channel and a payload.
-pub(in crate::redis) type Message = (Bytes, Bytes);
+/// What the port allows the scripts of one block.
+#[derive(Clone)]
+pub(in crate::redis) struct Permissions {
+    /// They may call the commands that this level supports.
+    pub(in crate::redis) level: FeatureLevel,
+    /// The prefixes of the channels that they may publish to.
+    pub(in crate::redis) channels: Vec<Bytes>,
+    /// Whether a script that publishes is refused, so that the port can repeat it in order.
+    pub(in crate::redis) needs_order: bool,
+}
 
 pub(super) struct Running {
-    pub(super) entry: Entry,
+    pub(super) keyspace: Keyspace,
     pub(super) allowance: Allowance,
-    pub(super) messages: Vec<Message>,
+    pub(super) messages: Vec<Content>,
     /// Ends the script and discards its effects. Unlike a Lua error, it cannot be caught.
     pub(super) refusal: Option<Error>,
-    key: Option<Bytes>,
+    /// The names in KEYS.
+    declared: BTreeSet<Bytes>,
     timer: Timer,
 }
 
@@ -67,10 +80,11 @@ pub(super) fn check_limits(lua: &Lua) -> mlua::Result<()> {
 }
 
 impl Running {
-    pub(super) fn start(entry: Entry, key: Option<Bytes>, allowance: Allowance) -> Self {
+    pub(super) fn start(keyspace: Keyspace, keys: &[Bytes], allowance: Allowance) -> Self {
         let limit = allowance.time;
         let timer = Timer { check_at: Instant::now() + limit, started: cpu_time(), limit };
-        Self { entry, allowance, messages: Vec::new(), refusal: None, key, timer }
+        let declared = keys.iter().cloned().collect();
+        Self { keyspace, allowance, messages: Vec::new(), refusal: None, declared, timer }
     }
 
     /// `redis.pcall`.
@@ -91,36 +105,59 @@ impl Running {
         let Some(name) = args.first() else {
             return Err(Error::fixed("Please specify at least one argument for this call"));
         };
-        let named = Command::named(name).ok_or_else(|| unavailable(name))?;
-        let command = Command::called(Some(named), &args)
+        let level = self.allowance.permissions.level;
+        let command = Command::called(Some(find(name, level)?), &args)
             .map_err(|_| Error::fixed("Wrong number of args calling command from script"))?;
-        if command.capability() != Capability::Registers && self.allowance.channels.is_none() {
+        if !level.supports(command.capability()) {
             return Err(NEEDS_UPGRADE);
-        } else if (command.writes() || command.name == "publish") && !self.allowance.may_write {
+        } else if (command.writes() || command.is_publish()) && !self.allowance.may_write {
             return Err(READ_ONLY);
-        } else if command.name == "publish" {
-            return self.publish(&args[1], &args[2]);
+        } else if command.is_publish() {
+            let is_sharded = command.name == "spublish";
+            let content =
+                Content { channel: args[1].clone(), payload: args[2].clone(), is_sharded };
+            return self.publish(content);
+        } else if !command.is_for_scripts() {
+            return Err(unavailable(name));
+        } else if command.keys_in(&args).any(|key| !self.declared.contains(key)) {
+            return Err(undeclared_key(level));
         }
-        let Run::Pure(run) = command.run else { return Err(unavailable(name)) };
-        if command.keys_in(&args).any(|key| Some(key) != self.key.as_ref()) {
-            return Err(Error::refusal("a script can access only one key, which must be KEYS[1]"));
-        }
-        let reply = run(&mut self.entry, &args)?;
+        let reply = command.run_on(&mut self.keyspace, &args)?;
         let fits = command.writes() || reply.size() <= self.allowance.room;
         if fits { Ok(reply) } else { Err(TOO_LARGE) }
     }
 
     /// The message is sent after the commit, so it has no receivers yet.
-    fn publish(&mut self, channel: &Bytes, payload: &Bytes) -> Outcome {
-        let Allowance { channels, room, payload_bytes, .. } = &mut self.allowance;
-        if !channels.iter().flatten().any(|prefix| channel.starts_with(prefix)) {
+    fn publish(&mut self, content: Content) -> Outcome {
+        let Content { channel, payload, .. } = &content;
+        let Allowance { permissions, room, payload_bytes, .. } = &mut self.allowance;
+        if !permissions.channels.iter().any(|prefix| channel.starts_with(prefix)) {
             return Err(Error::refusal("the user has no write role on the script's channel"));
         }
         check_channel(channel)?;
         check_size(payload.len(), *payload_bytes)?;
+        if permissions.needs_order {
+            return Err(NEEDS_ORDER);
+        }
         *room = room.checked_sub(MESSAGE_BYTES + channel.len() + payload.len()).ok_or(TOO_LARGE)?;
-        self.messages.push((channel.clone(), payload.clone()));
+        self.messages.push(content);
         Ok(Reply::Integer(0))
+    }
+}
+
+/// The command with this name. One that older builds lack in scripts fails as it does there, until the
+/// level supports it.
+fn find(name: &[u8], level: FeatureLevel) -> Result<&'static Command, Error> {
+    let command = Command::named(name).ok_or_else(|| unavailable(name))?;
+    let needed = command.capability();
+    let is_newer = matches!(needed, Capability::ShardChannels | Capability::Transactions);
+    let is_wait = matches!(command.run, Run::Connection(ConnectionCommand::Wait));
+    if is_wait || is_newer && !level.supports(needed) {
+        Err(unknown_data_command(name))
+    } else if command.name == "rename" && !level.supports(Capability::Transactions) {
+        Err(unavailable(name))
+    } else {
+        Ok(command)
     }
 }
 
@@ -129,6 +166,7 @@ fn unavailable(name: &[u8]) -> Error {
     let unknown = unknown_command(name);
     if let Some(name) = SERVER_COMMANDS.split(' ').find(|it| is(name, it)) {
         Error::refusal(format!("the '{name}' command is not allowed from scripts in Coterie"))
+            .because(Reason::Unsupported)
     } else if Command::named(name).is_some() {
         Error::fixed("This Redis command is not allowed from script")
     } else if unknown.is_refusal() {
@@ -136,6 +174,15 @@ fn unavailable(name: &[u8]) -> Error {
     } else {
         Error::fixed("Unknown command called from script")
     }
+}
+
+fn undeclared_key(level: FeatureLevel) -> Error {
+    let why = if level.supports(Capability::Transactions) {
+        "a script can access only the keys that it declares in KEYS"
+    } else {
+        "a script can access only one key, which must be KEYS[1]"
+    };
+    Error::refusal(why).because(Reason::SeveralKeys)
 }
 
 impl Timer {

@@ -2,6 +2,7 @@
 
 use super::machine::Machine;
 use super::*;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::Time;
 use crate::redis::reply::Protocol;
 use crate::types::Wall;
@@ -9,15 +10,20 @@ use crate::types::Wall;
 fn eval(source: &str) -> Result<(Reply, running::Running), Error> {
     let entry = Entry::new(None, Time { earliest: Wall(0), latest: Wall(0) }, 1 << 20);
     let args = vec!["EVAL".into(), source.to_owned().into(), "1".into(), "k".into()];
-    let (time, channels) = (Duration::from_secs(60), Some(vec!["a".into(), "+".into()]));
-    let allowance = Allowance { may_write: true, time, room: 8 << 20, payload_bytes: 4, channels };
-    Machine::new().unwrap().run(Call { entry, args, allowance }).0
+    let channels = vec!["a".into(), "+".into()];
+    let permissions = Permissions { level: FeatureLevel::NEWEST, channels, needs_order: false };
+    let time = Duration::from_secs(60);
+    let allowance =
+        Allowance { may_write: true, time, room: 8 << 20, payload_bytes: 4, permissions };
+    Machine::new().unwrap().run(Call { keyspace: Keyspace::of_one(entry), args, allowance }).0
 }
 
 /// The error of a script that runs after a write, and whether that write is kept.
 fn failure(script: &str) -> (String, bool) {
     match eval(&format!("redis.call('set', KEYS[1], ('v'):rep(1e6)) {script}")) {
-        Ok((Reply::Error(error), ended)) => (error.text(), ended.entry.is_changed()),
+        Ok((Reply::Error(error), ended)) => {
+            (error.text(), ended.keyspace.entries()[0].is_changed())
+        }
         Ok(_) => panic!("{script} has succeeded"),
         Err(error) => (error.text(), false),
     }
@@ -66,6 +72,7 @@ fn a_refusal_cannot_be_caught() {
         "redis.pcall('get', 'other')",
         "redis.pcall('xlen', 'k')",
         "redis.pcall('keys', '*')",
+        "redis.pcall('wait', 1, 0)",
         "redis.pcall('append', 'k', ('v'):rep(1e6))",
         "redis.pcall('publish', 'b', '')",
         "redis.pcall('publish', 'a', 'large')",
