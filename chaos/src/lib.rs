@@ -7,6 +7,7 @@
 //!                      ├─▶ registers   clients of the `Registers` service, or of the Redis port
 //!                      ├─▶ carts       clients of sorted groups
 //!                      ├─▶ ranges      clients that delete ranges of sorted groups
+//!                      ├─▶ transfers   clients that move amounts within register groups
 //!                      ├─▶ compare     the same register clients and faults, on Valkey
 //!                      ├─▶ settle      heal, wait, read every key back and look at every copy
 //!                      ├─▶ restore     after a backup: destroy the cluster, restore, read again
@@ -52,6 +53,7 @@ mod sick_node;
 mod spelling;
 mod stock;
 mod target;
+mod transfers;
 mod verdict;
 mod workload;
 mod zones;

@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::caller::Nodes;
-use crate::carts::Shop;
+use crate::carts::{self, Shop};
 use crate::compare;
 use crate::credentials::Credentials;
 use crate::fault::Fault;
@@ -25,6 +25,7 @@ use crate::restore;
 use crate::scenario::{Network, Scenario, TargetKind};
 use crate::settle::Settle;
 use crate::target::{Docker, Kubernetes, Local, Plan, Target, Valkey};
+use crate::transfers::Banks;
 use crate::workload::{Load, Mix};
 
 /// How long the load runs before the first and after the last fault at least.
@@ -59,6 +60,43 @@ pub struct Job {
     pub pods: (String, String),
     /// For pods that are already secured.
     pub credentials: Option<Credentials>,
+}
+
+/// The clients of sorted groups and of register groups that a run has.
+struct GroupClients {
+    shop: Option<Shop>,
+    ranges: Option<RangeClients>,
+    banks: Option<Banks>,
+}
+
+impl GroupClients {
+    fn of(header: &Header, nodes: &Arc<Nodes>, recorder: &Arc<Recorder>) -> Self {
+        Self {
+            shop: Shop::of(header, nodes, recorder),
+            ranges: RangeClients::of(header, nodes, recorder),
+            banks: Banks::of(header, nodes, recorder),
+        }
+    }
+
+    fn start(&self, rate: u32, seed: u64) -> anyhow::Result<Vec<carts::Load>> {
+        let mut loads = Vec::new();
+        loads.extend(self.shop.as_ref().map(|it| it.start(rate, seed)));
+        loads.extend(self.ranges.as_ref().map(|it| it.start(rate, seed)).transpose()?);
+        loads.extend(self.banks.as_ref().map(|it| it.start(rate, seed)));
+        Ok(loads)
+    }
+
+    async fn read_back(&self, history: &History) {
+        if let Some(shop) = &self.shop {
+            shop.read_back().await;
+        }
+        if let Some(ranges) = &self.ranges {
+            ranges.read_back(&history.ranges).await;
+        }
+        if let Some(banks) = &self.banks {
+            banks.read_back().await;
+        }
+    }
 }
 
 /// Runs a job. What came of it is in the history.
@@ -220,10 +258,8 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
             .push(registers::Load::start(it, caller.clone(), &header.run, job.seed).await);
     }
     let registers: Vec<_> = groups.into_iter().map(|(_, caller)| caller).collect();
-    let shop = Shop::of(&header, &nodes, &recorder);
-    let cart_load = shop.as_ref().map(|shop| shop.start(scenario.rate, job.seed));
-    let ranges = RangeClients::of(&header, &nodes, &recorder);
-    let range_load = ranges.as_ref().map(|it| it.start(scenario.rate, job.seed)).transpose()?;
+    let group_clients = GroupClients::of(&header, &nodes, &recorder);
+    let group_loads = group_clients.start(scenario.rate, job.seed)?;
     let mix = Mix {
         run: header.run,
         clients: scenario.clients,
@@ -238,6 +274,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let mut director = Director::new(target, &nodes, &watch, &recorder, (replicas, job.seed));
     director.redis = registers.first().and_then(|main| main.redis.clone());
     director.idle_switches = register_loads.iter().map(registers::Load::idle_switch).collect();
+    director.idle_switches.extend(group_clients.banks.as_ref().map(Banks::idle_switch));
     director.run(scenario, until - CALM).await;
     let crashes = std::mem::take(&mut director.crashes);
     tokio::time::sleep_until(
@@ -245,7 +282,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     )
     .await;
     load.stop().await?;
-    for load in cart_load.into_iter().chain(range_load) {
+    for load in group_loads {
         load.stop().await?;
     }
     for load in register_loads {
@@ -259,7 +296,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
         restore_network(target, network, &recorder).await?;
     }
     let settle = Settle { nodes, watch, recorder, registers, replicas, compares_every };
-    verify(job, target, &settle, shop, ranges, crashes).await
+    verify(job, target, &settle, &group_clients, crashes).await
 }
 
 /// Confirms that the scenario's network conditions had an effect, and ends them.
@@ -287,20 +324,14 @@ async fn verify(
     job: &Job,
     target: &mut impl Target,
     settle: &Settle,
-    shop: Option<Shop>,
-    ranges: Option<RangeClients>,
+    group_clients: &GroupClients,
     crashes: Vec<String>,
 ) -> anyhow::Result<()> {
     let recorder = &settle.recorder;
     recorder.finish()?;
     let history = History::read(&job.history)?;
     let mut settled = settle.run(&history).await;
-    if let Some(shop) = shop {
-        shop.read_back().await;
-    }
-    if let Some(ranges) = ranges {
-        ranges.read_back(&history.ranges).await;
-    }
+    group_clients.read_back(&history).await;
     if let Err(error) = target.look_for_ends().await {
         settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
     }
@@ -375,6 +406,7 @@ fn header(
             && target.redis_addresses().is_empty(),
         carts: scenario.carts(),
         range_deletes: scenario.range_deletes,
+        transfers: scenario.transfers(),
     }
 }
 

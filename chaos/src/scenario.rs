@@ -87,6 +87,9 @@ pub struct Scenario {
     /// Whether clients that delete ranges of sorted groups run beside the others.
     #[serde(default)]
     pub range_deletes: bool,
+    /// Whether clients move amounts within register groups beside the others. They do by default if
+    /// the workloads are the default ones, or with gRPC register clients, but not beside Valkey.
+    transfers: Option<bool>,
     /// Clients of registers, which run beside the others.
     #[serde(default)]
     pub registers: Option<registers::Settings>,
@@ -380,6 +383,13 @@ impl Scenario {
     pub fn carts(&self) -> Carts {
         let is_default = self.workloads == default_workloads();
         self.carts.unwrap_or(if is_default { Carts::On } else { Carts::Off })
+    }
+
+    /// Whether the run has clients of register groups.
+    pub fn transfers(&self) -> bool {
+        let has_grpc_registers = self.registers.is_some() && self.protocol() == Protocol::Grpc;
+        let is_usual = self.workloads == default_workloads() || has_grpc_registers;
+        self.transfers.unwrap_or(is_usual && self.valkey.is_none())
     }
 
     /// How the register clients reach the store.

@@ -177,6 +177,8 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
         "G3  held",
         "G5  held",
         "G6  held",
+        "T1  held",
+        "T2  held",
         "VERDICT: PASS",
         "lost          0 keys",
     ] {
@@ -353,7 +355,7 @@ fn a_power_cut_of_all_nodes_loses_writes_only_with_buffered_durability() {
     // Each of the three cuts happens once, however slow the machine is.
     let scenario = format!("order = 'once'\n{POWER_CUT}");
     for (durability, code, expected) in [
-        ("fsync", 0, &["C1  held", "R1  held", "R2  held", "lost          0 keys"][..]),
+        ("fsync", 0, &["C1  held", "R1  held", "R2  held", "T2  held", "lost          0 keys"][..]),
         ("buffered", 1, &["C1  VIOLATED", "R1  held", "R2  held", "acknowledged writes were lost"]),
     ] {
         let flags = ["--durability", durability, "--seconds", "5"];

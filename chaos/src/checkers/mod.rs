@@ -22,6 +22,7 @@ mod registers;
 mod sequence;
 mod sessions;
 mod set;
+mod transfers;
 mod winner;
 
 pub use self::availability::{Availability, availability};
@@ -59,5 +60,6 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     judgements.extend(carts::judge(history));
     judgements.extend(ranges::judge(history));
     judgements.extend(registers::judge(history));
+    judgements.extend(transfers::judge(history));
     judgements
 }

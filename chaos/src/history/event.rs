@@ -99,6 +99,9 @@ pub struct Header {
     /// Whether clients deleted ranges.
     #[serde(default)]
     pub range_deletes: bool,
+    /// Whether clients moved amounts within register groups.
+    #[serde(default)]
+    pub transfers: bool,
 }
 
 /// What an operation does.

@@ -10,6 +10,7 @@
 //!   register_call ─▶ register_reply   one attempt at a register, joined by `op`
 //!   cart_edit · cart_listing          one operation on a sorted group, once it has ended
 //!   range_add · range_delete · range_listing   the same, for the clients that delete ranges
+//!   transfer · audit                  a transaction or a query of a register group, once it has ended
 //!   fault                     began, held, ended: with what was seen of its effect
 //!   stage                     while volumes are filled: what the cluster must do from now on
 //!   final · copies · node     after all faults: what each key reads as, what each disk holds
@@ -24,6 +25,7 @@ mod faults;
 pub mod ranges;
 mod recorder;
 pub mod registers;
+pub mod transfers;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -80,6 +82,8 @@ pub struct History {
     pub listings: Vec<carts::Listing>,
     /// The calls of the clients that delete ranges.
     pub ranges: ranges::Ranges,
+    /// The calls of the clients of register groups.
+    pub transfers: transfers::Transfers,
     /// In order of time.
     pub faults: Vec<FaultEvent>,
     /// In order of time.
@@ -166,6 +170,7 @@ impl History {
         let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
         let (mut events, mut edits, mut listings) = (Vec::new(), Vec::new(), Vec::new());
         let mut ranges = ranges::Ranges::default();
+        let mut transfers = transfers::Transfers::default();
         for (number, line) in (1..).zip(bytes.split_inclusive(|byte| *byte == b'\n')) {
             match serde_json::from_slice(line) {
                 Ok(event) => events.push(event),
@@ -174,16 +179,19 @@ impl History {
                     Ok(CartEvent::CartListing(listing)) => listings.push(listing),
                     Err(_) => match serde_json::from_slice(line) {
                         Ok(event) => ranges.push(event),
-                        Err(_) if !line.ends_with(b"\n") => {}
-                        Err(_) => {
-                            return Err(error)
-                                .with_context(|| format!("{}, line {number}", path.display()));
-                        }
+                        Err(_) => match serde_json::from_slice(line) {
+                            Ok(event) => transfers.push(event),
+                            Err(_) if !line.ends_with(b"\n") => {}
+                            Err(_) => {
+                                return Err(error)
+                                    .with_context(|| format!("{}, line {number}", path.display()));
+                            }
+                        },
                     },
                 },
             }
         }
-        Ok(Self { edits, listings, ranges, ..Self::from_events(events) })
+        Ok(Self { edits, listings, ranges, transfers, ..Self::from_events(events) })
     }
 
     /// Puts the parts of operations together.

@@ -11,6 +11,7 @@ mod healing;
 mod hold;
 mod security;
 mod upgrade;
+mod upgrade_transactions;
 mod volumes;
 mod watch;
 
@@ -105,8 +106,7 @@ pub struct Director<'a, T> {
     has_backed_up: bool,
     /// Whether enabling security was attempted.
     has_enabled_security: bool,
-    /// Whether clients use registers.
-    has_registers: bool,
+    uses: Uses,
     /// The Redis clients, if there are any. Faults aim at their master.
     pub redis: Option<Arc<Redis>>,
     /// Each makes one group of register clients idle.
@@ -117,6 +117,13 @@ pub struct Director<'a, T> {
     network: Option<Network>,
     /// Nodes that ended without having been asked to, and other misbehaviour that fails the run.
     pub crashes: Vec<String>,
+}
+
+/// What the clients use that an old binary may lack.
+#[derive(Default)]
+struct Uses {
+    registers: bool,
+    register_groups: bool,
 }
 
 /// A fault that was chosen: where it strikes.
@@ -170,7 +177,7 @@ impl<'a, T: Target> Director<'a, T> {
             long_fault_ended: None,
             has_backed_up: false,
             has_enabled_security: false,
-            has_registers: false,
+            uses: Uses::default(),
             redis: None,
             idle_switches: Vec::new(),
             down_since_us: None,
@@ -183,7 +190,8 @@ impl<'a, T: Target> Director<'a, T> {
     pub async fn run(&mut self, scenario: &Scenario, mut until: Instant) {
         self.network = scenario.network;
         self.zones = scenario.zones.unwrap_or(1);
-        self.has_registers = scenario.registers.is_some();
+        self.uses =
+            Uses { registers: scenario.registers.is_some(), register_groups: scenario.transfers() };
         let mut round: Vec<&Nemesis> = Vec::new();
         loop {
             if !round.iter().any(|nemesis| self.is_possible(nemesis.fault)) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tokio::time::{Instant, sleep};
 
-use super::{Director, Health, Strike};
+use super::{Director, Health, Strike, upgrade_transactions};
 use crate::history::registers::{Outcome, Request, Response};
 use crate::history::say;
 use crate::registers::send;
@@ -33,6 +33,8 @@ impl<T: Target> Director<'_, T> {
         let (nodes, nemesis) = (&strike.nodes, strike.nemesis);
         let before = self.levels(nodes).await?.into_iter().max().unwrap_or(0);
         let mut old = nodes.clone();
+        let gains_transactions =
+            self.uses.register_groups && !self.serves_transactions(nodes[0]).await?;
         for (step, (node, build)) in steps(nodes).into_iter().enumerate() {
             if step > 0 {
                 sleep(nemesis.pause).await;
@@ -43,8 +45,11 @@ impl<T: Target> Director<'_, T> {
                     "the feature level rose while a node ran the old binary: {levels:?}"
                 )));
             }
-            if self.has_registers && before < REGISTERS_LEVEL && step > 0 {
+            if self.uses.registers && before < REGISTERS_LEVEL && step > 0 {
                 self.expect_upgrade_required(nodes, &old).await?;
+            }
+            if gains_transactions {
+                self.expect_transactions_refused(nodes).await?;
             }
             old.retain(|&other| other != node);
             old.extend((build == Build::Old).then_some(node));
@@ -61,6 +66,9 @@ impl<T: Target> Director<'_, T> {
             let levels = self.levels(nodes).await?;
             if levels.iter().all(|&level| level > before) {
                 let (after, took) = (levels[0], began.elapsed().as_secs_f64());
+                if self.uses.register_groups {
+                    self.expect_transactions_served(nodes).await?;
+                }
                 return Ok(format!(
                     "upgraded {} nodes with one rollback; the feature level rose from {before} to \
                      {after} after {took:.1} s",
@@ -105,6 +113,33 @@ impl<T: Target> Director<'_, T> {
         let what = format!("registers fail with UPGRADE_REQUIRED, naming {}", old_names.join(", "));
         say(self.recorder.now_us(), &what);
         Ok(())
+    }
+
+    /// Every node must answer `UPGRADE_REQUIRED`, or `UNIMPLEMENTED` if it lacks the service.
+    async fn expect_transactions_refused(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+        for &node in nodes {
+            if self.serves_transactions(node).await? {
+                let name = self.nodes.name(node).to_owned();
+                bail!(self.violated(format!("{name} ran a transaction before the level rose")));
+            }
+        }
+        say(self.recorder.now_us(), "every node refuses transactions and queries");
+        Ok(())
+    }
+
+    async fn expect_transactions_served(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+        for &node in nodes {
+            if let Err(what) = upgrade_transactions::until_served(&self.nodes, node).await {
+                bail!(self.violated(format!("after the level rose, {what}")));
+            }
+        }
+        say(self.recorder.now_us(), "every node serves transactions and queries");
+        Ok(())
+    }
+
+    async fn serves_transactions(&mut self, node: usize) -> anyhow::Result<bool> {
+        let served = upgrade_transactions::are_served(&self.nodes, node).await;
+        served.map_err(|what| anyhow::Error::msg(self.violated(what)))
     }
 
     /// Makes the run fail, and not merely be invalid.

@@ -101,6 +101,19 @@ fn case_a_byte_order_mark_and_crlf_do_not_change_a_scenario() {
 }
 
 #[test]
+fn transfers_run_beside_the_default_workloads_and_beside_register_clients() {
+    let transfers = |rest: &str| {
+        let text = format!("about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 10\n{rest}");
+        text.parse::<Scenario>().unwrap().transfers()
+    };
+    assert!(transfers(""));
+    assert!(transfers("workloads = { set = 1 }\n[registers]"));
+    assert!(transfers("workloads = { set = 1 }\ntransfers = true"));
+    assert!(!transfers("workloads = { set = 1 }"));
+    assert!(!transfers("transfers = false\n[registers]"));
+}
+
+#[test]
 fn the_scenarios_that_ship_make_sense() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
     let mut seen = 0;

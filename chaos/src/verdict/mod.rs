@@ -211,7 +211,9 @@ fn writes(history: &History, judgements: &[Judgement]) -> Writes {
         writes.unknown += usize::from(op.is_unknown());
         writes.failed += usize::from(op.answer().is_none() && !op.is_unknown());
     }
-    for call in history.edits.iter().map(|edit| &edit.call).chain(history.ranges.writes()) {
+    let edits = history.edits.iter().map(|edit| &edit.call);
+    let transfers = history.transfers.transfers.iter().map(|transfer| &transfer.call);
+    for call in edits.chain(history.ranges.writes()).chain(transfers) {
         match call.outcome {
             Outcome::Ok => writes.acknowledged += 1,
             Outcome::Unknown => writes.unknown += 1,

@@ -1,0 +1,79 @@
+//! What a history keeps of the clients that move amounts within register groups.
+//!
+//! Each group is a bank with these items:
+//!
+//! ```text
+//!   book/0 … book/4   the balances, which add up to TOTAL once the bank is open
+//!   book/count        the number of transfers that took effect
+//!   receipt/ID        how often that transfer took effect
+//! ```
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::carts::Call;
+
+pub const BOOK: &str = "book/";
+pub const ACCOUNTS: [&str; 5] = ["book/0", "book/1", "book/2", "book/3", "book/4"];
+pub const COUNT: &str = "book/count";
+pub const RECEIPTS: &str = "receipt/";
+/// A bank's first transfer puts this into each account.
+pub const OPENING_BALANCE: i64 = 1000;
+pub const TOTAL: i64 = 5 * OPENING_BALANCE;
+
+/// Each list is in the order in which its calls ended.
+#[derive(Clone, Debug, Default)]
+pub struct Transfers {
+    pub transfers: Vec<Transfer>,
+    pub audits: Vec<Audit>,
+}
+
+/// One line of a history.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub enum TransferEvent {
+    Transfer(Transfer),
+    Audit(Audit),
+}
+
+/// One attempt at a transaction. It also increments [`COUNT`] and its own receipt.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Transfer {
+    #[serde(flatten)]
+    pub call: Call,
+    /// The sort key of its receipt, which is unique in the run.
+    pub receipt: String,
+    /// What it adds to each account.
+    pub amounts: BTreeMap<String, i64>,
+    /// Whether it failed because a condition did not hold.
+    pub conflict: bool,
+}
+
+/// A query of a bank's book.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Audit {
+    #[serde(flatten)]
+    pub call: Call,
+    /// The values by sort key.
+    pub book: BTreeMap<String, String>,
+    /// Only the final audit reads these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receipts: Option<BTreeMap<String, String>>,
+}
+
+impl Transfers {
+    pub fn push(&mut self, event: TransferEvent) {
+        match event {
+            TransferEvent::Transfer(transfer) => self.transfers.push(transfer),
+            TransferEvent::Audit(audit) => self.audits.push(audit),
+        }
+    }
+}
+
+impl Transfer {
+    /// Whether it creates the accounts.
+    pub fn opens(&self) -> bool {
+        self.amounts.len() == ACCOUNTS.len()
+    }
+}
