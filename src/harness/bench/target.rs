@@ -232,6 +232,14 @@ impl Target {
         Ok(self.measure(shape, move || call.clone(), measure).await?.0)
     }
 
+    /// Like [`Target::call`], but each client takes the next of `calls`, which must not be empty.
+    pub async fn call_in_turn(&self, shape: &Shape, calls: Vec<Call>) -> anyhow::Result<Measured> {
+        let mut calls = calls.into_iter().cycle();
+        let client = move || calls.next().expect("there is a call");
+        let measure = async { tokio::time::sleep(shape.measure).await };
+        Ok(self.measure(shape, client, measure).await?.0)
+    }
+
     /// Makes the clients of a load.
     pub fn clients(
         &self,

@@ -83,6 +83,8 @@ pub enum Row {
     Background,
     /// Queries of sorted groups beside Gets and etcd, and by group and cluster size (1M)
     Groups,
+    /// Transactions on idle and busy register groups, and MGET and DEL in one slot (1k)
+    Transactions,
     /// What each node costs, and how soon the cluster is healthy, for each of --nodes (1k)
     Nodes,
     /// Whether 24 nodes recover as soon as an overload ends (1k)
@@ -111,7 +113,7 @@ impl Options {
     pub fn sizes_of(&self, row: Row) -> Vec<Size> {
         let own = match row {
             _ if !self.sizes.is_empty() => return self.sizes.clone(),
-            Row::Failover | Row::Pipelines | Row::Nodes | Row::Burst => "1k",
+            Row::Failover | Row::Pipelines | Row::Transactions | Row::Nodes | Row::Burst => "1k",
             Row::Hints | Row::Resize => "100k",
             Row::Backup | Row::Groups => "1M",
             Row::Rebuild => "1M,300kx1KiB",

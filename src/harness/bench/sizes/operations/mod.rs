@@ -10,3 +10,4 @@ pub mod nodes;
 pub mod pipelines;
 pub mod repair;
 pub mod soak;
+pub mod transactions;
