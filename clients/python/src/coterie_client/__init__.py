@@ -5,7 +5,7 @@ generators that yield the requests and pauses of `_steps` and receive the replie
 """
 
 from ._async import AsyncClient, AsyncGroup
-from ._async_registers import AsyncLock, AsyncRegisters
+from ._async_registers import AsyncLock, AsyncRegisterGroup, AsyncRegisters
 from ._credentials import Credentials
 from ._errors import (
     AccessDeniedError,
@@ -20,7 +20,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._sync import Client, Group
-from ._sync_registers import Lock, Registers
+from ._sync_registers import Lock, RegisterGroup, Registers
 from ._types import (
     DELETE,
     KEEP,
@@ -35,7 +35,11 @@ from ._types import (
     Record,
     Register,
     RegisterEntry,
+    RegisterItem,
+    RegisterPage,
     Sibling,
+    StepOutcome,
+    TransactionOutcome,
     Written,
 )
 
@@ -46,6 +50,7 @@ __all__ = [
     "AsyncClient",
     "AsyncGroup",
     "AsyncLock",
+    "AsyncRegisterGroup",
     "AsyncRegisters",
     "BatchError",
     "Client",
@@ -70,8 +75,13 @@ __all__ = [
     "RefusedError",
     "Register",
     "RegisterEntry",
+    "RegisterGroup",
+    "RegisterItem",
+    "RegisterPage",
     "Registers",
     "Sibling",
+    "StepOutcome",
+    "TransactionOutcome",
     "UnavailableError",
     "Written",
 ]

@@ -9,8 +9,22 @@ from typing import TYPE_CHECKING
 
 from ._async_driver import AsyncDriver
 from ._lock import Holder
+from ._register_groups import RegisterGroupOperations
 from ._registers import RegisterOperations
-from ._types import Change, Data, Duration, Outcome, Register, RegisterEntry, RegisterOptions
+from ._types import (
+    Change,
+    Data,
+    Duration,
+    Outcome,
+    Register,
+    RegisterEntry,
+    RegisterItem,
+    RegisterOptions,
+    RegisterPage,
+    RegisterQueryOptions,
+    TransactionOutcome,
+)
+from .transaction import Step
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -37,11 +51,11 @@ class AsyncLock:
         return await self._client._run(self._holder.wait_until_lost(wait))
 
 
-class AsyncRegisters:
-    """The calls of `Registers` for asyncio. A cancelled write may still be applied."""
+class AsyncRegisterCalls:
+    """The calls on one register, which is named by its key, or by its sort key in a group."""
 
-    def __init__(self, client: AsyncDriver) -> None:
-        self._client, self._operations = client, RegisterOperations(client)
+    _client: AsyncDriver
+    _operations: RegisterOperations
 
     async def get(self, key: Data, *, timeout: Duration | None = None) -> Register | None:
         """Returns the register, or None if it does not exist."""
@@ -99,15 +113,6 @@ class AsyncRegisters:
         """Replaces the value with `fn(value)`, a plain function. See `Registers.update`."""
         return await self._client._run(self._operations.update(key, fn, ttl, timeout))
 
-    def scan(
-        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
-    ) -> AsyncIterator[RegisterEntry]:
-        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
-        page = self._operations.scan_page
-        return self._client._pages(
-            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
-        )
-
     @asynccontextmanager
     async def lock(
         self,
@@ -137,3 +142,56 @@ class AsyncRegisters:
             lost = await self._client._run(holder.release())
         if lost:
             raise lost
+
+
+class AsyncRegisters(AsyncRegisterCalls):
+    """The calls of `Registers` for asyncio. A cancelled write may still be applied."""
+
+    def __init__(self, client: AsyncDriver) -> None:
+        self._client, self._operations = client, RegisterOperations(client)
+
+    def group(self, name: Data) -> AsyncRegisterGroup:
+        """The register group with this name, which must not be empty or contain a brace."""
+        return AsyncRegisterGroup(self._client, name)
+
+    def scan(
+        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
+    ) -> AsyncIterator[RegisterEntry]:
+        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
+        page = self._operations.scan_page
+        return self._client._pages(
+            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
+        )
+
+
+class AsyncRegisterGroup(AsyncRegisterCalls):
+    """The calls of `RegisterGroup` for asyncio. A cancelled transaction may still be applied."""
+
+    _operations: RegisterGroupOperations
+
+    def __init__(self, client: AsyncDriver, name: Data) -> None:
+        self._client = client
+        self._operations = RegisterGroupOperations(client, name)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.name!r})"
+
+    @property
+    def name(self) -> bytes:
+        """The group's name."""
+        return self._operations.group
+
+    async def transact(self, *steps: Step, timeout: Duration | None = None) -> TransactionOutcome:
+        """Runs all steps at one instant, or none of them. See `RegisterGroup.transact`."""
+        return await self._client._run(self._operations.transact(steps, timeout))
+
+    def query(
+        self, *, limit: int | None = None, **options: Unpack[RegisterQueryOptions]
+    ) -> AsyncIterator[RegisterItem]:
+        """Yields at most `limit` items in order. See `RegisterGroup.query`."""
+        cursor = self._operations.query(limit, options)
+        return self._client._pages(lambda *_: cursor.advance())
+
+    async def page(self, *, limit: int, **options: Unpack[RegisterQueryOptions]) -> RegisterPage:
+        """Returns the first `limit` items of `query`, and a token for the next page."""
+        return await self._client._run(self._operations.page(limit, options))

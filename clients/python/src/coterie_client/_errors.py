@@ -17,6 +17,7 @@ class CoterieError(Exception):
         address: The address that reported the failure or did not answer.
         attempts: How many attempts the client made.
         request_id: The ID of the write, or None for a read or a register.
+        step: The index of the step that could not run, if that is why a transaction was refused.
     """
 
     outcome_known: bool = True
@@ -25,6 +26,7 @@ class CoterieError(Exception):
     address: str = ""
     attempts: int = 0
     request_id: bytes | None = None
+    step: int | None = None
 
 
 class InvalidRequestError(CoterieError):
@@ -50,7 +52,7 @@ class ClientClosedError(CoterieError):
 class OutcomeUnknownError(CoterieError):
     """The write may have been applied. To settle it, send it again with `request_id`.
 
-    A write to a register has no request ID. Read the register instead.
+    A write to a register has no request ID, nor has a transaction. Read the register instead.
     A range delete has none either. Repeat it.
     """
 

@@ -51,6 +51,7 @@ class Failure:
     outcome_known: bool = False
     retry_safe: bool = True  # Every write has a request ID.
     retry_after: float = 0.0
+    step: int | None = None  # The step of a transaction that could not run.
 
     @classmethod
     def of_status(cls, code: StatusCode, message: str | None, trailers: Metadata) -> "Failure":
@@ -61,7 +62,8 @@ class Failure:
             return cls(code, message, outcome_known=never_sent)
         known = info.metadata.get("outcome") == "known"
         safe = info.metadata.get("retry") != "unsafe"
-        return cls(code, message, info.reason, known, safe, delay)
+        step = int(text) if (text := info.metadata.get("step", "")).isdecimal() else None
+        return cls(code, message, info.reason, known, safe, delay, step)
 
     @classmethod
     def of_entry(cls, error: proto.KeyError) -> "Failure":
@@ -102,6 +104,12 @@ NO_REGISTERS = Failure(
     "UPGRADE_REQUIRED",
     outcome_known=True,
 )
+NO_REGISTER_GROUPS = Failure(
+    StatusCode.FAILED_PRECONDITION,
+    "this node has no register groups and needs an upgrade; they work once all are upgraded",
+    "UPGRADE_REQUIRED",
+    outcome_known=True,
+)
 # Transient, because another node may have been upgraded already.
 NO_GROUPS = Failure(
     StatusCode.UNAVAILABLE,
@@ -109,6 +117,12 @@ NO_GROUPS = Failure(
     "UPGRADE_REQUIRED",
     outcome_known=True,
 )
+# What UNIMPLEMENTED means for each service that an older build lacks.
+MISSING_SERVICES = {
+    "Groups": NO_GROUPS,
+    "RegisterGroups": NO_REGISTER_GROUPS,
+    "Registers": NO_REGISTERS,
+}
 
 
 def _details(status: str | bytes | None) -> tuple[proto.ErrorInfo, float]:

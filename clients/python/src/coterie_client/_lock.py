@@ -12,7 +12,7 @@ import time
 from . import _proto as proto
 from ._errors import CoterieError, LockLostError, LockTimeoutError, OutcomeUnknownError
 from ._node_clock import CLOCK_RATE_RATIO
-from ._registers import RegisterOperations, encode_key, end_of, ttl_ms, write
+from ._registers import RegisterOperations, end_of, ttl_ms, write
 from ._retry import PAUSE_SECONDS_MAX, Resend
 from ._steps import Pause, Steps
 from ._types import Data, Duration, Outcome
@@ -37,7 +37,7 @@ class Holder:
             raise TypeError("a lock needs a ttl")
         self.token = 0
         self._operations = operations
-        self._key, self._value = encode_key(key), os.urandom(16).hex().encode()
+        self._key, self._value = operations.encode_key(key), os.urandom(16).hex().encode()
         self._own = proto.RegisterCondition(value=self._value)
         self._ttl_ms, self._timeout = ttl_ms(ttl), operations.timeout(timeout)
         self._ttl = self._ttl_ms / 1000

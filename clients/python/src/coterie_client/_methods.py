@@ -106,7 +106,7 @@ def scan_registers(
     start: proto.RegisterScanRequest, stream: Stream
 ) -> Method[Any, Page[RegisterEntry]]:
     def entry(it: proto.RegisterEntry) -> RegisterEntry:
-        kind = _REGISTER_TYPES.get(it.type, "unknown")
+        kind = register_type(it.type)
         return RegisterEntry(it.key, it.value, it.version, _expiry(it.expires_ms), kind)
 
     return _pages("Registers", start, proto.RegisterScanResponse, entry, stream)
@@ -143,6 +143,10 @@ def record(response: proto.GetResponse | proto.Item) -> Record:
 def item(it: proto.Item) -> Item:
     whole = record(it) if it.all else None
     return Item(it.sort, it.value, it.siblings > 0, _expiry(it.expires_ms), whole)
+
+
+def register_type(number: int) -> str:
+    return _REGISTER_TYPES.get(number, "unknown")
 
 
 def _service(group: bytes | None) -> str:

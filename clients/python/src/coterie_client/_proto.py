@@ -249,6 +249,50 @@ Item = _message("coterie.v1.Item")
 DeleteRangeRequest = _message("coterie.v1.DeleteRangeRequest")
 DeleteRangeResponse = _message("coterie.v1.DeleteRangeResponse")
 _pool.AddSerializedFile(
+    b'\n coterie/v1/register_groups.proto\x12\ncoterie.v1\x1a\x17'
+    b'coterie/v1/groups.proto\x1a\x1acoterie/v1/registers.pr'
+    b'oto"W\n\x0fTransactRequest\x12\x14\n\x05group\x18\x01 \x01(\x0cR\x05group\x12.\n\x05'
+    b'steps\x18\x02 \x03(\x0b2\x18.coterie.v1.TransactStepR\x05steps"\xc2\x04\n'
+    b'\x0cTransactStep\x12\x12\n\x04sort\x18\x01 \x01(\x0cR\x04sort\x12;\n\tcondition\x18\x02'
+    b' \x01(\x0b2\x1d.coterie.v1.RegisterConditionR\tcondition\x120'
+    b'\n\x03get\x18\x03 \x01(\x0b2\x1c.coterie.v1.TransactStep.GetH\x00R\x03get'
+    b'\x120\n\x03set\x18\x04 \x01(\x0b2\x1c.coterie.v1.TransactStep.SetH\x00R\x03s'
+    b'et\x129\n\x06delete\x18\x05 \x01(\x0b2\x1f.coterie.v1.TransactStep.Del'
+    b'eteH\x00R\x06delete\x12B\n\tincrement\x18\x06 \x01(\x0b2".coterie.v1.Tr'
+    b'ansactStep.IncrementH\x00R\tincrement\x129\n\x06expire\x18\x07 \x01('
+    b'\x0b2\x1f.coterie.v1.TransactStep.ExpireH\x00R\x06expire\x1a\x05\n\x03'
+    b'Get\x1aM\n\x03Set\x12\x14\n\x05value\x18\x01 \x01(\x0cR\x05value\x12\x15\n\x06ttl_ms\x18\x02 \x01(\x04'
+    b'R\x05ttlMs\x12\x19\n\x08keep_ttl\x18\x03 \x01(\x08R\x07keepTtl\x1a\x08\n\x06Delete\x1a8\n\t'
+    b'Increment\x12\x14\n\x05delta\x18\x01 \x01(\x12R\x05delta\x12\x15\n\x06ttl_ms\x18\x02 \x01(\x04R'
+    b'\x05ttlMs\x1a\x1f\n\x06Expire\x12\x15\n\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMsB\x08\n\x06actio'
+    b'n"f\n\x10TransactResponse\x12\x1c\n\tsucceeded\x18\x01 \x01(\x08R\tsuccee'
+    b'ded\x124\n\x07results\x18\x02 \x03(\x0b2\x1a.coterie.v1.TransactResult'
+    b'R\x07results"\x86\x01\n\x0eTransactResult\x12/\n\x05state\x18\x01 \x01(\x0b2\x19.co'
+    b'terie.v1.RegisterStateR\x05state\x12)\n\x10condition_faile'
+    b'd\x18\x02 \x01(\x08R\x0fconditionFailed\x12\x18\n\x07deleted\x18\x03 \x01(\x08R\x07delet'
+    b'ed"\xc5\x01\n\x14RegisterQueryRequest\x12\x14\n\x05group\x18\x01 \x01(\x0cR\x05grou'
+    b'p\x12+\n\x05range\x18\x02 \x01(\x0b2\x15.coterie.v1.SortRangeR\x05range\x12\x18'
+    b'\n\x07reverse\x18\x03 \x01(\x08R\x07reverse\x12\x14\n\x05limit\x18\x04 \x01(\rR\x05limit\x12\x1d'
+    b'\n\npage_token\x18\x05 \x01(\x0cR\tpageToken\x12\x1b\n\tkeys_only\x18\x06 \x01(\x08'
+    b'R\x08keysOnly"f\n\x15RegisterQueryResponse\x12.\n\x05items\x18\x01 \x03'
+    b'(\x0b2\x18.coterie.v1.RegisterItemR\x05items\x12\x1d\n\npage_toke'
+    b'n\x18\x02 \x01(\x0cR\tpageToken"\x97\x01\n\x0cRegisterItem\x12\x12\n\x04sort\x18\x01 \x01('
+    b'\x0cR\x04sort\x12\x14\n\x05value\x18\x02 \x01(\x0cR\x05value\x12\x18\n\x07version\x18\x03 \x01(\x04R\x07'
+    b'version\x12\x15\n\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12,\n\x04type\x18\x05 \x01(\x0e2\x18.c'
+    b'oterie.v1.RegisterTypeR\x04type2\xa5\x01\n\x0eRegisterGroups\x12'
+    b'E\n\x08Transact\x12\x1b.coterie.v1.TransactRequest\x1a\x1c.coter'
+    b'ie.v1.TransactResponse\x12L\n\x05Query\x12 .coterie.v1.Reg'
+    b'isterQueryRequest\x1a!.coterie.v1.RegisterQueryResp'
+    b'onseb\x06proto3'
+)
+TransactRequest = _message("coterie.v1.TransactRequest")
+TransactStep = _message("coterie.v1.TransactStep")
+TransactResponse = _message("coterie.v1.TransactResponse")
+TransactResult = _message("coterie.v1.TransactResult")
+RegisterQueryRequest = _message("coterie.v1.RegisterQueryRequest")
+RegisterQueryResponse = _message("coterie.v1.RegisterQueryResponse")
+RegisterItem = _message("coterie.v1.RegisterItem")
+_pool.AddSerializedFile(
     b'\n\rdetails.proto\x12\x0fcoterie.details";\n\x06Status\x121\n\x07de'
     b'tails\x18\x03 \x03(\x0b2\x17.coterie.details.DetailR\x07details"9\n'
     b'\x06Detail\x12\x19\n\x08type_url\x18\x01 \x01(\tR\x07typeUrl\x12\x14\n\x05value\x18\x02 \x01('

@@ -628,6 +628,123 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class TransactRequest(_message.Message):
+    __slots__ = ("group", "steps")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    steps: _containers.RepeatedCompositeFieldContainer[TransactStep]
+    def __init__(self, group: _Optional[bytes] = ..., steps: _Optional[_Iterable[_Union[TransactStep, _Mapping]]] = ...) -> None: ...
+
+class TransactStep(_message.Message):
+    __slots__ = ("sort", "condition", "get", "set", "delete", "increment", "expire")
+    class Get(_message.Message):
+        __slots__ = ()
+        def __init__(self) -> None: ...
+    class Set(_message.Message):
+        __slots__ = ("value", "ttl_ms", "keep_ttl")
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        TTL_MS_FIELD_NUMBER: _ClassVar[int]
+        KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+        value: bytes
+        ttl_ms: int
+        keep_ttl: bool
+        def __init__(self, value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ...) -> None: ...
+    class Delete(_message.Message):
+        __slots__ = ()
+        def __init__(self) -> None: ...
+    class Increment(_message.Message):
+        __slots__ = ("delta", "ttl_ms")
+        DELTA_FIELD_NUMBER: _ClassVar[int]
+        TTL_MS_FIELD_NUMBER: _ClassVar[int]
+        delta: int
+        ttl_ms: int
+        def __init__(self, delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+    class Expire(_message.Message):
+        __slots__ = ("ttl_ms",)
+        TTL_MS_FIELD_NUMBER: _ClassVar[int]
+        ttl_ms: int
+        def __init__(self, ttl_ms: _Optional[int] = ...) -> None: ...
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    SET_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_FIELD_NUMBER: _ClassVar[int]
+    sort: bytes
+    condition: RegisterCondition
+    get: TransactStep.Get
+    set: TransactStep.Set
+    delete: TransactStep.Delete
+    increment: TransactStep.Increment
+    expire: TransactStep.Expire
+    def __init__(self, sort: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., get: _Optional[_Union[TransactStep.Get, _Mapping]] = ..., set: _Optional[_Union[TransactStep.Set, _Mapping]] = ..., delete: _Optional[_Union[TransactStep.Delete, _Mapping]] = ..., increment: _Optional[_Union[TransactStep.Increment, _Mapping]] = ..., expire: _Optional[_Union[TransactStep.Expire, _Mapping]] = ...) -> None: ...
+
+class TransactResponse(_message.Message):
+    __slots__ = ("succeeded", "results")
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    succeeded: bool
+    results: _containers.RepeatedCompositeFieldContainer[TransactResult]
+    def __init__(self, succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[TransactResult, _Mapping]]] = ...) -> None: ...
+
+class TransactResult(_message.Message):
+    __slots__ = ("state", "condition_failed", "deleted")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    state: RegisterState
+    condition_failed: bool
+    deleted: bool
+    def __init__(self, state: _Optional[_Union[RegisterState, _Mapping]] = ..., condition_failed: _Optional[bool] = ..., deleted: _Optional[bool] = ...) -> None: ...
+
+class RegisterQueryRequest(_message.Message):
+    __slots__ = ("group", "range", "reverse", "limit", "page_token", "keys_only")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    range: SortRange
+    reverse: bool
+    limit: int
+    page_token: bytes
+    keys_only: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ...) -> None: ...
+
+class RegisterQueryResponse(_message.Message):
+    __slots__ = ("items", "page_token")
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedCompositeFieldContainer[RegisterItem]
+    page_token: bytes
+    def __init__(self, items: _Optional[_Iterable[_Union[RegisterItem, _Mapping]]] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+
+class RegisterItem(_message.Message):
+    __slots__ = ("sort", "value", "version", "ttl_ms", "type")
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    sort: bytes
+    value: bytes
+    version: int
+    ttl_ms: int
+    type: RegisterType
+    def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., type: _Optional[_Union[RegisterType, str]] = ...) -> None: ...
+
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
 class Status(_message.Message):
     __slots__ = ("details",)
     DETAILS_FIELD_NUMBER: _ClassVar[int]

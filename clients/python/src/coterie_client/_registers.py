@@ -14,12 +14,14 @@ from . import _methods as methods
 from . import _proto as proto
 from ._errors import UnavailableError
 from ._operations import Operations
+from ._register_names import KEY_BYTES_MAX
 from ._retry import Call, Method, Resend, conflict_pauses
 from ._steps import R, Steps, Stream
 from ._types import (
     DELETE,
     KEEP,
     Change,
+    Conditions,
     Data,
     Duration,
     Outcome,
@@ -29,12 +31,13 @@ from ._types import (
 )
 from ._wait import retry_until
 
-KEY_BYTES_MAX = 4095
 # A watch is a series of calls that each wait this long, so that it soon leaves a frozen node.
 WATCH_STEP_SECONDS = 2.0
 # Each call returns the value, so it waits one more step for this many bytes, up to a minute.
 WATCH_STEP_BYTES = 4096
 WATCH_STEPS_MAX = 30
+# A Redis client can set a longer TTL than timedelta can hold.
+TTL_MS_MAX = timedelta.max // timedelta(milliseconds=1)
 
 WriteRequest = (
     proto.RegisterSetRequest
@@ -47,6 +50,12 @@ WriteRequest = (
 class RegisterOperations:
     def __init__(self, client: Operations[Any, Any]) -> None:
         self._client = client
+
+    def encode_key(self, given: Data) -> bytes:
+        key = arguments.data("key", given)
+        if len(key) > KEY_BYTES_MAX:
+            raise ValueError(f"a register's key has at most {KEY_BYTES_MAX} bytes, not {len(key)}")
+        return key
 
     def retry_until(self, end: float, call: Callable[[], Steps[R]]) -> Steps[R]:
         return retry_until(end, self._client._pool, call)
@@ -63,9 +72,9 @@ class RegisterOperations:
         return Call(client._pool, client._router, slots, timeout, client._attempt_timeout)
 
     def get(self, key: Data, timeout: Duration | None) -> Steps[Register | None]:
-        request = proto.RegisterGetRequest(key=encode_key(key))
+        request = proto.RegisterGetRequest(key=self.encode_key(key))
         method = _method("Get", proto.RegisterState, lambda: request)
-        return _register((yield from self.call(self.timeout(timeout)).one(method, None)))
+        return register_of((yield from self.call(self.timeout(timeout)).one(method, None)))
 
     def set(
         self,
@@ -77,39 +86,41 @@ class RegisterOperations:
         keep_ttl: bool,
     ) -> Steps[Outcome]:
         request = proto.RegisterSetRequest(
-            key=encode_key(key),
+            key=self.encode_key(key),
             value=arguments.data("value", value),
             ttl_ms=ttl_ms(ttl),
             keep_ttl=keep_ttl,
-            condition=_condition(options),
+            condition=condition_of(options),
         )
         return self._write("Set", request, options)
 
     def delete(self, key: Data, options: RegisterOptions) -> Steps[Outcome]:
-        request = proto.RegisterDeleteRequest(key=encode_key(key), condition=_condition(options))
+        request = proto.RegisterDeleteRequest(
+            key=self.encode_key(key), condition=condition_of(options)
+        )
         return self._write("Delete", request, options)
 
     def increment(
         self, key: Data, delta: int, ttl: Duration | None, options: RegisterOptions
     ) -> Steps[Outcome]:
         request = proto.RegisterIncrementRequest(
-            key=encode_key(key),
-            delta=_integer("delta", delta, -(2**63), 2**63 - 1),
+            key=self.encode_key(key),
+            delta=delta_of(delta),
             ttl_ms=ttl_ms(ttl),
-            condition=_condition(options),
+            condition=condition_of(options),
         )
         return self._write("Increment", request, options)
 
     def expire(self, key: Data, ttl: Duration | None, options: RegisterOptions) -> Steps[Outcome]:
         request = proto.RegisterExpireRequest(
-            key=encode_key(key), ttl_ms=ttl_ms(ttl), condition=_condition(options)
+            key=self.encode_key(key), ttl_ms=ttl_ms(ttl), condition=condition_of(options)
         )
         return self._write("Expire", request, options)
 
     def watch(
         self, key: Data, version: int, wait: Duration | None, timeout: Duration | None
     ) -> Steps[Register | None]:
-        name, version = encode_key(key), _integer("version", version, 0, 2**64 - 1)
+        name, version = self.encode_key(key), _integer("version", version, 0, 2**64 - 1)
         return self.watch_until(name, version, end_of(wait), self.timeout(timeout))
 
     def watch_until(
@@ -132,7 +143,7 @@ class RegisterOperations:
         while True:
             state = yield from self.retry_until(end, watch)
             if state.version != version or time.monotonic() >= end:
-                return _register(state)
+                return register_of(state)
             steps = 1 + len(state.value) // WATCH_STEP_BYTES
             step = WATCH_STEP_SECONDS * min(steps, WATCH_STEPS_MAX)
 
@@ -191,18 +202,15 @@ def write(call: Call, name: str, request: WriteRequest, resend: Resend) -> Steps
     response = yield from call.one(method, None)
     if response.succeeded and isinstance(request, proto.RegisterSetRequest):
         response.state.value = request.value
-    return Outcome(response.succeeded, _register(response.state), response.deleted)
-
-
-def encode_key(given: Data) -> bytes:
-    key = arguments.data("key", given)
-    if len(key) > KEY_BYTES_MAX:
-        raise ValueError(f"a register's key has at most {KEY_BYTES_MAX} bytes, not {len(key)}")
-    return key
+    return Outcome(response.succeeded, register_of(response.state), response.deleted)
 
 
 def ttl_ms(ttl: Duration | None) -> int:
     return 0 if ttl is None else round(arguments.seconds("ttl", ttl) * 1000)
+
+
+def delta_of(delta: int) -> int:
+    return _integer("delta", delta, -(2**63), 2**63 - 1)
 
 
 def end_of(wait: Duration | None) -> float:
@@ -220,12 +228,15 @@ def _method(
     )
 
 
-def _register(state: proto.RegisterState) -> Register | None:
-    ttl = timedelta(milliseconds=state.ttl_ms) if state.ttl_ms else None
-    return Register(state.value, state.version, ttl) if state.version else None
+def register_of(state: proto.RegisterState) -> Register | None:
+    return Register(state.value, state.version, time_left(state.ttl_ms)) if state.version else None
 
 
-def _condition(options: RegisterOptions) -> proto.RegisterCondition | None:
+def time_left(milliseconds: int) -> timedelta | None:
+    return timedelta(milliseconds=min(milliseconds, TTL_MS_MAX)) if milliseconds else None
+
+
+def condition_of(options: Conditions) -> proto.RegisterCondition | None:
     """None is refused as a version or value, because it would make the write unconditional."""
     if unknown := sorted(options.keys() - RegisterOptions.__optional_keys__):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")

@@ -18,7 +18,7 @@ from grpc import StatusCode
 from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import CUT_OFF, NO_GROUPS, NO_REGISTERS, Failure
+from ._failure import CUT_OFF, MISSING_SERVICES, NO_GROUPS, Failure
 from ._node_clock import NodeClock
 from ._pool import LOCATE_SECONDS, Link, Pool
 from ._routing import Router, discovery
@@ -126,6 +126,7 @@ class Progress(Generic[T]):
         error.request_id, error.attempts = self._request_id, self._attempts
         if failure:
             error.reason, error.code, error.address = failure.reason, failure.code, self._address
+            error.step = failure.step
         return error
 
 
@@ -282,10 +283,8 @@ class Call:
         self._timeouts += time.monotonic() - started >= send.timeout * TIMED_OUT_SHARE
         results = method.results(send) if send.responses else []
         unimplemented = send.failure and send.failure.code is StatusCode.UNIMPLEMENTED
-        if unimplemented and method.service == "Registers":
-            return [NO_REGISTERS] * len(entries)
-        if unimplemented and method.service == "Groups":
-            return [NO_GROUPS] * len(entries)
+        if unimplemented and method.service in MISSING_SERVICES:
+            return [MISSING_SERVICES[method.service]] * len(entries)
         if len(results) != len(entries):
             incomplete = Failure(StatusCode.INTERNAL, "the response is incomplete")
             return [send.failure or incomplete] * len(entries)

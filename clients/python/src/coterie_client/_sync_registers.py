@@ -8,9 +8,23 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from ._lock import Holder
+from ._register_groups import RegisterGroupOperations
 from ._registers import RegisterOperations
 from ._sync_driver import Driver
-from ._types import Change, Data, Duration, Outcome, Register, RegisterEntry, RegisterOptions
+from ._types import (
+    Change,
+    Data,
+    Duration,
+    Outcome,
+    Register,
+    RegisterEntry,
+    RegisterItem,
+    RegisterOptions,
+    RegisterPage,
+    RegisterQueryOptions,
+    TransactionOutcome,
+)
+from .transaction import Step
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -37,16 +51,11 @@ class Lock:
         return self._client._run(self._holder.wait_until_lost(wait))
 
 
-class Registers:
-    """A second key space, in which every operation on a key is linearizable.
+class RegisterCalls:
+    """The calls on one register, which is named by its key, or by its sort key in a group."""
 
-    A write takes one of the conditions `if_absent`, `if_present`, `if_version` and `if_value`. If
-    it does not hold, the Outcome is false and has the current state. A write is resent only if
-    that cannot apply it twice. Otherwise it raises OutcomeUnknownError.
-    """
-
-    def __init__(self, client: Driver) -> None:
-        self._client, self._operations = client, RegisterOperations(client)
+    _client: Driver
+    _operations: RegisterOperations
 
     def get(self, key: Data, *, timeout: Duration | None = None) -> Register | None:
         """Returns the register, or None if it does not exist."""
@@ -110,15 +119,6 @@ class Registers:
         """
         return self._client._run(self._operations.update(key, fn, ttl, timeout))
 
-    def scan(
-        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
-    ) -> Iterator[RegisterEntry]:
-        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
-        page = self._operations.scan_page
-        return self._client._pages(
-            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
-        )
-
     @contextmanager
     def lock(
         self,
@@ -148,3 +148,83 @@ class Registers:
             lost = self._client._run(holder.release())
         if lost:
             raise lost
+
+
+class Registers(RegisterCalls):
+    """A second key space, in which every operation on a key is linearizable.
+
+    A write takes one of the conditions `if_absent`, `if_present`, `if_version` and `if_value`. If
+    it does not hold, the Outcome is false and has the current state. A write is resent only if
+    that cannot apply it twice. Otherwise it raises OutcomeUnknownError.
+    """
+
+    def __init__(self, client: Driver) -> None:
+        self._client, self._operations = client, RegisterOperations(client)
+
+    def group(self, name: Data) -> RegisterGroup:
+        """The register group with this name, which must not be empty or contain a brace."""
+        return RegisterGroup(self._client, name)
+
+    def scan(
+        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
+    ) -> Iterator[RegisterEntry]:
+        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
+        page = self._operations.scan_page
+        return self._client._pages(
+            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
+        )
+
+
+class RegisterGroup(RegisterCalls):
+    """Registers that can be changed together, and read in the order of their sort keys.
+
+    In the calls that `Registers` has too, `key` is the sort key. For one item, they are faster than
+    a transaction. An ordinary group of the same name is unrelated.
+    """
+
+    _operations: RegisterGroupOperations
+
+    def __init__(self, client: Driver, name: Data) -> None:
+        self._client = client
+        self._operations = RegisterGroupOperations(client, name)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.name!r})"
+
+    @property
+    def name(self) -> bytes:
+        """The group's name."""
+        return self._operations.group
+
+    def transact(self, *steps: Step, timeout: Duration | None = None) -> TransactionOutcome:
+        """Runs 1 to 256 steps at one instant, or none of them. Each must name another item.
+
+        The steps are in `coterie_client.transaction`. If a condition does not hold, the outcome is
+        false and has the current states. If a step cannot run, as with an increment of a text, it
+        raises RefusedError with that `step`. The items can hold 4 MiB together.
+
+        After an unknown outcome, it is resent only if it just reads, or if a step that writes has
+        an `if_version` other than 0. Otherwise it raises OutcomeUnknownError. The next successful
+        call on the group then shows whether it was applied.
+        """
+        return self._client._run(self._operations.transact(steps, timeout))
+
+    def query(
+        self, *, limit: int | None = None, **options: Unpack[RegisterQueryOptions]
+    ) -> Iterator[RegisterItem]:
+        """Yields at most `limit` items in order. It reads a response only when the loop needs it.
+
+        It takes the bounds, `reverse`, `keys_only` and `page_token` of `Group.query`. Each response
+        is linearizable, and ends after 1 MiB or 256 items, counting recently deleted ones. Several
+        responses are no snapshot.
+        """
+        cursor = self._operations.query(limit, options)
+        return self._client._pages(lambda *_: cursor.advance())
+
+    def page(self, *, limit: int, **options: Unpack[RegisterQueryOptions]) -> RegisterPage:
+        """Returns the first `limit` items of `query`, and a token for the next page.
+
+        Only the last page has fewer items, and it can be empty. The token works on any client, for
+        the same group, range and direction.
+        """
+        return self._client._run(self._operations.page(limit, options))

@@ -6,6 +6,8 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
 from typing import Final, Literal, TypeAlias, TypedDict
 
+from ._register_names import split_item_name
+
 Data: TypeAlias = str | bytes | bytearray | memoryview
 """A key or a value. A str is encoded as UTF-8."""
 
@@ -180,13 +182,18 @@ KEEP: Final = _Keep.KEEP
 Change: TypeAlias = Callable[[bytes | None], Data | _Marker | _Keep]
 
 
-class RegisterOptions(TypedDict, total=False):
-    """Keyword arguments of a write to a register. It takes at most one condition."""
+class Conditions(TypedDict, total=False):
+    """Keyword arguments of a step of a transaction. It takes at most one."""
 
     if_absent: bool
     if_present: bool
     if_version: int
     if_value: Data
+
+
+class RegisterOptions(Conditions, total=False):
+    """Keyword arguments of a write to a register. It takes at most one condition."""
+
     timeout: Duration
 
 
@@ -229,3 +236,81 @@ class RegisterEntry:
     version: int
     expires_at: datetime | None
     type: str = "string"
+
+    @property
+    def group(self) -> bytes | None:
+        """The name of its register group, or None if it is not an item of one."""
+        return item[0] if (item := split_item_name(self.key)) else None
+
+    @property
+    def sort(self) -> bytes | None:
+        """Its sort key, or None if it is not an item of a register group."""
+        return item[1] if (item := split_item_name(self.key)) else None
+
+
+@dataclass(frozen=True)
+class StepOutcome:
+    """What a transaction reports for one of its steps."""
+
+    register: Register | None
+    """The state after the transaction, or else the current one. An applied expire omits the value.
+
+    After a failed transaction, it is always None for a user without the read role.
+    """
+    condition_failed: bool
+    """This step's condition did not hold, or it had no item to expire."""
+    deleted: bool
+    """A delete removed an item. It is always false for a user without the read role."""
+
+    @property
+    def integer(self) -> int:
+        """The item's value as a number, or 0 if it is absent. After an increment, the sum."""
+        return int(self.register.value) if self.register else 0
+
+
+@dataclass(frozen=True)
+class TransactionOutcome:
+    """The answer to a transaction. It is true if the transaction succeeded."""
+
+    succeeded: bool
+    """False if a condition did not hold. Nothing was changed then."""
+    steps: tuple[StepOutcome, ...]
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+
+class RegisterQueryOptions(TypedDict, total=False):
+    """Keyword arguments of a query. See `RegisterGroup.query`."""
+
+    prefix: Data | None
+    gte: Data | None
+    gt: Data | None
+    lte: Data | None
+    lt: Data | None
+    reverse: bool
+    keys_only: bool
+    page_token: bytes | None
+    timeout: Duration
+
+
+@dataclass(frozen=True)
+class RegisterItem:
+    """An item of a register group. Its value is empty unless its type is "string"."""
+
+    sort: bytes
+    value: bytes
+    version: int
+    ttl: timedelta | None
+    type: str = "string"
+
+
+@dataclass(frozen=True)
+class RegisterPage:
+    """Some items of a register group."""
+
+    items: list[RegisterItem]
+    page_token: bytes | None
+    """Continues after these items. It is None only if no item follows."""
+    linearizable: bool
+    """One response held the page, so it shows one instant. See `RegisterGroup.query`."""
