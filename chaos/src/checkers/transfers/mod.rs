@@ -21,7 +21,7 @@ struct Bank<'a> {
 }
 
 pub fn judge(history: &History) -> Vec<Judgement> {
-    if !history.header.transfers {
+    if !history.header.transfers || lacks_register_groups(history) {
         return Vec::new();
     }
     let promise = "every query of a register group is up to date, and shows the right total";
@@ -46,6 +46,15 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     }
     summarize(history, &mut totals, &mut effects);
     vec![totals, effects]
+}
+
+/// Whether the cluster served no call, and still asked for an upgrade in the end. A scenario
+/// that is run on an older build then has the verdict of its other clients.
+fn lacks_register_groups(history: &History) -> bool {
+    let audits = &history.transfers.audits;
+    audits.last().is_some_and(|it| it.call.outcome == Outcome::Unsupported)
+        && !audits.iter().any(|it| it.call.is_ok())
+        && !history.transfers.transfers.iter().any(|it| it.call.is_ok())
 }
 
 fn banks(history: &History) -> BTreeMap<&str, Bank<'_>> {
@@ -158,10 +167,7 @@ fn summarize(history: &History, totals: &mut Judgement, effects: &mut Judgement)
     totals.note = format!("{failed} queries failed, {refused} of them for want of an upgrade");
     totals.count([("failed", failed), ("unsupported", refused)]);
     if !audits.iter().any(|it| it.call.is_ok() && it.receipts.is_none() && !it.book.is_empty()) {
-        let hint = if refused > 0 { "; for an older build, set `transfers = false`" } else { "" };
-        totals
-            .inconclusive
-            .push(format!("T1 checked no query of a register group under load{hint}"));
+        totals.inconclusive.push("T1 checked no query of a register group under load".into());
     }
 
     let transfers = &history.transfers.transfers;

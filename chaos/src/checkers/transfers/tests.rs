@@ -158,11 +158,12 @@ fn a_run_without_a_successful_query_or_transfer_is_inconclusive() {
 }
 
 #[test]
-fn a_run_in_which_every_call_asks_for_an_upgrade_is_inconclusive() {
+fn a_run_in_which_every_call_asks_for_an_upgrade_claims_nothing() {
     let mut history = History::default();
     history.header.transfers = true;
     let refused = Audit { call: call(0, Outcome::Unsupported), ..Audit::default() };
     history.transfers.audits = vec![refused];
-    let [queries, _] = &inconclusive(&history)[..] else { panic!("not two reasons") };
-    assert!(queries.ends_with("set `transfers = false`"), "{queries}");
+    assert!(judge(&history).is_empty());
+    history.transfers.audits[0].call.outcome = Outcome::Failed;
+    assert_eq!(inconclusive(&history).len(), 2);
 }
