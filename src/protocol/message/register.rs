@@ -485,6 +485,9 @@ fn decode_forward(
         tag => (None, tag),
     };
     let operation = decode_operation(&key, tag, r)?;
+    if place.is_some() && operation.needs_turn() {
+        return Err(DecodeError::Malformed("place"));
+    }
     Ok(Forward {
         call,
         session,

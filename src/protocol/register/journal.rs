@@ -85,7 +85,7 @@ mod tests {
     use crate::protocol::demand::Demand;
 
     fn journal(values: &[Option<&'static str>]) -> Journal {
-        let entry = |(index, bytes): (usize, &Option<&'static str>)| {
+        let entry = |(index, bytes): (usize, Option<&'static str>)| {
             let value = bytes.map(|it| Value {
                 kind: 2,
                 bytes: it.into(),
@@ -95,7 +95,7 @@ mod tests {
             let key = RegisterKey::new(&index.to_le_bytes()).unwrap();
             (key, State { stamp: Stamp(7), changed: Stamp(7), value })
         };
-        Journal { entries: values.iter().enumerate().map(entry).collect() }
+        Journal { entries: values.iter().copied().enumerate().map(entry).collect() }
     }
 
     #[test]

@@ -113,16 +113,34 @@ impl Query {
 
 impl Listing {
     /// The names up to where every listing reaches. A name beyond that could follow one that is missing.
-    pub(crate) fn merge(listings: &[&Self], direction: Direction) -> Self {
+    pub(crate) fn merge(listings: &[&Self], scan: &RangeScan) -> Self {
+        let direction = scan.direction;
         let ends = listings.iter().filter(|it| !it.is_complete).filter_map(|it| it.keys.last());
         let end = ends.min_by(|a, b| direction.order(a, b));
         let all: BTreeSet<&RegisterKey> = listings.iter().flat_map(|it| &it.keys).collect();
-        let mut keys: Vec<RegisterKey> = all.into_iter().cloned().collect();
+        let in_range = all.into_iter().filter(|key| scan.keys.contains(key.stored().bytes()));
+        let mut keys: Vec<RegisterKey> = in_range.cloned().collect();
         keys.sort_by(|a, b| direction.order(a, b));
         keys.retain(|key| end.is_none_or(|end| direction.order(key, end).is_le()));
         let is_complete = end.is_none() && keys.len() <= Query::RECORDS_MAX as usize;
         keys.truncate(Query::RECORDS_MAX as usize);
         Self { keys, is_complete }
+    }
+
+    /// Adds those of the keys that lie in the part of the range that it covers.
+    pub(crate) fn include<'a>(
+        &mut self,
+        keys: impl Iterator<Item = &'a RegisterKey>,
+        scan: &RangeScan,
+    ) {
+        let is_listed = |key: &RegisterKey| {
+            self.keys.binary_search_by(|it| scan.direction.order(it, key)).is_ok()
+        };
+        let new = keys.filter(|&key| scan.keys.contains(key.stored().bytes()) && !is_listed(key));
+        let new = Self { keys: new.cloned().collect(), is_complete: true };
+        if !new.keys.is_empty() {
+            *self = Self::merge(&[self, &new], scan);
+        }
     }
 }
 
@@ -181,6 +199,31 @@ mod tests {
         Listing { keys, is_complete: !sorts.ends_with('+') }
     }
 
+    /// The range from `a` to `y`.
+    fn scan(direction: Direction) -> RangeScan {
+        let query = Query {
+            start: "a".into(),
+            end: Some("z".into()),
+            direction,
+            limit: 9,
+            keys_only: false,
+        };
+        query.scan(&RegisterKey::new(b"{g}").unwrap())
+    }
+
+    #[test]
+    fn a_listing_includes_other_keys_only_as_far_as_it_reaches() {
+        for (direction, own, others, expected) in [
+            (Direction::Forward, "bd", "abez", "abde"),
+            (Direction::Forward, "bd+", "ce", "bcd+"),
+            (Direction::Backward, "db+", "acde", "edcb+"),
+        ] {
+            let mut found = listing(own);
+            found.include(listing(others).keys.iter(), &scan(direction));
+            assert_eq!(found, listing(expected), "{own} and {others}");
+        }
+    }
+
     #[test]
     fn a_merged_listing_ends_where_the_shortest_one_does() {
         for (direction, first, second, merged) in [
@@ -188,7 +231,7 @@ mod tests {
             (Direction::Forward, "ac+", "bde+", "abc+"),
             (Direction::Backward, "ec+", "da", "edc+"),
         ] {
-            let found = Listing::merge(&[&listing(first), &listing(second)], direction);
+            let found = Listing::merge(&[&listing(first), &listing(second)], &scan(direction));
             assert_eq!(found, listing(merged), "{first} and {second}");
         }
     }

@@ -15,12 +15,15 @@ use crate::protocol::register::{
     Answer, Ballot, Listing, Operation, Query, Refusal, RegisterError, RegisterKey, RegisterResult,
     State, Status, Transaction,
 };
+use crate::protocol::scan::RangeScan;
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::Wall;
+use crate::types::{Partition, Wall};
 
 /// The registers that a wave loads for each request.
 const WAVE_KEYS: usize = 32;
+/// A query loads no more than its limit at a time, but enough to get past tombstones.
+const WAVE_KEYS_MIN: usize = 4;
 
 #[derive(Debug, Default)]
 pub struct Loading {
@@ -35,6 +38,7 @@ struct Reader {
     op: OpId,
     prefix: RegisterKey,
     request: Queued,
+    scan: RangeScan,
     range: Range,
 }
 
@@ -59,10 +63,10 @@ impl Loading {
         let range = if scan.keys.is_empty() {
             Range::Listed(Listing { keys: Vec::new(), is_complete: true })
         } else {
-            let question = Question::List(Box::new(scan));
+            let question = Question::List(Box::new(scan.clone()));
             Range::Asked(Round::start(ballot, question, route.clone(), request.trace, cx).into())
         };
-        self.readers.push(Reader { op, prefix, request, range });
+        self.readers.push(Reader { op, prefix, request, scan, range });
     }
 
     pub fn writes(&self) -> bool {
@@ -97,8 +101,7 @@ impl Loading {
                         round.grants().filter(|it| !is_local || it.0 == round.route().view.me);
                     let listings: Vec<_> =
                         grants.filter_map(|it| it.1.listing.as_deref()).collect();
-                    let direction = query_of(&reader.request).direction;
-                    reader.range = Range::Listed(Listing::merge(&listings, direction));
+                    reader.range = Range::Listed(Listing::merge(&listings, &reader.scan));
                 }
             }
         }
@@ -106,34 +109,36 @@ impl Loading {
     }
 
     /// The registers to load next. It refuses the transactions whose values have turned out too large.
-    pub fn next_wave(&mut self, results: &mut Results, env: &Env) -> BTreeSet<RegisterKey> {
+    pub fn next_wave(
+        &mut self,
+        partition: Partition,
+        results: &mut Results,
+        cx: &Context,
+    ) -> BTreeSet<RegisterKey> {
         // Registers with the same expiry must expire together, although their loads end at different times.
-        let now = time(env).earliest;
+        let now = time(&cx.env).earliest;
         self.states.retain(|_, state| state.expiry().is_none_or(|expiry| expiry > now));
         let states = &self.states;
         let mut wave = BTreeSet::new();
-        let mut want = |keys: &[RegisterKey]| {
-            wave.extend(
-                keys.iter().filter(|key| !states.contains_key(key)).take(WAVE_KEYS).cloned(),
-            );
+        let mut want = |keys: &[RegisterKey], count: usize| {
+            wave.extend(keys.iter().filter(|key| !states.contains_key(key)).take(count).cloned());
         };
         self.transactions.retain(|(op, request)| {
-            let keys = keys_of(request);
-            let bytes = keys.iter().filter_map(|key| states.get(key)).map(State::size).sum();
-            match Transaction::admit(bytes, request.allowance) {
-                Ok(()) => want(keys),
-                Err(error) => {
-                    results.push_back((*op, Err(error)));
-                    return false;
-                }
+            let size_hint = |key: &RegisterKey| cx.store.cache.size_hint(partition, key.stored());
+            let admitted = admit(request, states, size_hint);
+            match admitted {
+                Ok(()) => want(keys_of(request), WAVE_KEYS),
+                Err(error) => results.push_back((*op, Err(error))),
             }
-            true
+            admitted.is_ok()
         });
-        for Reader { prefix, request, range, .. } in &self.readers {
-            if let Range::Listed(listing) = range
-                && let Err(rest) = query_of(request).page(prefix, listing, states, Wall(0))
-            {
-                want(rest);
+        for Reader { prefix, request, scan, range, .. } in &mut self.readers {
+            let Range::Listed(listing) = range else { continue };
+            // Two quorums can list different unfinished creates. All pages must show the same ones.
+            listing.include(states.keys(), scan);
+            let query = query_of(request);
+            if let Err(rest) = query.page(prefix, listing, states, Wall(0)) {
+                want(rest, (query.limit as usize).clamp(WAVE_KEYS_MIN, WAVE_KEYS));
             }
         }
         wave
@@ -180,6 +185,19 @@ impl Reader {
 /// The keys of a transaction. A query has none.
 pub fn keys_of(request: &Queued) -> &[RegisterKey] {
     if let Operation::Transact(transaction) = &request.operation { transaction.keys() } else { &[] }
+}
+
+/// Refuses a transaction whose loaded values are too large, or whose allowance the others are known to exceed.
+fn admit(
+    request: &Queued,
+    states: &BTreeMap<RegisterKey, State>,
+    size_hint: impl Fn(&RegisterKey) -> usize,
+) -> Result<(), RegisterError> {
+    let keys = keys_of(request);
+    let loaded: usize = keys.iter().filter_map(|key| states.get(key)).map(State::size).sum();
+    let expected: usize = keys.iter().filter(|key| !states.contains_key(key)).map(size_hint).sum();
+    Transaction::admit(loaded, request.allowance)?;
+    Ok(request.allowance.check((loaded + expected).min(Transaction::BYTES_MAX))?)
 }
 
 fn query_of(request: &Queued) -> &Query {

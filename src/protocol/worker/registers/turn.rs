@@ -150,7 +150,7 @@ impl Turn {
         let mut progress = Progress::default();
         self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Loading(mut loading) => {
-                let wave = loading.next_wave(around.results, &cx.env);
+                let wave = loading.next_wave(around.route.partition, around.results, cx);
                 if !wave.is_empty() {
                     self.load(wave, &mut loading, around, cx);
                     Stage::Loading(loading)
