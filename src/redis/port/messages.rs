@@ -81,7 +81,7 @@ pub(super) fn choose_publisher(
         Publisher::PlaceHolder
     } else if is_alone && is_first_to_publish(request, queue) {
         Publisher::Proposer
-    } else if plans().all(|plan| order.assumes_silent(plan)) {
+    } else if plans().all(|plan| !plan.commits_messages() || order.assumes_silent(plan)) {
         Publisher::Nobody
     } else {
         Publisher::Coordinator

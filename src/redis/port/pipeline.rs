@@ -252,17 +252,19 @@ impl Pipeline {
         let Some(results) = program::decode_output(output, self.level()) else {
             return self.fail(request, &unreadable());
         };
-        for (id, result) in request.tasks.iter().zip(results) {
+        let count = results.len();
+        for (index, (id, result)) in request.tasks.iter().zip(results).enumerate() {
             if result.as_ref().is_err_and(|error| error.kind == ErrorKind::NeedsOrder) {
                 return self.take_out_of_runs(id.command);
             } else if program::has_timed_out(&result) {
                 self.width.on_stopped_script();
             }
             let queued = &mut self.queue[id.command];
-            // The replies of one request have a lower limit than those of a command.
-            if result.is_err() && queued.plan.may_split && !queued.plan.tasks[id.task].writes {
-                queued.plan.split();
-                continue;
+            // The replies of one request have a lower limit than those of a command. Such a refusal ends
+            // its program, and a read must not be repeated after a later command.
+            let is_last_read = index + 1 == count && !queued.plan.tasks[id.task].writes;
+            if result.is_err() && is_last_read && queued.plan.may_split {
+                return queued.plan.split();
             }
             queued.reply_bytes += result.iter().flatten().flatten().map(Bytes::len).sum::<usize>();
             queued.plan.tasks[id.task].result = Some(result.map_err(Failure::from));

@@ -288,6 +288,20 @@ fn a_script_leaves_its_run_only_once_it_has_published() {
 }
 
 #[test]
+fn an_expire_in_the_run_of_a_script_does_not_let_it_publish() {
+    let mut it = pipeline(Runs, &[]);
+    it.raise_level(FeatureLevel::NEWEST);
+    for command in (0..3).flat_map(|key| [format!("EVAL x 1 {key}"), format!("EXPIRE {key} 9")]) {
+        let mut plan = Plan::new(Protocol::Resp2);
+        plan.channels = command.starts_with("EVAL").then(Vec::new);
+        plan.shape = add(&mut plan, &command);
+        it.push(plan);
+    }
+    let publishers: Vec<_> = it.next_round(None).iter().map(|request| request.publisher).collect();
+    assert_eq!(publishers, [Publisher::Nobody; 2]);
+}
+
+#[test]
 fn scripts_form_no_run_while_proposers_cannot_report_their_messages() {
     assert_eq!(scripts(RESERVATIONS, "x").next_round(None).len(), 1);
 }
@@ -322,6 +336,22 @@ fn a_transaction_that_is_too_large_runs_key_by_key_only_if_it_may() {
     assert_eq!(round(&mut it, &[2], vec![failed(Cause::TooLarge)]), "");
     assert_eq!(round(&mut it, &[1], vec![output(&[":2"])]), ":2 ");
     assert_eq!(round(&mut it, &[1], vec![failed(Cause::TooLarge)]), "-ERR no ");
+}
+
+#[test]
+fn a_split_transaction_keeps_each_keys_order_around_a_rename() {
+    let mut it = pipeline(Runs, &[]);
+    let mut plan = Plan::new(Protocol::Resp2);
+    let names = ["{t}a", "{t}b"].map(Bytes::from);
+    plan.home = KeySet::of(0, names.iter()).into_target(FeatureLevel::NEWEST).unwrap();
+    plan.may_split = true;
+    let shapes = ["INCR {t}a", "RENAME {t}a {t}b", "INCR {t}a"].map(|it| add(&mut plan, it));
+    plan.shape = Shape::Transaction(shapes.into());
+    it.push(plan);
+    assert_eq!(round(&mut it, &[1], vec![failed(Cause::TooLarge)]), "");
+    assert_eq!(round(&mut it, &[1], vec![output(&[":7"])]), "");
+    assert_eq!(round(&mut it, &[1], vec![output(&["+OK"])]), "");
+    assert_eq!(round(&mut it, &[1], vec![output(&[":1"])]), "*3 :7 +OK :1 ");
 }
 
 #[test]

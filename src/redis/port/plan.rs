@@ -7,9 +7,10 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::node::{Cause, Failure, unreadable};
-use super::target::Target;
+use super::target::{KeySet, Target};
 use crate::metrics::RequestResult;
 use crate::protocol::broadcast::publish::{Content, Message, Position};
+use crate::protocol::feature::Capability;
 use crate::protocol::register::{RegisterKey, integer};
 use crate::redis::program::{self, Block, Publishes, Replies};
 use crate::redis::reply::{Error, OK, Protocol, Reply, header};
@@ -36,7 +37,9 @@ pub(super) struct Plan {
     pub(super) repeats_failure: bool,
     /// Whether it has a PUBLISH outside a script.
     pub(super) publishes: bool,
-    /// The task of each key, once there are several.
+    /// The tasks from this one on take further commands.
+    first_open: usize,
+    /// The open task of each key, once there are several.
     positions: BTreeMap<Target, usize>,
 }
 
@@ -97,6 +100,7 @@ impl Plan {
             may_split: false,
             repeats_failure: false,
             publishes: false,
+            first_open: 0,
             positions: BTreeMap::new(),
         }
     }
@@ -142,17 +146,28 @@ impl Plan {
         }
     }
 
-    /// Replaces its transaction, which has not run, by a task for each key.
+    /// Replaces its transaction, which has not run, by a task for each key. A command that needs several
+    /// keys at once gets a task of its own.
     pub(super) fn split(&mut self) {
         let database = std::mem::take(&mut self.home).keys()[0].database();
         let Block::Commands { commands, .. } = self.tasks.remove(0).block else {
             unreachable!("a plan has only commands");
         };
         self.may_split = false;
-        let add = |args: Vec<Bytes>| {
-            Some(self.add(database, Command::of(&args).expect("it was checked"), args))
-        };
-        let mut shapes: Vec<_> = commands.into_iter().map(add).collect();
+        let mut shapes = Vec::new();
+        for args in commands {
+            let command = Command::of(&args).expect("it was checked");
+            if command.is_divisible() || !names_several_keys(command, &args) {
+                shapes.push(Some(self.add(database, command, args)));
+                continue;
+            }
+            let keys = KeySet::of(database, command.keys_in(&args));
+            let target = keys.into_target(Capability::Transactions.level());
+            self.close_tasks();
+            let part = self.add_part(target.expect("they are among its home's"), command, args);
+            shapes.push(Some(Shape::One(part)));
+            self.close_tasks();
+        }
         self.shape.substitute(&mut shapes);
     }
 
@@ -260,13 +275,19 @@ impl Plan {
         Part { task: at, command: commands.len() - 1 }
     }
 
+    /// Later commands get new tasks, and so run after all commands so far on their keys.
+    fn close_tasks(&mut self) {
+        self.first_open = self.tasks.len();
+        self.positions.clear();
+    }
+
     fn task(&mut self, target: Target, command: &'static Command) -> usize {
         let next = self.tasks.len();
-        let at = match self.tasks.first() {
+        let at = match self.tasks.get(self.first_open) {
             Some(first) if first.target != target => {
                 *self.positions.entry(target.clone()).or_insert(next)
             }
-            Some(_) | None => 0,
+            Some(_) | None => self.first_open,
         };
         if at == next {
             let block = Block::Commands {

@@ -343,6 +343,10 @@ impl<'a, B: NodeApi> Session<'a, B> {
         if command.keys_in(args).any(|key| key.len() > most) {
             return Err(Error::refusal(format!("a key is limited to {most} bytes")));
         }
+        if command.keys == Keys::Pairs && args.len().is_multiple_of(2) {
+            // It fails when it runs, as in Redis. Its last argument is no key.
+            return Ok(grant);
+        }
         if !command.is_divisible() && name != "rename" && names_several_keys(command, args) {
             self.home_of(command, args).map_err(|it| it.several_keys(&name.to_uppercase()))?;
         }
@@ -386,14 +390,13 @@ impl<'a, B: NodeApi> Session<'a, B> {
             && !transaction.is_pipelined;
         plan.repeats_failure = repeats_failure;
         let home = transaction.home(self.pipeline.level());
-        let is_divisible = transaction.is_divisible();
-        let is_replayed = home.is_err() && !is_divisible;
+        let is_replayed = home.is_err() && !transaction.is_divisible();
         plan.home = home.unwrap_or_default();
         if let Watch::On(watched) = watch {
             plan.watch(watched.into_iter().map(|(_, version)| version).collect(), exec);
         } else {
             let is_transaction = matches!(plan.home, Target::Slot(_));
-            plan.may_split = is_transaction && is_divisible && self.node.settings.allow_non_atomic;
+            plan.may_split = is_transaction && self.node.settings.allow_non_atomic;
         }
         self.plan_transaction(transaction, is_replayed, plan).or_else(|error| {
             let counted = plan.counted;
