@@ -2,4 +2,5 @@
 
 mod connections;
 mod node;
+mod register_groups;
 mod roles;
