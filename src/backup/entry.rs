@@ -8,6 +8,7 @@ use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Record;
 use crate::protocol::register::{Kind, RegisterKey, State};
+use crate::register_item::{self, ItemName};
 use crate::types::{Key, Partition, Wall};
 
 /// An expiry and a length take at least one byte each.
@@ -111,8 +112,20 @@ impl Entry {
         if self.space == KeySpace::Registers { self.key.bytes()[0] } else { 0 }
     }
 
+    /// Its group and sort key, if it is an item of a register group.
+    pub(super) fn register_item(&self) -> Option<ItemName> {
+        register_item::decode(&self.register_key().filter(|key| key.database() == 0)?.name())
+    }
+
     /// Names the entry in a message.
     pub fn label(&self) -> String {
+        if let Some(ItemName { group, sort }) = self.register_item() {
+            return format!(
+                "item `{}` of register group `{}`",
+                printable(&sort),
+                printable(&group)
+            );
+        }
         match (self.space, self.database()) {
             (KeySpace::Ordinary, _) => exact_label(self.name()),
             (KeySpace::Registers, 0) => format!("{} (a register)", printable(self.name())),

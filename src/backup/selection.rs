@@ -20,7 +20,7 @@ pub struct Selection {
 pub enum Pattern {
     /// As in a scan. An item's key starts with its group, so this matches the names of groups too.
     Prefix(Bytes),
-    /// The items of exactly this group.
+    /// The items of the group and of the register group that have exactly this name.
     Group(Bytes),
 }
 
@@ -42,10 +42,15 @@ impl Pattern {
         match self {
             Self::Prefix(prefix) => entry.name().starts_with(prefix),
             Self::Group(group) => {
-                entry.space == KeySpace::Ordinary
-                    && entry.name().starts_with(group)
-                    && item_of(entry.name()).is_some_and(|item| item.group == group)
+                entry.name().starts_with(group) && group_of(entry).is_some_and(|it| it == group)
             }
         }
+    }
+}
+
+fn group_of(entry: &Entry) -> Option<Bytes> {
+    match entry.space {
+        KeySpace::Ordinary => item_of(entry.name()).map(|item| item.group),
+        KeySpace::Registers => entry.register_item().map(|item| item.group),
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
@@ -31,7 +32,8 @@ latest of a key's concurrent values. A warning counts what was left out. To keep
 
 An export includes the items of every group whose name starts with the prefix. Every format has an
 item's encoded key, which import reads back. NDJSON also has its `group` and `sort`, and so do CSV
-and TSV with --group-columns.
+and TSV with --group-columns. An item of a register group is a register, with its `register_group`
+and `sort`.
 
 Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
 failed.
@@ -42,6 +44,7 @@ Examples:
   coterie export users.tsv --prefix users/
   coterie export all.csv.gz
   coterie export carts.csv --prefix cart/ --group-columns
+  coterie export inbox.ndjson --group inbox/7
   coterie export rescue.ndjson --allow-partial")]
 pub struct ExportArgs {
     /// Output file, or `-` for standard output
@@ -56,6 +59,9 @@ pub struct ExportArgs {
     /// Export only keys and groups with this prefix
     #[arg(long, default_value = "")]
     prefix: String,
+    /// Export only the group or register group with this name
+    #[arg(long, conflicts_with = "prefix", value_parser = NonEmptyStringValueParser::new())]
+    group: Option<String>,
     /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
@@ -95,7 +101,10 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         consistency: Some(args.consistency.into()),
         ..ScanOptions::default()
     };
-    let mut scan = FullScan::new(&client, scanned);
+    let mut scan = match &args.group {
+        Some(group) => FullScan::of_group(&client, group.as_bytes(), scanned),
+        None => FullScan::new(&client, scanned),
+    };
     if format != Format::Ndjson {
         scan.omit_register_values();
     }

@@ -99,10 +99,10 @@ struct Part {
     /// Restore only keys, groups and registers whose names start with this; can be repeated
     #[arg(long, value_parser = name())]
     prefix: Vec<Bytes>,
-    /// Restore only this group, besides any --prefix; can be repeated
+    /// Restore only the group or register group with this name, besides any --prefix; can be repeated
     #[arg(long, value_parser = name())]
     group: Vec<Bytes>,
-    /// Restore only one key space; groups are among the keys, and Redis keys are registers
+    /// Restore only one key space; groups are keys, and register groups and Redis keys are registers
     #[arg(long, value_enum, value_name = "SPACE")]
     only: Option<Space>,
     /// Restore only the registers of this Redis database, 0 to 15

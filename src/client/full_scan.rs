@@ -15,6 +15,7 @@ use crate::proto::cluster_client::ClusterClient;
 use crate::proto::{CollectRequest, RegisterScanResponse};
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::RegisterKey;
+use crate::{item, register_item};
 
 /// Without a prefix, the registers come in the order of their partitions and stored keys. With a
 /// prefix, they come database by database, because a node can seek a prefix only within one.
@@ -24,6 +25,8 @@ pub(crate) struct FullScan {
     keys: Option<Scan>,
     /// `None` if no register can match the prefix.
     registers: Option<registers::Scan>,
+    /// How many databases it scans one after another.
+    databases: u8,
     /// Whether the cluster supports registers, once that is known.
     has_registers: Option<bool>,
 }
@@ -38,15 +41,32 @@ pub(crate) enum FullPage {
 impl FullScan {
     /// Only the prefix and the consistency level apply to registers too.
     pub(crate) fn new(client: &Client, options: ScanOptions) -> Self {
-        let registers = (options.prefix.len() <= RegisterKey::NAME_BYTES_MAX).then(|| {
-            let mut scan = client.registers().scan(options.prefix.clone());
+        let prefix = Some(options.prefix.clone());
+        let prefix = prefix.filter(|it| it.len() <= RegisterKey::NAME_BYTES_MAX);
+        Self::with_registers(client, options, prefix, RegisterKey::DATABASES)
+    }
+
+    /// The items of the group and of the register group with this name, whatever prefix `options` has.
+    pub(crate) fn of_group(client: &Client, group: &[u8], options: ScanOptions) -> Self {
+        let options = ScanOptions { prefix: item::group_prefix(group).into(), ..options };
+        Self::with_registers(client, options, register_item::encode(group, b"").ok(), 1)
+    }
+
+    fn with_registers(
+        client: &Client,
+        options: ScanOptions,
+        prefix: Option<Bytes>,
+        databases: u8,
+    ) -> Self {
+        let registers = prefix.map(|prefix| {
+            let mut scan = client.registers().scan(prefix);
             scan.request.stored_values = true;
-            scan.request.all_databases = options.prefix.is_empty();
+            scan.request.all_databases = scan.request.prefix.is_empty();
             scan.consistency = client.consistency(options.consistency);
             scan
         });
         let keys = Some(client.scan(options));
-        Self { client: client.clone(), keys, registers, has_registers: None }
+        Self { client: client.clone(), keys, registers, databases, has_registers: None }
     }
 
     /// Skips the ordinary keys, and continues after a page of registers. It needs an empty prefix.
@@ -101,7 +121,8 @@ impl FullScan {
         };
         self.has_registers = Some(true);
         if !scan.request.all_databases {
-            let (database, databases) = (scan.request.database, u32::from(RegisterKey::DATABASES));
+            let database = scan.request.database;
+            let databases = u32::from(self.databases);
             page.partitions_done =
                 (database * page.partitions_total + page.partitions_done) / databases;
             if page.page_token.is_empty() && database + 1 < databases {

@@ -57,6 +57,8 @@ mod process;
 mod readiness;
 mod recovery;
 mod redis;
+mod register_groups;
+mod register_group_copies;
 mod register_tools;
 mod registers;
 mod restarts;

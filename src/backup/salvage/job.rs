@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use super::coverage::{Coverage, Facts, Use, judge};
+use super::journal::Replay;
 use super::membership::{self, Membership};
 use super::merge::Merge;
 use super::source::{Kind, PartitionState, Source};
@@ -14,11 +15,11 @@ use crate::backup::entry::Entry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
 use crate::protocol::control::StoredCluster;
-use crate::protocol::register::Ballot;
+use crate::protocol::register::{Ballot, Journal};
 use crate::protocol::rounds::Verdict;
 use crate::store::offline::OfflineStore;
 use crate::text::count;
-use crate::types::{NodeName, Partition, RoundNumber, Wall};
+use crate::types::{NodeName, Partition, RoundNumber, Stamp, Wall};
 
 /// The surviving directories of one cluster.
 pub(crate) struct Salvage {
@@ -40,7 +41,7 @@ pub(crate) struct Salvage {
 pub(crate) struct DirectoryReport {
     pub(crate) path: String,
     pub(crate) node: Option<String>,
-    /// Intact records, including tombstones and registers.
+    /// Intact records, including tombstones, registers and the entries of journals.
     pub(crate) records: u64,
     pub(crate) hints: u64,
     /// The partitions for which it counts toward a majority.
@@ -70,6 +71,8 @@ struct Plan {
     copies: Vec<Part>,
     /// Whether one of them may hold ghosts.
     needs_cuts: bool,
+    /// The stamp of the newest journal. Older ones are void, even if the newest is empty.
+    journal: Stamp,
 }
 
 /// One stream of one source, within a partition.
@@ -78,6 +81,8 @@ struct Part {
     stream: usize,
     records: u64,
     is_damaged: bool,
+    /// The stamp of its journal, or zero.
+    journal: Stamp,
 }
 
 impl Salvage {
@@ -150,7 +155,8 @@ impl Salvage {
             let with_cuts = if plan.needs_cuts { &sources[..] } else { &[] };
             let cuts = with_cuts.iter().flat_map(|source| source.cuts(partition).0);
             let mut merge = Merge::new(partition, copies, cuts);
-            for (key, record) in merge.by_ref() {
+            for (key, record) in Replay::new(merge.by_ref(), plan.read_journal(sources, partitions))
+            {
                 let entry = if partition.holds_registers() {
                     writer.note_ballot(Ballot::of(record.seen().highest()).0);
                     Entry::of_register_record(&key, &record, now)?
@@ -283,7 +289,7 @@ impl Salvage {
             let is_late = state.rounds.judge_news(closed) == Some(Verdict::Late);
             for (index, stream) in source.streams.iter().enumerate() {
                 let mut found = source.records(stream, partition, self.membership.partitions);
-                let records = found.by_ref().count() as u64;
+                let records = (found.by_ref().count() + found.journal.journal.entries.len()) as u64;
                 let is_damaged = found.is_damaged() || state.is_damaged;
                 let is_replica = stream.kind == Kind::Replica;
                 tally.corrupt += found.corrupt;
@@ -296,7 +302,8 @@ impl Salvage {
                     tally.late += u64::from(is_late);
                 }
                 let member = self.membership.standings[at].as_ref().ok();
-                parts.push(Part { source: at, stream: index, records, is_damaged });
+                let journal = found.journal.stamp;
+                parts.push(Part { source: at, stream: index, records, is_damaged, journal });
                 facts.push(Facts {
                     member: member.filter(|_| is_replica && !state.is_rebuilding),
                     has_records: records > 0 && stream.kind != Kind::Hints
@@ -332,10 +339,22 @@ impl Salvage {
             tally.doubtful += u64::from(has(Use::Doubtful));
             tally.skipped += u64::from(has(Use::Skipped));
         }
-        let merged = parts.into_iter().zip(uses);
-        let merged = merged.filter(|(part, it)| part.records > 0 && *it != Use::Skipped);
-        let copies = merged.map(|(part, _)| part).collect();
-        (Plan { partition, coverage, copies, needs_cuts }, tallies)
+        let merged = parts.into_iter().zip(uses).filter(|(_, it)| *it != Use::Skipped);
+        let mut copies: Vec<_> = merged.map(|(part, _)| part).collect();
+        let journal = copies.iter().map(|part| part.journal).max().unwrap_or_default();
+        copies.retain(|part| part.records > 0);
+        copies.shrink_to_fit();
+        (Plan { partition, coverage, copies, needs_cuts, journal }, tallies)
+    }
+}
+
+impl Plan {
+    /// The newest journal. If that has entries, its copy is among those to merge.
+    fn read_journal(&self, sources: &[Source], partitions: u16) -> Journal {
+        let is_newest = |part: &&Part| part.journal == self.journal && part.journal != Stamp(0);
+        let Some(part) = self.copies.iter().find(is_newest) else { return Journal::default() };
+        let source = &sources[part.source];
+        source.journal(&source.streams[part.stream], self.partition, partitions)
     }
 }
 

@@ -9,17 +9,19 @@
 //! The survey reads everything before the first byte is written, so the operator learns of a loss
 //! first, and the merge knows which copies to distrust.
 //!
-//! Register partitions go through the same steps. Their records merge to the highest stamp.
+//! Register partitions go through the same steps. Their records merge to the highest stamp. The newest
+//! journal of the merged copies is then replayed, so a complete partition has no half transaction.
 //!
 //! Invariants:
 //!
 //! - Nothing in a source directory changes.
 //! - A partition is reported as complete only if the backup has every write that a majority of its
 //!   replicas stored, or a successor.
-//! - Memory holds one record per copy, and a few bytes per partition.
+//! - Memory holds one record per copy, one journal, and a few bytes per partition.
 
 mod coverage;
 mod job;
+mod journal;
 mod membership;
 mod merge;
 mod source;

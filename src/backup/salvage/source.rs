@@ -9,12 +9,12 @@ use crate::protocol::feature::Capability;
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::Sealed;
-use crate::protocol::register::{Ballot, RegisterKey, belongs_to};
+use crate::protocol::register::{Ballot, Journal, RegisterKey, belongs_to};
 use crate::protocol::rounds::{PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
 use crate::store::offline::{Entries, OfflineStore};
 use crate::store::{Change, Space};
-use crate::types::{Key, Partition};
+use crate::types::{Key, Partition, Stamp};
 
 /// The default, which is assumed if the records fit it and no directory names the cluster.
 const USUAL_PARTITIONS: u16 = 4096;
@@ -59,7 +59,8 @@ pub(super) struct PartitionState {
     pub(super) is_damaged: bool,
 }
 
-/// The intact records that one stream has for one partition, in key order. Promises are left out.
+/// The intact records that one stream has for one partition, in key order. The promise and the journal are
+/// left out.
 pub(super) struct Records<'a> {
     entries: Entries<'a>,
     key_at: usize,
@@ -69,6 +70,15 @@ pub(super) struct Records<'a> {
     pub(super) corrupt: u64,
     /// The promise, once it has been passed.
     pub(super) promise: Ballot,
+    /// The journal, once it has been passed.
+    pub(super) journal: StoredJournal,
+}
+
+/// The default stands for a copy without a journal.
+#[derive(Default)]
+pub(super) struct StoredJournal {
+    pub(super) stamp: Stamp,
+    pub(super) journal: Journal,
 }
 
 impl Source {
@@ -129,13 +139,37 @@ impl Source {
         partition: Partition,
         partitions: u16,
     ) -> Records<'_> {
+        self.records_with_prefix(stream, partition, partitions, b"")
+    }
+
+    /// Reads only the journal of a register partition. A damaged one is empty.
+    pub(super) fn journal(
+        &self,
+        stream: &Stream,
+        partition: Partition,
+        partitions: u16,
+    ) -> Journal {
+        let key = RegisterKey::journal();
+        let mut found =
+            self.records_with_prefix(stream, partition, partitions, key.stored().bytes());
+        found.by_ref().for_each(drop);
+        found.journal.journal
+    }
+
+    fn records_with_prefix(
+        &self,
+        stream: &Stream,
+        partition: Partition,
+        partitions: u16,
+        key_prefix: &[u8],
+    ) -> Records<'_> {
         let space = match stream.kind {
             Kind::Replica => Space::Records,
             Kind::Hints => Space::Hints,
             Kind::Quarantined => Space::Meta,
         };
         let prefix = partition_key(&stream.prefix, partition);
-        let entries = self.store.scan(space, &prefix);
+        let entries = self.store.scan(space, &[&prefix[..], key_prefix].concat());
         Records {
             entries,
             key_at: prefix.len(),
@@ -143,6 +177,7 @@ impl Source {
             partitions,
             corrupt: 0,
             promise: Ballot::default(),
+            journal: StoredJournal::default(),
         }
     }
 
@@ -185,6 +220,15 @@ impl Records<'_> {
     pub(super) fn is_damaged(&self) -> bool {
         self.corrupt > 0 || self.entries.is_damaged()
     }
+
+    /// `None` if the journal is malformed.
+    fn open_journal(&self, key: &Key, sealed: &Sealed) -> Option<StoredJournal> {
+        let record = sealed.open(self.partition, key).ok()?;
+        let journal = Journal::of(&record).ok()?;
+        let mut keys = journal.entries.iter().map(|(key, _)| key);
+        let is_placed = keys.all(|key| key.partition(self.partitions) == self.partition);
+        is_placed.then(|| StoredJournal { stamp: record.seen().highest(), journal })
+    }
 }
 
 impl Iterator for Records<'_> {
@@ -199,6 +243,14 @@ impl Iterator for Records<'_> {
                 {
                     let record = sealed.open(self.partition, &key).unwrap_or_default();
                     self.promise = Ballot::of(record.seen().highest());
+                }
+                Some((key, sealed))
+                    if self.partition.holds_registers() && RegisterKey::is_journal(&key) =>
+                {
+                    match self.open_journal(&key, &sealed) {
+                        Some(journal) => self.journal = journal,
+                        None => self.corrupt += 1,
+                    }
                 }
                 Some(record) if belongs_to(&record.0, self.partition, self.partitions) => {
                     return Some(record);

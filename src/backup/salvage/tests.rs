@@ -17,7 +17,7 @@ use crate::backup::writer::Writer;
 use crate::protocol::lost::Mark;
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::{Content, Record, Sealed, Sibling};
-use crate::protocol::register::{Ballot, RegisterKey, State, Value};
+use crate::protocol::register::{Ballot, Journal, RegisterKey, State, Value};
 use crate::protocol::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
 use crate::store::{Change, Durability, Space, Store, StoreOptions};
@@ -128,6 +128,34 @@ fn register(name: &str, ballot: u32, value: Option<&'static str>, expiry: Option
         value.map(|bytes| Value { kind: Value::PLAIN, bytes: bytes.into(), expiry, margin_ms: 0 });
     let record = State { stamp, changed: stamp, value }.to_record();
     put_in(key.partition(PARTITIONS), key.stored(), &record)
+}
+
+/// An item of the register group `g`, as the change with this sequence number has left it.
+fn item(sort: &str, sequence: u32, value: Option<&'static str>) -> (RegisterKey, State) {
+    let key = RegisterKey::new(format!("g{{g}}{sort}").as_bytes()).unwrap();
+    let stamp = Ballot(1).stamp(sequence);
+    let value =
+        value.map(|it| Value { kind: Value::PLAIN, bytes: it.into(), expiry: None, margin_ms: 0 });
+    (key, State { stamp, changed: stamp, value })
+}
+
+fn applied((key, state): (RegisterKey, State)) -> Change {
+    put_in(key.partition(PARTITIONS), key.stored(), &state.to_record())
+}
+
+/// The journal of the partition of `g`.
+fn journal(sequence: u32, entries: Vec<(RegisterKey, State)>) -> Change {
+    let record = Journal { entries }.to_commit(Ballot(1).stamp(sequence));
+    put_in(item("", 0, None).0.partition(PARTITIONS), RegisterKey::journal().stored(), &record)
+}
+
+/// The items of `g`, as `SORT=VALUE`.
+fn items(salvaged: &Salvaged) -> Vec<String> {
+    let items = salvaged.values.iter().filter_map(|(label, values)| {
+        let sort = label.strip_prefix("item `")?.strip_suffix("` of register group `g`")?;
+        Some(format!("{sort}={}", values[0].escape_ascii()))
+    });
+    items.collect()
 }
 
 /// Deletes `record` and collects its tombstone in GC round 1, whose ghosts may be `forgotten`.
@@ -254,5 +282,56 @@ fn a_lost_register_partition_is_reported_once_the_cluster_can_have_registers() {
         "2 partitions have no copy, unlike their ordinary keys: 6, 9",
     ] {
         assert!(warnings.contains(expected), "{warnings}");
+    }
+}
+
+#[test]
+fn a_half_applied_transaction_is_completed_from_the_journal() {
+    let fixture = Fixture::unpack("format-5");
+    let old = ["applied", "deleted", "later", "other", "settled", "unapplied"];
+    let old = old.map(|sort| applied(item(sort, 1, Some("old"))));
+    fixture.commit("node-0", &[&old[..], &[level_3()]].concat());
+    let written = ["zeta", "a", "applied", "later", "settled", "unapplied"];
+    let mut entries = written.map(|sort| item(sort, 2, Some("new"))).to_vec();
+    entries.push(item("deleted", 2, None));
+    // This copy has nothing but the journal.
+    fixture.commit("node-2", &[journal(3, entries)]);
+    let (key, state) = item("settled", 1, Some("old"));
+    let changes = [
+        journal(1, vec![]),
+        applied(item("applied", 2, Some("new"))),
+        applied(item("later", 4, Some("newer"))),
+        applied((key, State { stamp: Ballot(2).stamp(1), ..state })),
+    ];
+    fixture.commit("node-0", &changes);
+    let salvaged = fixture.salvage(&["node-0", "node-2"]);
+    assert_eq!((&salvaged.minority[..], &*salvaged.warnings), (&[][..], ""));
+    assert_eq!(
+        items(&salvaged).join(" "),
+        "a=new applied=new later=newer other=old settled=new unapplied=new zeta=new"
+    );
+}
+
+#[test]
+fn only_the_newest_journal_counts_even_if_it_is_empty() {
+    let (fixture, nodes) = (Fixture::unpack("format-5"), ["node-0", "node-2"]);
+    fixture.commit("node-0", &[level_3(), journal(3, vec![item("void", 2, Some("x"))])]);
+    fixture.commit("node-2", &[journal(5, vec![item("newest", 4, Some("x"))])]);
+    assert_eq!(items(&fixture.salvage(&nodes)), ["newest=x"]);
+    fixture.commit("node-2", &[journal(6, vec![])]);
+    assert_eq!(items(&fixture.salvage(&nodes)), [""; 0]);
+}
+
+#[test]
+fn a_malformed_journal_makes_its_partition_incomplete() {
+    let fixture = Fixture::unpack("format-5");
+    let (key, state) = item("a", 2, Some("x"));
+    let partition = key.partition(PARTITIONS);
+    let undecodable = put_in(partition, RegisterKey::journal().stored(), &state.to_record());
+    let misplaced = journal(3, vec![(RegisterKey::new(b"foo").unwrap(), state)]);
+    for change in [undecodable, misplaced] {
+        fixture.commit("node-0", &[level_3(), change]);
+        let Salvaged { values, minority, .. } = fixture.salvage(&["node-0", "node-2"]);
+        assert_eq!((values.len(), minority), (3 * 7, vec![partition.ordinary().0]));
     }
 }

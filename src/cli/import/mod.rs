@@ -35,7 +35,8 @@ The format is detected, as are gzip, UTF-16, a byte order mark and the line endi
 
 A file with the fields or columns group and sort in place of key sets items of groups. If a record
 has a key as well, the key is used, unless you pass --group-column or --sort-column. An exported
-item fails if its group or sort no longer matches its key.
+item fails if its group or sort no longer matches its key. In NDJSON, register_group and sort name an
+item of a register group. Each item is written by itself, not in a transaction.
 
 Records that have already expired are skipped.
 If a key appears more than once, its last line wins. It is safe to import a file again.

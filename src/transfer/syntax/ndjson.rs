@@ -9,24 +9,30 @@
 //!
 //! A register has `register` or `register_b64` in place of the key. Older releases therefore refuse
 //! its line, and do not import it as an ordinary key. It may have a `database` and a `type`.
+//!
+//! An item of a register group has `register_group` and `sort` beside its register, or in place of it. With
+//! `group`, an older release could import it as an ordinary item.
 
 use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
 use crate::item::item_of;
 use crate::protocol::register::Kind;
+use crate::register_item;
 use crate::text::text_or_base64;
 use crate::transfer::options::InputOptions;
-use crate::transfer::record::{LineError, Record, check_item, excerpt, item_key, list};
+use crate::transfer::record::{LineError, Record, Register, check_item, excerpt, item_key, list};
 use crate::transfer::warnings::Doubt;
 
 /// The field with the key of a register.
 const REGISTER: &str = "register";
+const REGISTER_GROUP: &str = "register_group";
 /// The fields that `export` and `scan -o json` write.
 const OWN_FIELDS: [&str; 9] = [
     "key",
@@ -41,6 +47,10 @@ const OWN_FIELDS: [&str; 9] = [
 ];
 /// The fields that they add for an item.
 const ITEM_FIELDS: [&str; 4] = ["group", "group_b64", "sort", "sort_b64"];
+const REGISTER_ITEM_FIELDS: [&str; 4] = [REGISTER_GROUP, "register_group_b64", "sort", "sort_b64"];
+/// The default field of the key and of the value, and the warning if it stands in for a missing one.
+const KEY: (&str, Doubt) = ("key", Doubt::NoKeyColumn);
+const VALUE: (&str, Doubt) = ("value", Doubt::NoValueColumn);
 const ITEM_FLAGS: &str = "--group-column and --sort-column";
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;
@@ -62,13 +72,17 @@ pub struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     group_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    sort: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    sort_b64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     register: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     register_b64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    register_group: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    register_group_b64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sort_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     database: Option<u8>,
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
@@ -121,6 +135,14 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) {
     if let Some(register) = record.register {
         (line.register, line.register_b64) = (line.key.take(), line.key_b64.take());
         line.database = (register.database != 0).then_some(register.database);
+        // Most names have no brace, and are not copied.
+        if register.database == 0
+            && record.key.contains(&b'{')
+            && let Some(item) = register_item::decode(&Bytes::copy_from_slice(&record.key))
+        {
+            (line.register_group, line.register_group_b64) = text_or_base64(&item.group);
+            (line.sort, line.sort_b64) = text_or_base64(&item.sort);
+        }
     }
     if let Some(kind) = kind {
         line.kind = Some(kind.name());
@@ -163,15 +185,15 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         }
         doubts.push(Doubt::NoGroup);
     }
-    let [key, value] = field_names(&fields, [key, value], &mut doubts)?;
-    if is_item && !has(&fields, sort) {
-        return Err(no_field(&fields, sort, ITEM_FLAGS));
-    }
-    let sort = is_item.then(|| take_bytes(&mut fields, sort, true)).transpose()?;
-    let mut key = take_bytes(&mut fields, key, true)?;
-    if let Some(sort) = sort {
-        key = item_key(&key, &sort)?;
-    }
+    let item = register.filter(|_| names_register_item(&fields));
+    let (key, value) = if let Some(register) = item {
+        let name = take_register_item(&mut fields, register)?;
+        (name, field_name(&fields, value, VALUE, &mut doubts)?)
+    } else {
+        let key = field_name(&fields, key, KEY, &mut doubts)?;
+        let value = field_name(&fields, value, VALUE, &mut doubts)?;
+        (take_key(&mut fields, key, is_item.then_some(sort))?, value)
+    };
     let value = match register.filter(|it| it.kind != Kind::String) {
         Some(register) => {
             let (json, is_base64) = take_json(&mut fields, value)?;
@@ -215,11 +237,50 @@ fn is_item(fields: &Fields, options: &InputOptions) -> bool {
 
 /// Whether the object names a register, and has nothing else that could be its key.
 fn is_register(fields: &Fields, options: &InputOptions) -> bool {
-    let is_known = |name: &str| is_own(name) || ["database", "type"].contains(&name);
+    let is_item = names_register_item(fields);
+    let is_known = |name: &str| {
+        is_own(name)
+            || ["database", "type"].contains(&name)
+            || (is_item && REGISTER_ITEM_FIELDS.contains(&name))
+    };
     let is_foreign = |column| has(fields, column) || !fields.names().all(is_known);
-    has(fields, REGISTER)
+    (has(fields, REGISTER) || is_item)
         && !has(fields, "key")
         && !options.key_column.as_deref().is_some_and(is_foreign)
+}
+
+fn names_register_item(fields: &Fields) -> bool {
+    has(fields, REGISTER_GROUP) && has(fields, "sort")
+}
+
+/// Takes a key, or a group and its `sort` key.
+fn take_key(fields: &mut Fields, name: &str, sort: Option<&str>) -> Result<Vec<u8>, LineError> {
+    let Some(sort) = sort else { return take_bytes(fields, name, true) };
+    if !has(fields, sort) {
+        return Err(no_field(fields, sort, ITEM_FLAGS));
+    }
+    let sort = take_bytes(fields, sort, true)?;
+    item_key(&take_bytes(fields, name, true)?, &sort)
+}
+
+/// Takes the name of the register that holds an item. If the record gives that too, both must agree.
+fn take_register_item(fields: &mut Fields, register: Register) -> Result<Vec<u8>, LineError> {
+    if register.database != 0 {
+        return Err(LineError::new("register groups exist only in database 0"));
+    }
+    let group = take_bytes(fields, REGISTER_GROUP, true)?;
+    let sort = take_bytes(fields, "sort", true)?;
+    let name = register_item::encode(&group, &sort).map_err(|it| LineError(it.to_string()))?;
+    let given = has(fields, REGISTER).then(|| take_bytes(fields, REGISTER, true)).transpose()?;
+    if let Some(given) = given.filter(|given| *given != name) {
+        return Err(LineError(format!(
+            "`{REGISTER_GROUP}` and `sort` name the register {}, but `{REGISTER}` is {}; to go by \
+             them, remove `{REGISTER}`",
+            excerpt(&name),
+            excerpt(&given)
+        )));
+    }
+    Ok(name.into())
 }
 
 fn has(fields: &Fields, name: &str) -> bool {
@@ -230,29 +291,26 @@ fn is_own(name: &str) -> bool {
     OWN_FIELDS.iter().any(|own| own.eq_ignore_ascii_case(name))
 }
 
-/// The names of the fields that hold the key and the value.
-fn field_names<'n>(
+/// The name of the field that holds the key or the value.
+fn field_name<'n>(
     fields: &Fields,
-    mut names: [&'n str; 2],
+    name: &'n str,
+    (default, doubt): (&'n str, Doubt),
     doubts: &mut Vec<Doubt>,
-) -> Result<[&'n str; 2], LineError> {
+) -> Result<&'n str, LineError> {
+    if has(fields, name) {
+        return Ok(name);
+    }
     // An exported item has more fields than a key.
     let is_item = has(fields, "key_b64") && has(fields, "group") && has(fields, "sort");
     let is_exported = |name: &str| is_own(name) || (is_item && ITEM_FIELDS.contains(&name));
-    let defaults = [("key", Doubt::NoKeyColumn), ("value", Doubt::NoValueColumn)];
-    for (name, (default, doubt)) in names.iter_mut().zip(defaults) {
-        if has(fields, name) {
-            continue;
-        }
-        // A script can pass the same column flags for CSV files and for exports.
-        if !has(fields, default) || !fields.names().all(is_exported) {
-            let advice = format!("--key-column and --value-column; {RESHAPE}");
-            return Err(no_field(fields, name, &advice));
-        }
-        *name = default;
-        doubts.push(doubt);
+    // A script can pass the same column flags for CSV files and for exports.
+    if !has(fields, default) || !fields.names().all(is_exported) {
+        let advice = format!("--key-column and --value-column; {RESHAPE}");
+        return Err(no_field(fields, name, &advice));
     }
-    Ok(names)
+    doubts.push(doubt);
+    Ok(default)
 }
 
 fn no_field(fields: &Fields, name: &str, flags: &str) -> LineError {
@@ -269,6 +327,7 @@ fn base64_name(name: &str) -> Option<&'static str> {
         "group" => Some("group_b64"),
         "sort" => Some("sort_b64"),
         REGISTER => Some("register_b64"),
+        REGISTER_GROUP => Some("register_group_b64"),
         "value" => Some("value_b64"),
         _ => None,
     }
@@ -332,129 +391,4 @@ fn invalid(error: &serde_json::Error) -> LineError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::transfer::record::{Register, stored_collection};
-    use proptest::prelude::*;
-
-    fn encoded(key: &[u8], value: &[u8]) -> String {
-        let mut line = Vec::new();
-        encode(&Record::new(key, value), &mut line);
-        String::from_utf8(line).unwrap()
-    }
-
-    fn decode(line: &[u8]) -> Result<Record, LineError> {
-        super::decode(line, &InputOptions::default()).map(|decoded| decoded.record)
-    }
-
-    #[test]
-    fn text_stays_readable_and_other_bytes_are_base64() {
-        assert_eq!(encoded(b"k", "ä\n".as_bytes()), "{\"key\":\"k\",\"value\":\"ä\\n\"}\n");
-        assert_eq!(encoded(b"k", b"\xff"), "{\"key\":\"k\",\"value_b64\":\"/w==\"}\n");
-    }
-
-    #[test]
-    fn lines_without_exactly_one_key_and_value_are_refused() {
-        for line in [
-            "",
-            "{}",
-            "[]",
-            "{\"key\":\"k\"}",
-            "{\"key\":\"k\",\"value\":null}",
-            "{\"key\":[],\"value\":1}",
-            "{\"key\":\"k\",\"value\":1,\"expires_ms\":-1}",
-            "{\"key\":\"k\",\"key_b64\":\"aw==\",\"value\":\"\"}",
-            "{\"key\":\"k\",\"value_b64\":\"?\"}",
-            "{\"key\":\"k\",\"value\":\"v\",\"ttl\":1}",
-            "{\"key\":\"k\",\"value\":\"v\",\"expiresAt\":1}",
-            "{\"key\":\"k\",\"value\":\"v\"} x",
-        ] {
-            assert!(decode(line.as_bytes()).is_err(), "accepted {line}");
-        }
-    }
-
-    #[test]
-    fn a_line_is_a_register_only_if_nothing_else_is_its_key() {
-        let read = |line: &str, key_column: Option<&str>| {
-            let options =
-                InputOptions { key_column: key_column.map(String::from), ..Default::default() };
-            let record = super::decode(line.as_bytes(), &options).ok()?.record;
-            Some((String::from_utf8(record.key).unwrap(), record.register.is_some()))
-        };
-        let register = r#"{"register":"r","value":1}"#;
-        for key_column in [None, Some("key"), Some("id")] {
-            assert_eq!(read(register, key_column), Some(("r".into(), true)));
-        }
-        assert_eq!(read(register, Some("register")), Some(("r".into(), false)));
-        assert_eq!(
-            read(r#"{"key":"k","register":"r","value":1}"#, None),
-            Some(("k".into(), false))
-        );
-        assert_eq!(read(r#"{"name":"k","register":"r","value":1}"#, Some("id")), None);
-    }
-
-    #[test]
-    fn a_collection_is_sorted_and_checked() {
-        let read = |rest: &str| decode(format!(r#"{{"register":"r",{rest}}}"#).as_bytes());
-        for (rest, stored) in [
-            (r#""type":"hash","value":{"b":1,"a":"x"}"#, "\x01a\x01x\x01b\x011"),
-            (r#""type":"zset","value":{"a":2}"#, "\x01a\x08\x40\0\0\0\0\0\0\0"),
-            (r#""type":"set","value":["b","a","b"]"#, "\x01a\x01b"),
-            (r#""type":"list","value_b64":["Yg==",""]"#, "\x01b\x00"),
-            (r#""type":"string","value":["b"]"#, r#"["b"]"#),
-        ] {
-            assert_eq!(read(rest).unwrap().value, stored.as_bytes());
-        }
-        for rest in [
-            r#""type":"hash","value":{"a":1,"a":2}"#,
-            r#""type":"hash","value":["a","b"]"#,
-            r#""type":"set","value":[]"#,
-            r#""type":"list","value":[null]"#,
-            r#""type":"list","value_b64":["?"]"#,
-            r#""type":"zset","value":["a"]"#,
-            r#""type":"zset","value":{"a":"nan"}"#,
-            r#""type":"zset","value":{"a":1,"a":2}"#,
-            r#""database":16,"value":"a""#,
-        ] {
-            assert!(read(rest).is_err(), "accepted {rest}");
-        }
-    }
-
-    #[test]
-    fn base64_is_read_for_text_too() {
-        let record = decode(b"{\"key_b64\":\"aw==\",\"value_b64\":\"\"}").unwrap();
-        assert_eq!(record, Record::new("k", ""));
-    }
-
-    proptest! {
-        #[test]
-        fn a_record_survives_the_way_through_a_line(
-            key: Vec<u8>, value: Vec<u8>, text: String, expires_ms: Option<u64>, is_register: bool,
-            database in 0_u8..16, kind in 0..Kind::ALL.len(), score: f64,
-        ) {
-            let expires_ms = expires_ms.filter(|&expires_ms| expires_ms >= EXPIRES_MS_MIN);
-            for value in [value, text.into_bytes()] {
-                let kind = Kind::ALL[kind];
-                let register = is_register.then_some(Register { database, kind });
-                let value = if is_register && kind != Kind::String {
-                    let is_scored = kind == Kind::SortedSet;
-                    let second = if is_scored { score.to_string().into_bytes() } else { value.clone() };
-                    stored_collection(kind, vec![value.into(), second.into()]).unwrap().into()
-                } else {
-                    value
-                };
-                let record = Record { key: key.clone(), value, expires_ms, register };
-                let mut line = Vec::new();
-                encode(&record, &mut line);
-                prop_assert_eq!(line.pop(), Some(b'\n'));
-                prop_assert!(!line.contains(&b'\n'));
-                prop_assert_eq!(decode(&line), Ok(record));
-            }
-        }
-
-        #[test]
-        fn arbitrary_lines_are_read_or_refused(line: Vec<u8>) {
-            let _ = decode(&line);
-        }
-    }
-}
+mod tests;

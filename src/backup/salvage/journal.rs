@@ -1,0 +1,40 @@
+//! Completes the transactions that the journal of a register partition holds.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+
+use crate::protocol::record::Record;
+use crate::protocol::register::{Journal, State};
+use crate::types::Key;
+
+/// The records of a partition as a replay of its journal would leave them, in key order.
+pub(super) struct Replay<I: Iterator> {
+    records: Peekable<I>,
+    entries: BTreeMap<Key, State>,
+}
+
+impl<I: Iterator<Item = (Key, Record)>> Replay<I> {
+    /// The records must be in key order.
+    pub(super) fn new(records: I, journal: Journal) -> Self {
+        let entries = journal.entries.into_iter().map(|(key, it)| (key.stored().clone(), it));
+        Self { records: records.peekable(), entries: entries.collect() }
+    }
+}
+
+impl<I: Iterator<Item = (Key, Record)>> Iterator for Replay<I> {
+    type Item = (Key, Record);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let is_before_entries = |(key, _): &(Key, Record)| {
+            self.entries.first_key_value().is_none_or(|(first, _)| key < first)
+        };
+        if let Some(record) = self.records.next_if(is_before_entries) {
+            return Some(record);
+        }
+        let (key, entry) = self.entries.pop_first()?;
+        // Stamps cannot decide: a successor may have stored the older state under its higher ballot.
+        let stored = self.records.next_if(|(other, _)| *other == key);
+        let newer = stored.filter(|(_, record)| State::of(record).changed >= entry.changed);
+        Some(newer.unwrap_or_else(|| (key, entry.to_record())))
+    }
+}
