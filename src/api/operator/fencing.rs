@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
@@ -25,8 +24,6 @@ use crate::types::Partition;
 const PARTITIONS_PER_CALL: u16 = 128;
 const PARTITIONS_IF_DISTANT: u16 = 512;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// After every register, and before the promise.
-const BEFORE_PROMISE: Bytes = Bytes::from_static(&[RegisterKey::DATABASES]);
 /// Ample for a promise.
 const PAGE_BYTES: u32 = 1024;
 
@@ -42,10 +39,15 @@ impl<B: NodeApi> Fencing for FencingService<B> {
         let (window, partitions) = self.window(first_partition, Capability::Registers)?;
         // A majority has promised every ballot that was used.
         let promise = |index| {
-            let partition = Partition(index).registers();
-            let (after, bytes_max, consistency) = (BEFORE_PROMISE, PAGE_BYTES, Consistency::Quorum);
-            let (partial, filter) = (false, ScanFilter::default());
-            let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
+            let query = ScanQuery {
+                partition: Partition(index).registers(),
+                // Only the promise follows the journal, which could fill the page.
+                after: RegisterKey::journal().stored().bytes().clone(),
+                bytes_max: PAGE_BYTES,
+                consistency: Consistency::Quorum,
+                partial: false,
+                filter: ScanFilter::default(),
+            };
             self.0.scan(query, TIMEOUT)
         };
         let pages = join_all(window.clone().map(promise)).await;

@@ -4,6 +4,7 @@
 mod compat_tests;
 mod expired;
 mod fetch;
+mod journals;
 pub(crate) mod pager;
 mod plan;
 pub(crate) mod token;

@@ -16,9 +16,11 @@ use tonic::Status;
 
 use super::expired;
 use super::fetch::{Fetched, PAGE_BYTES, Read, fetch, next_page};
+use super::journals::{self, Journals, NotReplayed};
 use super::plan::Plan;
 use crate::api::error;
 use crate::api::node::DataPath;
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
@@ -96,6 +98,8 @@ pub(crate) struct Pager<B> {
     backend: B,
     selection: Selection,
     plan: Plan,
+    /// `None` if the scan reads registers as they are stored.
+    journals: Option<Journals>,
     position: Position,
     /// The pages from `position` on that have arrived.
     current: Fetched,
@@ -111,7 +115,7 @@ pub(crate) struct Pager<B> {
 struct Fetch {
     at: Position,
     due: CancellationToken,
-    task: AbortOnDropHandle<Fetched>,
+    task: AbortOnDropHandle<Result<Fetched, Status>>,
 }
 
 impl Selection {
@@ -138,13 +142,36 @@ impl<B: DataPath> Pager<B> {
         let is_skipped = plan.position() > position.partition;
         let position = if is_skipped { Position::start_of(plan.position()) } else { position };
         let (current, window, peak_bytes) = (Fetched::default(), Window::default(), PAGE_BYTES / 2);
-        Self { backend, selection, plan, position, current, ahead, window, peak_bytes, end }
+        let journals = None;
+        Self {
+            backend,
+            selection,
+            plan,
+            journals,
+            position,
+            current,
+            ahead,
+            window,
+            peak_bytes,
+            end,
+        }
     }
 
     /// Reads only the partitions that are `wanted`, if that is given.
     pub(crate) fn within(mut self, wanted: Option<Arc<[bool]>>) -> Self {
         if let Some(wanted) = wanted {
             self.plan.restrict(wanted);
+        }
+        self
+    }
+
+    /// Completes the committed transactions of each register partition before it reads the partition.
+    /// That needs a majority, so a scan at ONE goes without.
+    pub(crate) fn replaying_journals(mut self) -> Self {
+        if self.selection.registers && self.selection.consistency != Consistency::One {
+            // Peers can store journals before this node learns that the level is active.
+            let prepared = FeatureLevel::reported(self.backend.features().required.into());
+            self.journals = prepared.supports(Capability::Transactions).then(Journals::default);
         }
         self
     }
@@ -183,7 +210,7 @@ impl<B: DataPath> Pager<B> {
                 return Ok(Some(Page { partition, entries: vec![], gap: None }));
             };
             self.current =
-                task.await.map_err(|_| error::defect("a scan page was never completed"))?;
+                task.await.map_err(|_| error::defect("a scan page was never completed"))??;
             let micros = u64::try_from(self.current.slowest.as_micros()).unwrap_or(u64::MAX);
             self.window.on_response(micros, self.backend.distance_micros(), AHEAD_MAX - AHEAD);
             let decayed = self.peak_bytes - self.peak_bytes / PEAK_DECAY;
@@ -193,10 +220,11 @@ impl<B: DataPath> Pager<B> {
 
     async fn read_ahead(&mut self) {
         if let Some(window) = self.plan.due_probe().filter(|_| self.ahead.is_empty()) {
-            let empty = self.probe(window.clone()).await;
+            let empty = self.probe(window.clone(), self.selection.prefix.clone()).await;
             self.plan.note_probe(window.end, empty);
         }
         self.ahead.iter().take(AHEAD).for_each(|it| it.due.cancel());
+        self.probe_journals().await;
         while self.ahead.len() < self.width() && self.plan.position() < self.end {
             let (reserved, is_due) = (self.reserve(), self.ahead.len() < AHEAD);
             if reserved.is_none() && !is_due {
@@ -205,7 +233,18 @@ impl<B: DataPath> Pager<B> {
             let Some(partition) = self.plan.next_read() else { break };
             let is_resumed = partition == self.position.partition;
             let after = if is_resumed { self.position.after.clone() } else { Bytes::new() };
-            self.ahead.push_back(self.request(Position { partition, after }, reserved, is_due));
+            let replays = self.journals.as_mut().is_some_and(|it| it.take_read(partition));
+            let at = Position { partition, after };
+            self.ahead.push_back(self.request(at, reserved, is_due, replays));
+        }
+    }
+
+    async fn probe_journals(&mut self) {
+        let rest = self.plan.position().0..self.end.0;
+        let Some(window) = self.journals.as_ref().and_then(|it| it.due_probe(rest)) else { return };
+        let absent = self.probe(window.clone(), journals::prefix()).await;
+        if let Some(journals) = &mut self.journals {
+            journals.note_probe(window.end, absent);
         }
     }
 
@@ -247,15 +286,15 @@ impl<B: DataPath> Pager<B> {
                 Order::Sorted => 0,
                 Order::Interleaved => self.ahead.len(),
             };
-            self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD));
+            self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD, false));
         }
         self.move_to_next_page();
         Ok(Page { partition: at.partition, entries, gap })
     }
 
     /// The partitions of a window that have no key with the prefix.
-    async fn probe(&self, window: Range<u16>) -> Vec<Partition> {
-        let Selection { prefix, consistency, timeout, .. } = self.selection.clone();
+    async fn probe(&self, window: Range<u16>, prefix: Bytes) -> Vec<Partition> {
+        let Selection { consistency, timeout, .. } = self.selection;
         let [start, end] = [window.start, window.end].map(|it| self.stored(Partition(it)).0);
         let query = ProbeQuery { partitions: start..end, prefix, consistency };
         // Most of the time is left for reading the partitions that the probe could not decide.
@@ -263,7 +302,14 @@ impl<B: DataPath> Pager<B> {
         empty.into_iter().map(Partition::ordinary).collect()
     }
 
-    fn request(&self, at: Position, reserved: Option<OwnedSemaphorePermit>, is_due: bool) -> Fetch {
+    /// If it `replays`, the fetch starts with the partition's journal.
+    fn request(
+        &self,
+        at: Position,
+        reserved: Option<OwnedSemaphorePermit>,
+        is_due: bool,
+        replays: bool,
+    ) -> Fetch {
         let Selection { prefix, values, consistency, partial, timeout, .. } =
             self.selection.clone();
         let query = ScanQuery {
@@ -282,14 +328,42 @@ impl<B: DataPath> Pager<B> {
         if is_due {
             due.cancel();
         }
-        let read = move |query| read_page(backend.clone(), query, timeout);
-        let task = AbortOnDropHandle::new(tokio::spawn(fetch(query, reserved, due.clone(), read)));
-        Fetch { at, due, task }
+        let pages = read_pages(backend, query, reserved, due.clone(), timeout, replays);
+        Fetch { at, due, task: AbortOnDropHandle::new(tokio::spawn(pages)) }
     }
 
     fn stored(&self, partition: Partition) -> Partition {
         if self.selection.registers { partition.registers() } else { partition }
     }
+}
+
+/// In a partial scan, a partition whose journal could not be replayed is incomplete.
+async fn read_pages<B: DataPath>(
+    backend: B,
+    query: ScanQuery,
+    reserved: Option<OwnedSemaphorePermit>,
+    due: CancellationToken,
+    timeout: Duration,
+    replays: bool,
+) -> Result<Fetched, Status> {
+    let replayed = if replays {
+        // Few fetches need it, so the others do not carry its state.
+        Box::pin(journals::replay(&backend, &query, timeout, &due)).await
+    } else {
+        Ok(())
+    };
+    let is_replayed = match replayed {
+        Ok(()) => true,
+        Err(_) if query.partial => false,
+        Err(NotReplayed::Unread(failure)) => return Err(refused(&backend, &failure)),
+        Err(NotReplayed::Failed(status)) => return Err(status),
+    };
+    let read = move |query| read_page(backend.clone(), query, timeout);
+    let mut fetched = fetch(query, reserved, due, read).await;
+    for (_, is_complete) in fetched.pages.iter_mut().flatten() {
+        *is_complete &= is_replayed;
+    }
+    Ok(fetched)
 }
 
 async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration) -> Read {

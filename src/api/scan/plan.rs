@@ -14,7 +14,7 @@ use crate::types::Partition;
 const EMPTY_IN_A_ROW: u8 = 4;
 /// Partitions in one probe: 16 of each lane. With more, a slow disk would delay the progress
 /// messages, and a client that stops early would waste more work.
-const WINDOW: u16 = 1024;
+pub(super) const WINDOW: u16 = 1024;
 /// A scan of at most one in this many partitions never probes.
 const SHARE_PROBED: usize = 16;
 

@@ -188,7 +188,8 @@ impl Walk {
 
     async fn walk<B: DataPath>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
         let mut gathered = Gathered::new();
-        let mut pager = Pager::new(backend.clone(), self.selection.clone(), self.position.clone());
+        let mut pager = Pager::new(backend.clone(), self.selection.clone(), self.position.clone())
+            .replaying_journals();
         let ended = loop {
             let Some(page) = pager.next().await.transpose() else { break Ok(()) };
             if self.until.is_some_and(|until| Instant::now() >= until) {

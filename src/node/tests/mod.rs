@@ -3,6 +3,7 @@
 mod capture;
 mod cluster;
 mod host;
+mod journal;
 mod register;
 mod scan;
 
