@@ -1,5 +1,6 @@
 //! Data directories that earlier builds wrote open without loss. See `tests/fixtures/README.md`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -258,6 +259,41 @@ async fn data_directories_of_format_10_open_without_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_with_a_change_log_open_without_loss() {
     open_fixture_with_registers(&Fixture::named("format-9-log"), 9).await.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_that_were_killed_before_they_were_applied_open_complete() {
+    let mut cluster = Fixture::named("format-10-journal").unpack(10).await;
+    cluster.start_nodes([0, 1, 2]).await;
+    cluster.wait_ready().await;
+    // A scan at ONE leaves the journals alone.
+    let mut stored = Vec::new();
+    for node in 0..cluster.size() {
+        stored.push(group_counts(&cluster, node, "one").await);
+    }
+    let replayed = group_counts(&cluster, 0, "quorum").await;
+    assert_eq!((replayed.len(), &replayed["idle"][..]), (17, &[3; 3][..]));
+    let mut from_journals = 0;
+    for (group, counts) in &replayed {
+        assert_eq!(counts[..], [counts[0]; 3], "{group}");
+        let applied = stored.iter().filter_map(|it| it.get(group)).flatten().max();
+        assert!(applied <= Some(&counts[0]), "{group}");
+        from_journals += usize::from(applied < Some(&counts[0]));
+    }
+    assert!(from_journals > 0, "no journal of the fixture has unapplied entries");
+    cluster.assert_running();
+}
+
+/// The numbers in the items of each register group, as a node exports them.
+async fn group_counts(cluster: &Cluster, node: usize, level: &str) -> BTreeMap<String, Vec<u64>> {
+    let export = ["export", "--consistency", level, "--addr", &cluster.address(node), "--pinned"];
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for line in coterie(&export).await.exits(0).out.lines() {
+        let line: Value = serde_json::from_str(line).unwrap();
+        let [group, value] = ["register_group", "value"].map(|it| line[it].as_str().unwrap());
+        groups.entry(group.to_owned()).or_default().push(value.parse().unwrap());
+    }
+    groups
 }
 
 /// Opens the fixture of a format that has registers, and checks those too.
