@@ -28,7 +28,12 @@ _pool = descriptor_pool.DescriptorPool()
 
 
 def _message(name):
-    return message_factory.GetMessageClass(_pool.FindMessageTypeByName(name))
+    descriptor = _pool.FindMessageTypeByName(name)
+    message = message_factory.GetMessageClass(descriptor)
+    # protobuf 4.22 does not create the classes of nested messages, and crashes without them.
+    for nested in descriptor.nested_types:
+        setattr(message, nested.name, _message(nested.full_name))
+    return message
 
 """
 

@@ -22,17 +22,12 @@ __all__ = ["Delete", "Expire", "Get", "Increment", "Set", "Step"]
 class Step:
     """The base class of the steps."""
 
-    def __init__(self, sort: Data, conditions: Conditions, action: str, **fields: Any) -> None:
+    def __init__(self, sort: Data, conditions: Conditions, **action: Any) -> None:
         if unknown := sorted(conditions.keys() - Conditions.__optional_keys__):
             raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
         self._message = proto.TransactStep(
-            sort=arguments.data("sort key", sort), condition=condition_of(conditions)
+            sort=arguments.data("sort key", sort), condition=condition_of(conditions), **action
         )
-        # Old protobuf runtimes do not expose the classes of nested messages.
-        details = getattr(self._message, action)
-        details.SetInParent()
-        for name, value in fields.items():
-            setattr(details, name, value)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._message.sort!r})"
@@ -42,7 +37,8 @@ class Get(Step):
     """Reads an item. With a condition, it guards the transaction without changing the item."""
 
     def __init__(self, sort: Data, **conditions: Unpack[Conditions]) -> None:
-        super().__init__(sort, conditions, "get")
+        action = proto.TransactStep.Get()
+        super().__init__(sort, conditions, get=action)
 
 
 class Set(Step):
@@ -58,16 +54,16 @@ class Set(Step):
         **conditions: Unpack[Conditions],
     ) -> None:
         encoded = arguments.data("value", value)
-        super().__init__(
-            sort, conditions, "set", value=encoded, ttl_ms=ttl_ms(ttl), keep_ttl=keep_ttl
-        )
+        action = proto.TransactStep.Set(value=encoded, ttl_ms=ttl_ms(ttl), keep_ttl=keep_ttl)
+        super().__init__(sort, conditions, set=action)
 
 
 class Delete(Step):
     """Deletes an item, if it exists. This is not `coterie_client.Delete`, which is for batches."""
 
     def __init__(self, sort: Data, **conditions: Unpack[Conditions]) -> None:
-        super().__init__(sort, conditions, "delete")
+        action = proto.TransactStep.Delete()
+        super().__init__(sort, conditions, delete=action)
 
 
 class Increment(Step):
@@ -81,11 +77,13 @@ class Increment(Step):
         ttl: Duration | None = None,
         **conditions: Unpack[Conditions],
     ) -> None:
-        super().__init__(sort, conditions, "increment", delta=delta_of(delta), ttl_ms=ttl_ms(ttl))
+        action = proto.TransactStep.Increment(delta=delta_of(delta), ttl_ms=ttl_ms(ttl))
+        super().__init__(sort, conditions, increment=action)
 
 
 class Expire(Step):
     """Gives an item a new TTL, or none. An absent item counts as a failed condition."""
 
     def __init__(self, sort: Data, ttl: Duration | None, **conditions: Unpack[Conditions]) -> None:
-        super().__init__(sort, conditions, "expire", ttl_ms=ttl_ms(ttl))
+        action = proto.TransactStep.Expire(ttl_ms=ttl_ms(ttl))
+        super().__init__(sort, conditions, expire=action)
