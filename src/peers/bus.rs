@@ -1,5 +1,6 @@
 //! Drives the broadcast core on a task of its own, so that no stream waits for subscribers.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -8,13 +9,14 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::protocol::broadcast::frame::{self, Body, Counts, Verb};
-use crate::protocol::broadcast::{Broadcast, Effect, Input, WINDOW, weight};
+use crate::protocol::broadcast::{Asker, Broadcast, Effect, Input, WINDOW, weight};
 use crate::types::{Boot, Mono, NodeId};
 
 /// The inputs between two looks at the deadlines.
 const BATCH_MAX: usize = 256;
 
-type Ticket = (oneshot::Sender<Vec<Counts>>, OwnedSemaphorePermit);
+/// Waits for answers. The one for the other nodes keeps the call's share of the window.
+type Ticket = (oneshot::Sender<Vec<Counts>>, Option<OwnedSemaphorePermit>);
 
 /// Serves the calls of peers. A node without one gives empty answers.
 pub(crate) trait Listener: Send + Sync {
@@ -33,13 +35,24 @@ struct Shared {
     queue: Mutex<Option<mpsc::UnboundedReceiver<Input<Ticket>>>>,
     window: Arc<Semaphore>,
     listener: OnceLock<Box<dyn Listener>>,
+    is_causal: AtomicBool,
 }
 
 impl Bus {
     pub(crate) fn new() -> Self {
         let (inputs, queue) = mpsc::unbounded_channel();
-        let (window, listener) = (Arc::new(Semaphore::new(WINDOW as usize)), OnceLock::new());
-        Self(Arc::new(Shared { inputs, queue: Mutex::new(Some(queue)), window, listener }))
+        Self(Arc::new(Shared {
+            inputs,
+            queue: Mutex::new(Some(queue)),
+            window: Arc::new(Semaphore::new(WINDOW as usize)),
+            listener: OnceLock::new(),
+            is_causal: AtomicBool::new(false),
+        }))
+    }
+
+    /// From now on, messages name their causes. Needs `Capability::CausalMessages`.
+    pub(crate) fn name_causes(&self) {
+        self.0.is_causal.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn listen(&self, listener: Box<dyn Listener>) {
@@ -50,21 +63,33 @@ impl Bus {
         let _ = self.0.inputs.send(input);
     }
 
-    /// Calls every node, this one included. `None` if this node is ending. Needs feature level 4.
+    /// Calls every node, and returns this one's answer last. `None` if this node is ending. Needs feature level 4.
     pub(crate) async fn call(&self, verb: Verb, args: Vec<Bytes>) -> Option<Vec<Counts>> {
         let share = u32::try_from(weight(verb, &args)).unwrap_or(WINDOW).min(WINDOW);
         let permit = self.0.window.clone().acquire_many_owned(share).await.ok()?;
         let (sender, answers) = oneshot::channel();
-        // Queued first, so that a local subscriber's response cannot overtake it.
-        self.input(Input::Call((sender, permit), verb, args.clone()));
-        let own = self.serve(verb, &args);
-        Some(answers.await.ok()?.into_iter().chain([own]).collect())
+        let others = (sender, Some(permit));
+        let own = if verb == Verb::Publish && self.0.is_causal.load(Ordering::Relaxed) {
+            // The task delivers it, so that it cannot overtake what this node has received.
+            let (sender, own) = oneshot::channel();
+            self.input(Input::Publish { others, own: (sender, None), args });
+            own.await.ok()?
+        } else {
+            // Queued first, so that a local subscriber's response cannot overtake it.
+            self.input(Input::Call(others, verb, args.clone()));
+            vec![self.serve(verb, &args)]
+        };
+        Some(answers.await.ok()?.into_iter().chain(own).collect())
     }
 
     pub(crate) async fn run(self, me: NodeId, send: impl Fn(NodeId, Bytes)) {
         let mut queue = self.0.queue.lock().await.take().expect("a bus runs once");
         let (mut core, start) =
             (Broadcast::<Ticket>::new(me, Boot(rand::random())), Instant::now());
+        let answer = |asker: Asker<Ticket>, counts: Counts| match asker {
+            Asker::Peer { hop, header } => send(hop, frame::encode(header, &Body::Answer(counts))),
+            Asker::Own((caller, _)) => drop(caller.send(vec![counts])),
+        };
         let mut inputs = Vec::new();
         loop {
             let (deadline, next) = (core.deadline(), queue.recv_many(&mut inputs, BATCH_MAX));
@@ -80,9 +105,13 @@ impl Bus {
                     Effect::Gap(peer) => {
                         self.0.listener.get().into_iter().for_each(|it| it.gap(peer));
                     }
-                    Effect::Serve { verb, args, hop, header } => {
-                        send(hop, frame::encode(header, &Body::Answer(self.serve(verb, &args))));
+                    Effect::Serve(verb, args, asker) => {
+                        let counts = self.serve(verb, &args);
+                        if let Some(asker) = asker {
+                            answer(asker, counts);
+                        }
                     }
+                    Effect::Confirm(asker) => answer(asker, Counts::new()),
                     Effect::Done((caller, _permit), answers) => drop(caller.send(answers)),
                 }
             }

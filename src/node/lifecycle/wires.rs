@@ -300,6 +300,9 @@ impl<W: HostedWorker, K: ControlCore> Outlet for Switchboard<W, K> {
         if view.supports(Capability::SilentStreams) {
             self.peers.stop_keep_alives();
         }
+        if view.supports(Capability::CausalMessages) {
+            self.bus.name_causes();
+        }
         let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());
         self.bus.input(broadcast::Input::Members(members.collect()));
         let _ = self.news.send(News::View(view));

@@ -2,6 +2,7 @@
 
 use bytes::{BufMut as _, Bytes};
 
+use super::causal::{CallId, Cause};
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
 use crate::types::{Boot, Mono, NodeId};
 
@@ -18,7 +19,21 @@ pub(crate) enum Verb {
     ListPatterns = 3,
     /// Loads a script. Without one, forgets all.
     Script = 4,
+    /// Needs `Capability::ShardChannels`, like the next.
+    CountShardSubscribers = 5,
+    ListShardChannels = 6,
 }
+
+/// By number.
+const VERBS: [Verb; 7] = [
+    Verb::Publish,
+    Verb::CountSubscribers,
+    Verb::ListChannels,
+    Verb::ListPatterns,
+    Verb::Script,
+    Verb::CountShardSubscribers,
+    Verb::ListShardChannels,
+];
 
 /// One node's answer: counts, with names unless they follow the order of the arguments.
 pub(crate) type Counts = Vec<(Bytes, usize)>;
@@ -38,7 +53,8 @@ pub(crate) struct Header {
 
 #[derive(Debug)]
 pub(crate) enum Body {
-    Call(Verb, Vec<Bytes>),
+    /// Only a publish call has causes, and only with `Capability::CausalMessages`.
+    Call(Verb, Vec<Bytes>, Vec<Cause>),
     Answer(Counts),
     Probe,
     ProbeAnswer,
@@ -51,10 +67,16 @@ pub(crate) fn encode(header: Header, body: &Body) -> Bytes {
     out.put_u128_le(callee.0);
     [boot.0, position, published, sent.0].into_iter().for_each(|number| out.varint(number));
     match body {
-        Body::Call(verb, args) => {
+        Body::Call(verb, args, causes) => {
             out.extend([0, *verb as u8]);
             out.varint(args.len() as u64);
             args.iter().for_each(|arg| out.bytes(arg));
+            // Without causes, the frame is the one that older builds read.
+            for Cause { call, age_micros } in causes {
+                out.put_u64_le(call.boot.0);
+                out.varint(call.published);
+                out.varint(*age_micros);
+            }
         }
         Body::Answer(counts) => {
             out.push(1);
@@ -71,16 +93,20 @@ pub(crate) fn encode(header: Header, body: &Body) -> Bytes {
 }
 
 pub(super) fn decode(frame: Bytes) -> Result<(Header, Body), DecodeError> {
-    use Verb::{CountSubscribers, ListChannels, ListPatterns, Publish, Script};
     let (mut r, malformed) = (Reader::new(frame), DecodeError::Malformed("broadcast"));
     let (tag, caller, callee) = (r.u8()?, NodeId(r.u128()?), NodeId(r.u128()?));
     let (boot, position, published) = (Boot(r.varint()?), r.varint()?, r.varint()?);
     let header = Header { caller, callee, boot, position, published, sent: Mono(r.varint()?) };
     let body = match (tag, r.u8()?) {
         (TAG, 0) => {
-            let verbs = [Publish, CountSubscribers, ListChannels, ListPatterns, Script];
-            let verb = *verbs.get(usize::from(r.u8()?)).ok_or(malformed)?;
-            Body::Call(verb, (0..r.count(1)?).map(|_| r.bytes()).collect::<Result<_, _>>()?)
+            let verb = *VERBS.get(usize::from(r.u8()?)).ok_or(malformed)?;
+            let args = (0..r.count(1)?).map(|_| r.bytes()).collect::<Result<_, _>>()?;
+            let mut causes = Vec::new();
+            while verb == Verb::Publish && !r.is_at_end() {
+                let call = CallId { boot: Boot(r.u64()?), published: r.varint()? };
+                causes.push(Cause { call, age_micros: r.varint()? });
+            }
+            Body::Call(verb, args, causes)
         }
         (TAG, 1) => {
             let mut counts = Counts::new();

@@ -5,7 +5,9 @@
 //!   until they acknowledge the last call, so that its loss shows too, unless the caller dies.
 //! - A peer that misses a deadline is *late*. No call waits for it until it answers in time again.
 //! - A peer without a link, or with a silent one, is reached through another.
+//! - Messages are delivered in [causal order](causal). Other calls do not wait for them.
 
+mod causal;
 pub(crate) mod frame;
 pub(crate) mod publish;
 
@@ -13,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use self::causal::{CallId, Cause, Frontier, HoldQueue};
 use self::frame::{Body, Counts, Header, Verb};
 use crate::types::{Boot, Mono, NodeId};
 
@@ -31,7 +34,16 @@ const DIRECT_PROBES_MAX: usize = 6;
 const BOOTS_MAX: usize = 4;
 
 pub(crate) enum Input<T> {
+    /// Calls the other nodes.
     Call(T, Verb, Vec<Bytes>),
+    /// Publishes on all nodes, this one included, in causal order. Needs `Capability::CausalMessages`.
+    Publish {
+        /// Waits for the other nodes.
+        others: T,
+        /// Waits for this node.
+        own: T,
+        args: Vec<Bytes>,
+    },
     Frame(NodeId, Bytes),
     /// A peer has a new stream, and may have restarted.
     Connected(NodeId),
@@ -46,14 +58,21 @@ pub(crate) enum Effect<T> {
     Send(NodeId, Bytes),
     /// Messages of this peer were lost.
     Gap(NodeId),
-    /// Serve a call, and send the answer with this header to `hop`.
-    Serve {
-        verb: Verb,
-        args: Vec<Bytes>,
+    /// Serve a call, and give the answer to whoever still waits for it.
+    Serve(Verb, Vec<Bytes>, Option<Asker<T>>),
+    /// Confirm a call that is being held, without counts. Its caller would otherwise report a failure.
+    Confirm(Asker<T>),
+    Done(T, Vec<Counts>),
+}
+
+/// Who gets this node's answer to a call.
+pub(crate) enum Asker<T> {
+    /// The answer goes to `hop`, with this header.
+    Peer {
         hop: NodeId,
         header: Header,
     },
-    Done(T, Vec<Counts>),
+    Own(T),
 }
 
 /// `T` stands for whoever waits for a call.
@@ -66,6 +85,9 @@ pub(crate) struct Broadcast<T> {
     calls: BTreeMap<u64, Call<T>>,
     probe_at: Option<Mono>,
     probes_left: u32,
+    frontier: Frontier,
+    /// Messages and gaps. `None` stands for a message that this node's caller has delivered itself.
+    held: HoldQueue<Option<Effect<T>>>,
     effects: Vec<Effect<T>>,
 }
 
@@ -88,7 +110,7 @@ struct Call<T> {
 
 /// About the bytes that a call and its answer take.
 pub(crate) fn weight(verb: Verb, args: &[Bytes]) -> u64 {
-    let is_list = matches!(verb, Verb::ListChannels | Verb::ListPatterns);
+    let is_list = matches!(verb, Verb::ListChannels | Verb::ListPatterns | Verb::ListShardChannels);
     let base = if is_list { WINDOW / 4 } else { 128 };
     u64::from(base) + args.iter().map(|arg| arg.len() as u64 + 4).sum::<u64>()
 }
@@ -97,18 +119,39 @@ impl<T> Broadcast<T> {
     pub(crate) fn new(me: NodeId, boot: Boot) -> Self {
         let last =
             Header { caller: me, callee: me, boot, position: 0, published: 0, sent: Mono(0) };
-        let (peers, links, calls, effects) = Default::default();
-        Self { last, peers, links, calls, probe_at: None, probes_left: 0, effects }
+        Self {
+            last,
+            peers: BTreeMap::new(),
+            links: BTreeSet::new(),
+            calls: BTreeMap::new(),
+            probe_at: None,
+            probes_left: 0,
+            frontier: Frontier::default(),
+            held: HoldQueue::new(),
+            effects: Vec::new(),
+        }
     }
 
     /// When it needs the next tick.
     pub(crate) fn deadline(&self) -> Option<Mono> {
-        self.calls.values().take(1).map(|call| call.deadline).chain(self.probe_at).min()
+        let first_call = self.calls.values().next().map(|call| call.deadline);
+        [first_call, self.probe_at, self.held.deadline()].into_iter().flatten().min()
     }
 
     pub(crate) fn step(&mut self, now: Mono, input: Input<T>) -> Vec<Effect<T>> {
         match input {
-            Input::Call(ticket, verb, args) => self.call(now, ticket, verb, args),
+            Input::Call(ticket, verb, args) => {
+                self.call(now, ticket, verb, args, Vec::new());
+                // A peer that learns of a new feature level first may name this call as a cause.
+                if verb == Verb::Publish {
+                    self.held.push(now, call_id(self.last), &[], 0, None);
+                }
+            }
+            Input::Publish { others, own, args } => {
+                let causes = self.frontier.take(now);
+                self.call(now, others, Verb::Publish, args.clone(), causes.clone());
+                self.hold(now, call_id(self.last), &causes, args, Asker::Own(own));
+            }
             Input::Frame(hop, bytes) => self.receive(now, hop, bytes),
             // A new process then sees its gap before it has subscribers.
             Input::Connected(callee) if self.last.position > 0 => {
@@ -131,16 +174,23 @@ impl<T> Broadcast<T> {
                     self.peers.entry(id).or_default();
                 }
             }
-            Input::Tick => self.tick(now),
+            Input::Tick => {
+                self.confirm_overdue(now);
+                self.tick(now);
+            }
+        }
+        while let Some(effect) = self.held.pop(now) {
+            self.effects.extend(effect);
         }
         std::mem::take(&mut self.effects)
     }
 
-    fn call(&mut self, now: Mono, ticket: T, verb: Verb, args: Vec<Bytes>) {
+    fn call(&mut self, now: Mono, ticket: T, verb: Verb, args: Vec<Bytes>, causes: Vec<Cause>) {
         let oldest = self.last.position.saturating_sub(BACKLOG_MAX);
         self.last.position += weight(verb, &args);
         self.last.published += u64::from(verb == Verb::Publish);
-        let (body, mut awaited) = (Body::Call(verb, args), Vec::new());
+        let body = Body::Call(verb, args, causes);
+        let mut awaited = Vec::new();
         for (&callee, peer) in self.peers.iter().filter(|(_, it)| !it.is_late || it.acked >= oldest)
         {
             let Some(hop) = peer.hop(callee, &self.links) else { continue };
@@ -169,7 +219,7 @@ impl<T> Broadcast<T> {
         if to != self.last.caller {
             self.effects.extend(self.links.contains(&to).then_some(Effect::Send(to, bytes)));
         } else if !is_answer {
-            self.serve(hop, header, body);
+            self.serve(now, hop, header, body);
         } else if header.boot == self.last.boot
             && let Some(peer) = self.peers.get_mut(&header.callee)
         {
@@ -188,7 +238,7 @@ impl<T> Broadcast<T> {
         }
     }
 
-    fn serve(&mut self, hop: NodeId, header: Header, body: Body) {
+    fn serve(&mut self, now: Mono, hop: NodeId, header: Header, body: Body) {
         let seen = &mut self.peers.entry(header.caller).or_default().seen;
         let before = seen.iter().find(|it| it.boot == header.boot);
         let (position, published) = before.map_or((0, 0), |it| (it.position, it.published));
@@ -198,14 +248,43 @@ impl<T> Broadcast<T> {
             seen.insert(0, header);
             seen.truncate(BOOTS_MAX);
         }
-        let carried = u64::from(matches!(body, Body::Call(Verb::Publish, _)));
+        let carried = u64::from(matches!(body, Body::Call(Verb::Publish, ..)));
         if header.published.saturating_sub(published) > carried {
-            self.effects.push(Effect::Gap(header.caller));
+            let lost = CallId { boot: header.boot, published: header.published - carried };
+            self.held.push(now, lost, &[], 0, Some(Effect::Gap(header.caller)));
         }
-        self.effects.push(match body {
-            Body::Call(verb, args) if is_new => Effect::Serve { verb, args, hop, header },
-            _ => Effect::Send(hop, frame::encode(header, &Body::ProbeAnswer)),
-        });
+        let asker = Asker::Peer { hop, header };
+        match body {
+            Body::Call(Verb::Publish, args, causes) if is_new => {
+                self.frontier.note(now, call_id(header), &causes);
+                self.hold(now, call_id(header), &causes, args, asker);
+            }
+            Body::Call(verb, args, _) if is_new => {
+                self.effects.push(Effect::Serve(verb, args, Some(asker)));
+            }
+            _ => self.effects.push(Effect::Send(hop, frame::encode(header, &Body::ProbeAnswer))),
+        }
+    }
+
+    fn hold(
+        &mut self,
+        now: Mono,
+        call: CallId,
+        causes: &[Cause],
+        args: Vec<Bytes>,
+        asker: Asker<T>,
+    ) {
+        let bytes = weight(Verb::Publish, &args);
+        let serve = Effect::Serve(Verb::Publish, args, Some(asker));
+        self.held.push(now, call, causes, bytes, Some(serve));
+    }
+
+    fn confirm_overdue(&mut self, now: Mono) {
+        for effect in self.held.tick(now) {
+            if let Some(Effect::Serve(_, _, asker)) = effect {
+                self.effects.extend(asker.take().map(Effect::Confirm));
+            }
+        }
     }
 
     fn start_probing(&mut self, now: Mono) {
@@ -244,5 +323,12 @@ impl Peer {
     }
 }
 
+/// The last publish call that a header counts.
+fn call_id(header: Header) -> CallId {
+    CallId { boot: header.boot, published: header.published }
+}
+
+#[cfg(test)]
+mod causal_tests;
 #[cfg(test)]
 mod tests;

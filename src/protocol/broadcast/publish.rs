@@ -1,7 +1,7 @@
 //! The arguments of [`Verb::Publish`](super::frame::Verb), and the check of the order of messages.
 //!
 //! Channels and payloads alternate. A last, odd argument has the positions of each message, and older
-//! builds ignore it.
+//! builds ignore it. If a message is sharded, that argument ends with one flag byte for each message.
 
 use bytes::{BufMut as _, Bytes};
 
@@ -10,13 +10,23 @@ use crate::types::Key;
 
 /// A call takes no further message once it has this many bytes.
 const CALL_BYTES: usize = 64 << 10;
+/// The two positions of a message.
+const POSITIONS_BYTES: usize = 32;
 /// The sequences whose last position a node remembers. One is forgotten when another takes its slot.
 const SEQUENCES: u16 = 16_384;
 
+/// What a client or a script publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Message {
+pub(crate) struct Content {
     pub(crate) channel: Bytes,
     pub(crate) payload: Bytes,
+    /// Sharded channels have their own names and subscribers. They exist from feature level 6.
+    pub(crate) is_sharded: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) content: Content,
     /// Among the messages of its connection.
     pub(crate) sent: Position,
     /// Among those of its register.
@@ -60,16 +70,24 @@ impl LastPositions {
 /// Splits messages into calls, and returns the number of messages and the arguments of each.
 pub(crate) fn calls(mut messages: &[Message]) -> impl Iterator<Item = (usize, Vec<Bytes>)> {
     std::iter::from_fn(move || {
-        let (mut args, mut positions, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut args = Vec::new();
+        let mut positions = Vec::new();
+        let mut flags = Vec::new();
+        let mut bytes = 0;
         while bytes < CALL_BYTES
-            && let Some(Message { channel, payload, sent, committed }) = messages.split_off_first()
+            && let Some(Message { content, sent, committed }) = messages.split_off_first()
         {
+            let Content { channel, payload, is_sharded } = content;
+            flags.push(u8::from(*is_sharded));
             bytes += channel.len() + payload.len();
             args.extend([channel.clone(), payload.clone()]);
             for Position { sequence, number } in [sent, committed] {
                 positions.put_u64_le(*sequence);
                 positions.put_u64_le(*number);
             }
+        }
+        if flags.contains(&1) {
+            positions.extend(flags);
         }
         let count = args.len() / 2;
         (count > 0).then(|| {
@@ -79,13 +97,19 @@ pub(crate) fn calls(mut messages: &[Message]) -> impl Iterator<Item = (usize, Ve
     })
 }
 
-/// The channel, payload and positions of each message of a call.
-pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = (&Bytes, &Bytes, [Position; 2])> {
+/// The messages of a call.
+pub(crate) fn messages(args: &[Bytes]) -> impl Iterator<Item = Message> {
     let (pairs, rest) = args.as_chunks::<2>();
-    let mut numbers = rest.iter().flat_map(|it| it.as_chunks().0).map(|it| u64::from_le_bytes(*it));
-    pairs.iter().map(move |[channel, payload]| {
+    let trailer = rest.first().and_then(|it| it.split_at_checked(pairs.len() * POSITIONS_BYTES));
+    let (positions, flags) = trailer.unwrap_or_default();
+    let mut numbers = positions.as_chunks().0.iter().map(|it| u64::from_le_bytes(*it));
+    pairs.iter().enumerate().map(move |(at, [channel, payload])| {
         let mut next = || numbers.next().unwrap_or(0);
-        (channel, payload, std::array::from_fn(|_| Position { sequence: next(), number: next() }))
+        let [sent, committed] =
+            std::array::from_fn(|_| Position { sequence: next(), number: next() });
+        let is_sharded = flags.get(at) == Some(&1);
+        let content = Content { channel: channel.clone(), payload: payload.clone(), is_sharded };
+        Message { content, sent, committed }
     })
 }
 
@@ -107,17 +131,20 @@ mod tests {
     #[test]
     fn messages_keep_their_order_and_positions_across_calls() {
         let message = |number: u64| Message {
-            channel: number.to_string().into(),
-            payload: vec![0; CALL_BYTES / 2].into(),
+            content: Content {
+                channel: number.to_string().into(),
+                payload: vec![0; CALL_BYTES / 2].into(),
+                is_sharded: number == 1,
+            },
             sent: Position { sequence: 7, number },
             committed: Position { sequence: 8, number: 2 * number },
         };
         let sent: Vec<Message> = (0..5).map(message).collect();
         let (counts, args): (Vec<_>, Vec<_>) = calls(&sent).unzip();
         assert_eq!(counts, [2, 2, 1]);
-        let sent = sent.iter().map(|it| (&it.channel, &it.payload, [it.sent, it.committed]));
         assert!(args.iter().flat_map(|it| messages(it)).eq(sent));
-        assert_eq!(messages(&args[2][..2]).next().unwrap().2, [Position::default(); 2]);
+        assert_eq!(args[1][4].len(), 2 * POSITIONS_BYTES, "only sharded messages add flags");
+        assert_eq!(messages(&args[2][..2]).next().unwrap().sent, Position::default());
     }
 
     #[test]

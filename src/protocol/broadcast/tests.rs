@@ -25,7 +25,10 @@ impl Net {
     }
 
     fn start(&mut self, node: u128) {
-        self.nodes.insert(node, Broadcast::new(NodeId(node), Boot(self.now.0)));
+        self.nodes.insert(
+            node,
+            Broadcast::new(NodeId(node), Boot(3 * self.now.0 + u64::try_from(node).unwrap())),
+        );
         self.heard.insert(node, (self.published, false));
         self.frames.retain(|it| it.1 != node);
         for peer in (0..3).filter(|peer| *peer != node) {
@@ -42,7 +45,7 @@ impl Net {
                 Effect::Send(to, bytes) => self.frames.push((node, to.0, bytes)),
                 Effect::Gap(_) => heard.1 = true,
                 Effect::Done((), answers) => self.answers.push(answers.len()),
-                Effect::Serve { args, hop, header, .. } => {
+                Effect::Serve(_, args, Some(Asker::Peer { hop, header })) => {
                     let number = u64::from_le_bytes(args[0][..8].try_into().unwrap());
                     assert!(
                         number == heard.0 + 1 || number > heard.0 && heard.1,
@@ -51,6 +54,7 @@ impl Net {
                     *heard = (number, false);
                     self.frames.push((node, hop.0, frame::encode(header, &Body::Answer(vec![]))));
                 }
+                Effect::Serve(..) | Effect::Confirm(_) => panic!("a call without causes was held"),
             }
         }
     }

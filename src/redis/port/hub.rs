@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::metrics::Limit;
-use crate::protocol::broadcast::publish::{LastPositions, Position};
+use crate::protocol::broadcast::publish::{self, Content, LastPositions};
 use crate::redis::glob::Glob;
 use crate::redis::reply::Error;
 use crate::sync::lock;
@@ -32,12 +32,14 @@ pub(super) struct Hub {
 pub(super) enum Kind {
     Channel,
     Pattern,
+    /// A sharded channel. No pattern matches it, and a channel of the same name is another one.
+    Shard,
 }
 
 #[derive(Default)]
 pub(super) struct Registry {
     /// By kind.
-    topics: [BTreeMap<Bytes, Topic>; 2],
+    topics: [BTreeMap<Bytes, Topic>; 3],
     subscribers: BTreeMap<u64, Subscriber>,
     last_id: u64,
     /// The limit of each of the next two.
@@ -56,16 +58,26 @@ struct Topic {
 #[derive(Default)]
 struct Subscriber {
     /// By kind.
-    names: [BTreeSet<Bytes>; 2],
-    queue: VecDeque<(Option<Bytes>, Arc<Message>)>,
+    names: [BTreeSet<Bytes>; 3],
+    queue: VecDeque<(Via, Arc<Message>)>,
     behind_bytes: usize,
     wake: Arc<Notify>,
 }
 
 /// A channel and a payload.
 type Message = [Bytes; 2];
-/// A message, and the pattern that it has matched.
-pub(super) type Delivery = (Option<Bytes>, Message);
+pub(super) type Delivery = (Via, Message);
+
+/// The subscription that a message has matched.
+pub(super) enum Via {
+    Channel,
+    Pattern(Bytes),
+    Shard,
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+}
 
 impl Hub {
     pub(super) fn new(bytes_max: usize) -> Self {
@@ -79,7 +91,7 @@ impl Hub {
 
     /// The numbers of channels, patterns and subscribers.
     pub(super) fn counts(&self) -> (usize, usize, usize) {
-        let Registry { topics: [channels, patterns], subscribers, .. } = &*self.lock();
+        let Registry { topics: [channels, patterns, _], subscribers, .. } = &*self.lock();
         (channels.len(), patterns.len(), subscribers.len())
     }
 }
@@ -93,7 +105,7 @@ impl Registry {
 
     pub(super) fn remove(&mut self, id: u64) {
         self.take(id, usize::MAX);
-        for kind in [Kind::Channel, Kind::Pattern] {
+        for kind in Kind::ALL {
             let names: Vec<Bytes> = self.names_of(id, kind).cloned().collect();
             names.iter().for_each(|name| self.unsubscribe(id, kind, name));
         }
@@ -103,9 +115,12 @@ impl Registry {
     }
 
     /// Removes everybody who has subscribed to such a name, and returns their number.
-    pub(super) fn remove_all(&mut self, is_affected: impl Fn(&Bytes) -> bool) -> usize {
-        let topics = self.topics.iter().flatten().filter(|it| is_affected(it.0));
-        let ids: BTreeSet<u64> = topics.flat_map(|it| &it.1.subscribers).copied().collect();
+    pub(super) fn remove_all(&mut self, is_affected: impl Fn(Kind, &Bytes) -> bool) -> usize {
+        let mut ids = BTreeSet::<u64>::new();
+        for kind in Kind::ALL {
+            let topics = self.topics[kind as usize].iter().filter(|it| is_affected(kind, it.0));
+            ids.extend(topics.flat_map(|it| &it.1.subscribers));
+        }
         ids.iter().for_each(|id| self.remove(*id));
         ids.len()
     }
@@ -152,26 +167,23 @@ impl Registry {
         self.subscribers.get(&id).into_iter().flat_map(move |it| &it.names[kind as usize])
     }
 
-    pub(super) fn subscriptions_of(&self, id: u64) -> usize {
-        self.subscribers.get(&id).map_or(0, |it| it.names.iter().map(BTreeSet::len).sum())
+    pub(super) fn subscriptions_of(&self, id: u64, kinds: &[Kind]) -> usize {
+        let Some(subscriber) = self.subscribers.get(&id) else { return 0 };
+        kinds.iter().map(|kind| subscriber.names[*kind as usize].len()).sum()
     }
 
-    pub(super) fn subscribers_of(&self, channel: &[u8]) -> usize {
-        self.topics[Kind::Channel as usize].get(channel).map_or(0, |it| it.subscribers.len())
+    pub(super) fn subscribers_of(&self, kind: Kind, channel: &[u8]) -> usize {
+        self.topics[kind as usize].get(channel).map_or(0, |it| it.subscribers.len())
     }
 
     /// Like [`Self::publish`]. If a later message of its key or connection has overtaken it,
     /// its subscribers are removed instead, because they would take it for the newest.
-    pub(super) fn publish_in_order(
-        &mut self,
-        channel: &[u8],
-        payload: &[u8],
-        positions: [Position; 2],
-    ) -> usize {
+    pub(super) fn publish_in_order(&mut self, message: &publish::Message) -> usize {
+        let publish::Message { content, sent, committed } = message;
         if !self.subscribers.is_empty()
-            && positions.map(|it| self.positions.is_overtaken(it)).contains(&true)
+            && [sent, committed].map(|it| self.positions.is_overtaken(*it)).contains(&true)
         {
-            let ids = matching(&self.topics, channel).flat_map(|it| &it.1.subscribers);
+            let ids = matching(&self.topics, content).flat_map(|it| &it.1.subscribers);
             let ids: BTreeSet<u64> = ids.copied().collect();
             ids.iter().for_each(|id| self.remove(*id));
             if !ids.is_empty() {
@@ -181,16 +193,17 @@ impl Registry {
                 );
             }
         }
-        self.publish(channel, payload)
+        self.publish(content)
     }
 
     /// Queues a message, and returns for how many subscriptions.
-    fn publish(&mut self, channel: &[u8], payload: &[u8]) -> usize {
+    fn publish(&mut self, content: &Content) -> usize {
+        let Content { channel, payload, is_sharded } = content;
         let (size, mut message, mut count) = (channel.len() + payload.len(), None, 0);
         let mut slow = BTreeSet::new();
-        for (name, topic) in matching(&self.topics, channel) {
+        for (name, topic) in matching(&self.topics, content) {
             // A slice would keep its whole read buffer alive.
-            let copy = || Arc::new([channel, payload].map(Bytes::copy_from_slice));
+            let copy = || Arc::new([channel, payload].map(|it| Bytes::copy_from_slice(it)));
             let message: &Arc<Message> = message.get_or_insert_with(copy);
             for id in &topic.subscribers {
                 let subscriber = self.subscribers.get_mut(id).expect("removal unsubscribes");
@@ -199,8 +212,12 @@ impl Registry {
                 } else if subscriber.behind_bytes > BEHIND_BYTES_MAX {
                     slow.insert(*id);
                 }
-                let pattern = topic.glob.is_some().then(|| name.clone());
-                subscriber.queue.push_back((pattern, message.clone()));
+                let via = match topic.glob {
+                    Some(_) => Via::Pattern(name.clone()),
+                    None if *is_sharded => Via::Shard,
+                    None => Via::Channel,
+                };
+                subscriber.queue.push_back((via, message.clone()));
                 subscriber.behind_bytes += DELIVERY_BYTES + size;
                 count += 1;
             }
@@ -217,14 +234,14 @@ impl Registry {
     pub(super) fn take(&mut self, id: u64, mut bytes: usize) -> Option<Vec<Delivery>> {
         let (subscriber, mut taken) = (self.subscribers.get_mut(&id)?, Vec::new());
         while bytes > 0
-            && let Some((pattern, message)) = subscriber.queue.pop_front()
+            && let Some((via, message)) = subscriber.queue.pop_front()
         {
             let size = message[0].len() + message[1].len();
             let freed = if Arc::strong_count(&message) == 1 { size } else { 0 };
             self.queued_bytes -= DELIVERY_BYTES + freed;
             subscriber.behind_bytes -= DELIVERY_BYTES + size;
             bytes = bytes.saturating_sub(DELIVERY_BYTES + size);
-            taken.push((pattern, Arc::unwrap_or_clone(message)));
+            taken.push((via, Arc::unwrap_or_clone(message)));
         }
         if subscriber.queue.is_empty() {
             subscriber.queue = VecDeque::new();
@@ -240,11 +257,13 @@ impl Registry {
 
 /// The channel and the patterns that receive a message.
 fn matching<'a>(
-    [channels, patterns]: &'a [BTreeMap<Bytes, Topic>; 2],
-    channel: &[u8],
+    [channels, patterns, shards]: &'a [BTreeMap<Bytes, Topic>; 3],
+    Content { channel, is_sharded, .. }: &Content,
 ) -> impl Iterator<Item = (&'a Bytes, &'a Topic)> {
+    let patterns = (!is_sharded).then_some(patterns).into_iter().flatten();
     let patterns =
-        patterns.iter().filter(move |it| it.1.glob.as_ref().is_some_and(|it| it.matches(channel)));
+        patterns.filter(move |it| it.1.glob.as_ref().is_some_and(|it| it.matches(channel)));
+    let channels = if *is_sharded { shards } else { channels };
     channels.get_key_value(channel).into_iter().chain(patterns)
 }
 
@@ -257,6 +276,11 @@ fn cost(name: &Bytes) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::broadcast::publish::Position;
+
+    fn news(bytes: usize) -> Content {
+        Content { channel: "news".into(), payload: vec![0; bytes].into(), is_sharded: false }
+    }
 
     #[test]
     fn a_message_that_was_overtaken_removes_only_its_subscribers() {
@@ -266,11 +290,12 @@ mod tests {
         hub.subscribe(other, Kind::Channel, b"sport");
         let key = crate::protocol::register::RegisterKey::new(b"k").unwrap();
         let receivers = [7, 9, 8].map(|version| {
-            hub.publish_in_order(
-                b"news",
-                b"",
-                [Position::default(), Position::of_commit(key.stored(), version)],
-            )
+            let committed = Position::of_commit(key.stored(), version);
+            hub.publish_in_order(&publish::Message {
+                content: news(0),
+                sent: Position::default(),
+                committed,
+            })
         });
         assert_eq!(receivers, [1, 1, 0]);
         assert!(hub.take(affected, 0).is_none() && hub.take(other, 0).is_some());
@@ -283,11 +308,14 @@ mod tests {
         hub.subscribe(fast, Kind::Channel, b"news");
         hub.subscribe(slow, Kind::Pattern, b"n*");
         for receivers in [2, 2, 2, 1] {
-            assert_eq!(hub.publish(b"news", &[0; 1000]), receivers);
+            assert_eq!(hub.publish(&news(1000)), receivers);
             assert_eq!(hub.take(fast, usize::MAX).unwrap().len(), 1);
         }
         assert!(hub.take(slow, 0).is_none());
         assert!(hub.check_room(&["?".repeat(10).into()]).is_err());
-        assert_eq!((hub.remove_all(|_| true), hub.queued_bytes, hub.subscription_bytes), (1, 0, 0));
+        assert_eq!(
+            (hub.remove_all(|_, _| true), hub.queued_bytes, hub.subscription_bytes),
+            (1, 0, 0)
+        );
     }
 }

@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::hub::{Delivery, Kind};
+use super::hub::{Delivery, Kind, Via};
 use super::node::{Cause, Failure, Node, unconfirmed};
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
@@ -99,18 +99,26 @@ pub(super) async fn query<B: NodeApi>(
     check_connected(node)?;
     let (what, names) = (&args[1], &args[2..]);
     names.iter().try_for_each(|name| check_name(name))?;
+    let has_shards = node.supports(Capability::ShardChannels);
+    let channels = async |verb| {
+        let channels = list(node, verb, names).await?;
+        Ok(Reply::Array(Reply::bulks(channels.iter().filter(|it| grant.may_read(it)))))
+    };
+    let subscribers = async |verb| {
+        names.iter().try_for_each(|name| grant.locate(name)).map_err(Error::from)?;
+        call(node, verb, names.to_vec()).await
+    };
     let answers = if is(what, "channels") && names.len() <= 1 {
-        let channels = list(node, Verb::ListChannels, names).await?;
-        return Ok(Reply::Array(Reply::bulks(channels.iter().filter(|it| grant.may_read(it)))));
+        return channels(Verb::ListChannels).await;
     } else if is(what, "numpat") && names.is_empty() {
         return Ok(Reply::count(list(node, Verb::ListPatterns, names).await?.len()));
     } else if is(what, "shardchannels") && names.len() <= 1 {
-        return Ok(Reply::Array(Vec::new()));
+        let none = Ok(Reply::Array(Vec::new()));
+        return if has_shards { channels(Verb::ListShardChannels).await } else { none };
     } else if is(what, "numsub") {
-        names.iter().try_for_each(|name| grant.locate(name)).map_err(Error::from)?;
-        call(node, Verb::CountSubscribers, names.to_vec()).await?
+        subscribers(Verb::CountSubscribers).await?
     } else if is(what, "shardnumsub") {
-        Vec::new()
+        if has_shards { subscribers(Verb::CountShardSubscribers).await? } else { Vec::new() }
     } else {
         return Err(Error::subcommand(args).into());
     };
@@ -153,7 +161,7 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
         self.is_listening
     }
 
-    /// SUBSCRIBE, PSUBSCRIBE and their opposites. Returns the waiting messages, then the confirmations.
+    /// SUBSCRIBE, its variants and their opposites. Returns the waiting messages, then the confirmations.
     pub(super) fn change(
         &mut self,
         command: &Command,
@@ -161,7 +169,15 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
         grant: &Grant,
         protocol: Protocol,
     ) -> Result<Bytes, Error> {
-        let kind = if command.name.starts_with('p') { Kind::Pattern } else { Kind::Channel };
+        let kind = match command.name {
+            "psubscribe" | "punsubscribe" => Kind::Pattern,
+            "ssubscribe" | "sunsubscribe" => Kind::Shard,
+            _ => Kind::Channel,
+        };
+        let counted: &[Kind] = match kind {
+            Kind::Channel | Kind::Pattern => &[Kind::Channel, Kind::Pattern],
+            Kind::Shard => &[Kind::Shard],
+        };
         let (node, adds) = (self.node, !command.name.ends_with("unsubscribe"));
         let (mut names, mut out) = (args[1..].to_vec(), BytesMut::new());
         if adds {
@@ -189,14 +205,15 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
             } else {
                 hub.unsubscribe(id, kind, name);
             }
-            confirm(Some(name), hub.subscriptions_of(id));
+            confirm(Some(name), hub.subscriptions_of(id, counted));
         }
         if names.is_empty() {
-            confirm(None, hub.subscriptions_of(id));
+            confirm(None, hub.subscriptions_of(id, counted));
         }
-        let listens = |kind| hub.names_of(id, kind).any(|name| !is_sentinel_channel(name));
-        self.is_listening = listens(Kind::Channel) || listens(Kind::Pattern);
-        if hub.subscriptions_of(id) == 0 {
+        self.is_listening = Kind::ALL.into_iter().any(|kind| {
+            hub.names_of(id, kind).any(|name| kind == Kind::Shard || !is_sentinel_channel(name))
+        });
+        if hub.subscriptions_of(id, &Kind::ALL) == 0 {
             hub.remove(id);
             self.joined = None;
         }
@@ -229,10 +246,15 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
     /// Returns false if the user has lost the role for one of the messages.
     fn write(&self, messages: Vec<Delivery>, protocol: Protocol, out: &mut BytesMut) -> bool {
         let Ok(grant) = self.grant.renew() else { return false };
-        for (pattern, message) in messages {
+        for (via, message) in messages {
+            let (kind, pattern) = match via {
+                Via::Channel => ("message", None),
+                Via::Pattern(pattern) => ("pmessage", Some(pattern)),
+                Via::Shard => ("smessage", None),
+            };
             if grant.may_read(&message[0]) {
-                let kind = Bytes::from(if pattern.is_some() { "pmessage" } else { "message" });
-                let parts = [kind].into_iter().chain(pattern).chain(message).map(Reply::Bulk);
+                let parts =
+                    [Bytes::from(kind)].into_iter().chain(pattern).chain(message).map(Reply::Bulk);
                 out.extend_from_slice(&Reply::Push(parts.collect()).encoded(protocol));
             } else if !pattern.is_some_and(|it| is_sentinel_channel(&it)) {
                 return false;
@@ -253,18 +275,22 @@ impl<B> Drop for Subscriptions<'_, B> {
 /// This node's answer to a call.
 fn serve<B>(node: &Node<B>, verb: Verb, args: &[Bytes]) -> Counts {
     let (hub, mut counts) = (&node.hub, Counts::new());
+    let kind = match verb {
+        Verb::ListPatterns => Kind::Pattern,
+        Verb::CountShardSubscribers | Verb::ListShardChannels => Kind::Shard,
+        Verb::Publish | Verb::CountSubscribers | Verb::ListChannels | Verb::Script => Kind::Channel,
+    };
     match (verb, args.first()) {
         (Verb::Publish, _) => {
-            for (channel, payload, positions) in publish::messages(args) {
-                let count = hub.lock().publish_in_order(channel, payload, positions);
-                counts.push((Bytes::new(), count));
+            for message in publish::messages(args) {
+                counts.push((Bytes::new(), hub.lock().publish_in_order(&message)));
             }
         }
-        (Verb::CountSubscribers, _) => {
-            counts.extend(args.iter().map(|it| (Bytes::new(), hub.lock().subscribers_of(it))));
+        (Verb::CountSubscribers | Verb::CountShardSubscribers, _) => {
+            counts
+                .extend(args.iter().map(|it| (Bytes::new(), hub.lock().subscribers_of(kind, it))));
         }
-        (Verb::ListChannels | Verb::ListPatterns, pattern) => {
-            let kind = if verb == Verb::ListChannels { Kind::Channel } else { Kind::Pattern };
+        (Verb::ListChannels | Verb::ListPatterns | Verb::ListShardChannels, pattern) => {
             counts.extend(hub.lock().names(kind).map(|name| (name.clone(), 1)));
             if let Some(Ok(glob)) = pattern.map(|it| Glob::new(it)) {
                 counts.retain(|it| glob.matches(&it.0));
@@ -297,7 +323,7 @@ fn check_subscribe<B: NodeApi>(
     match kind {
         Kind::Channel if is_sentinel_event(name) => return Ok(()),
         Kind::Pattern if is_sentinel_channel(name) => return Ok(()),
-        Kind::Channel => grant.read(name)?,
+        Kind::Channel | Kind::Shard => grant.read(name)?,
         Kind::Pattern => grant.scan(&Glob::new(name)?.prefix())?,
     }
     check_connected(node).map_err(|failure| failure.error)
@@ -319,7 +345,8 @@ fn has_bus<B: NodeApi>(node: &Node<B>) -> bool {
 
 /// A closed connection is how a Redis client learns that it may have missed messages.
 fn disconnect_all<B>(node: &Node<B>, why: &str) {
-    let subscribers = node.hub.lock().remove_all(|name| !is_sentinel_event(name));
+    let subscribers =
+        node.hub.lock().remove_all(|kind, name| kind == Kind::Shard || !is_sentinel_event(name));
     if subscribers > 0 {
         tracing::warn!(subscribers, "disconnected the Redis subscribers: {why}");
     }
