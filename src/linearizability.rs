@@ -65,8 +65,9 @@ pub enum Verdict {
     Undecided,
 }
 
+/// What is known of a register at one point of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct State {
+pub(crate) struct State {
     value: Option<Vec<u8>>,
     /// `None` after an unknown write, until a call shows it.
     version: Option<u64>,
@@ -120,7 +121,7 @@ fn check_from(calls: &[Call], floor: Option<u64>) -> Verdict {
     let mut events: Vec<_> = events.filter(|event| event.0 < u64::MAX).collect();
     events.sort_unstable();
     let mut configurations = Configurations::default();
-    configurations.insert(&State { version: Some(0), floor, ..State::default() }, 0, 0);
+    configurations.insert(&State { floor, ..State::unused() }, 0, 0);
     for (now, is_end, at) in events {
         let wanted = is_end.then_some(at);
         let slot =
@@ -174,7 +175,7 @@ impl Search<'_> {
             if has_run {
                 continue;
             }
-            if state.expires.is_some_and(|at| at <= now) {
+            if state.may_expire_by(now) {
                 queue.push_back((state.absent(), answered, unknown));
             }
             let used = answered | unknown;
@@ -226,12 +227,35 @@ impl Configurations {
 }
 
 impl State {
-    fn absent(&self) -> Self {
+    /// A register that has never existed.
+    pub(crate) fn unused() -> Self {
+        Self { version: Some(0), floor: Some(0), ..Self::default() }
+    }
+
+    pub(crate) fn may_expire_by(&self, now: u64) -> bool {
+        self.expires.is_some_and(|at| at <= now)
+    }
+
+    /// Whether this state or a later one can have this version.
+    #[allow(dead_code, reason = "only the simulator's checker of transactions looks ahead")]
+    pub(crate) fn may_reach(&self, version: u64) -> bool {
+        version == 0 || self.version == Some(version) || self.floor < Some(version)
+    }
+
+    pub(crate) fn meets(&self, condition: &Condition) -> bool {
+        match condition {
+            Condition::Exists(exists) => self.value.is_some() == *exists,
+            Condition::Version(version) => self.version == Some(*version),
+            Condition::Value(value) => self.value.as_ref() == Some(value),
+        }
+    }
+
+    pub(crate) fn absent(&self) -> Self {
         Self { value: None, version: Some(0), floor: self.floor, expires: None }
     }
 
     /// The state after a call, if it can take effect now with its output.
-    fn after(&self, call: &Call) -> Option<Self> {
+    pub(crate) fn after(&self, call: &Call) -> Option<Self> {
         match (self.written_by(call), &call.output) {
             (written, None) => written,
             (None, Some(Output::Saw { version, value })) => {
@@ -255,13 +279,7 @@ impl State {
     /// The sequential specification. `None` if the call changes nothing.
     fn written_by(&self, call: &Call) -> Option<Self> {
         let Input::Write(change, condition) = &call.input else { return None };
-        let holds = match condition {
-            None => true,
-            Some(Condition::Exists(exists)) => self.value.is_some() == *exists,
-            Some(Condition::Version(version)) => self.version == Some(*version),
-            Some(Condition::Value(value)) => self.value.as_ref() == Some(value),
-        };
-        if !holds {
+        if condition.as_ref().is_some_and(|it| !self.meets(it)) {
             return None;
         }
         let expiry = |ttl: &Option<u64>| ttl.map(|ttl| call.begin.saturating_add(ttl));

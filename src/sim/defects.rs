@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 
 use super::presets::run;
-use super::registers::schedules::SCHEDULED;
+use super::registers::{schedules, turns};
 use super::{Check, Preset, RunConfig, Story};
 use crate::protocol::defect::SeededDefect;
 
@@ -84,7 +84,8 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::LateWriteKeepsPlaces,
     ];
     for defect in SeededDefect::ALL {
-        let has_schedule = SCHEDULED.contains(defect) || scenarios.contains(defect);
+        let lists = [schedules::SCHEDULED, turns::SCHEDULED, &scenarios];
+        let has_schedule = lists.iter().any(|list| list.contains(defect));
         assert!(has_schedule || !meant_for(*defect).is_empty(), "nothing tests {defect:?}");
     }
 }

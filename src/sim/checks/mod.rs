@@ -1,13 +1,17 @@
 //! Checks of the client history and the disks, run between events and at the end.
 
+mod applies;
+mod atomicity;
 mod bounds;
 mod catch_up;
 pub(super) mod healing;
+mod observed;
 mod pipelines;
 mod ranges;
 mod reads;
 mod register;
 pub(super) mod registers;
+mod slots;
 mod transfers;
 pub(super) mod ttls;
 mod verdict;

@@ -10,6 +10,8 @@ pub(crate) struct Pipeline {
     pub(crate) node: usize,
     pub(crate) begin: Time,
     pub(crate) commands: Vec<Command>,
+    /// Whether its only command is sent as a transaction.
+    pub(crate) is_transaction: bool,
     pub(crate) window: Window,
     pub(crate) state: State,
 }

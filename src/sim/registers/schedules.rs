@@ -12,19 +12,6 @@ use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::sickness::Sickness;
 use crate::sim::model::clock::SECOND;
 
-macro_rules! schedules {
-    ($($defect:ident: $name:ident,)+) => {
-        pub(in crate::sim) const SCHEDULED: &[SeededDefect] = &[$(SeededDefect::$defect),+];
-
-        mod rule {$(
-            #[test]
-            fn $name() {
-                super::check(super::SeededDefect::$defect, super::$name);
-            }
-        )+}
-    };
-}
-
 schedules! {
     AcceptIgnoresPromise: a_deposed_proposer_cannot_write,
     LostAcceptIgnored: a_lost_accept_is_reported,

@@ -9,8 +9,9 @@ use crate::protocol::message::{
 use crate::protocol::placement::{Change, Member, Placement};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    Answer, Operation, RegisterKey, RegisterResult, Request, State, Write,
+    Answer, Journal, Operation, RegisterKey, RegisterResult, Request, State, Write,
 };
+use crate::protocol::scan::Direction;
 use crate::protocol::step::{Reach, Space, Tuning};
 use crate::protocol::worker::{Sender, WorkerInput};
 use crate::sim::checks::registers::Guarantees;
@@ -20,7 +21,7 @@ use crate::sim::model::node::held_at;
 use crate::sim::model::place::Place;
 use crate::sim::model::trace::TraceMode;
 use crate::sim::world::state::{World, WorldConfig};
-use crate::types::RoundNumber;
+use crate::types::{Key, RoundNumber};
 
 /// The register's first replicas, in order of preference.
 pub(super) const A: usize = 0;
@@ -40,6 +41,11 @@ const PATIENCE: Time = 120 * SECOND;
 pub(super) enum Kind {
     Prepare,
     Accept,
+    /// An Accept of the script's `marked` register, of a journal with entries, and of an empty one.
+    MarkedAccept,
+    Journal,
+    EmptyJournal,
+    List(Direction),
     Confirm,
     Compare,
     Read,
@@ -66,6 +72,8 @@ type Filter = Box<dyn Fn(usize, usize, Kind) -> bool>;
 pub(super) struct Script {
     pub(super) world: World,
     pub(super) key: RegisterKey,
+    /// A register whose Accepts have a kind of their own.
+    pub(super) marked: Option<RegisterKey>,
     /// The deadline of each call.
     pub(super) timeout: Time,
     /// Whether replicas may exchange records. Repairs would otherwise spoil most schedules.
@@ -126,6 +134,7 @@ impl Script {
         }
         let mut script = Self {
             key: RegisterKey::new(b"").unwrap(),
+            marked: None,
             timeout: 20 * world.config.tuning.replica_timeout,
             world,
             repairs: true,
@@ -269,10 +278,15 @@ impl Script {
 
     /// Corrupts a node's record, and lets the node notice.
     pub(super) fn damage(&mut self, node: usize) {
-        let stored = self.place().stored_key();
+        self.damage_record(node, &self.key.stored().clone());
+    }
+
+    /// The same for any record of the register's partition.
+    pub(super) fn damage_record(&mut self, node: usize, key: &Key) {
+        let stored = Place { key: key.clone(), ..self.place() }.stored_key();
         self.world.nodes[node].disk.flip_bit(Space::Records, &stored, &mut self.world.rng);
         self.world.observer.damage(node, stored);
-        self.sync((node + 1) % 3, node, SyncAsk::Key(self.key.stored().clone()));
+        self.sync((node + 1) % 3, node, SyncAsk::Key(key.clone()));
         self.run(500);
     }
 
@@ -366,7 +380,9 @@ impl Script {
 
     fn classify(&self, event: &Event) -> Option<(usize, usize, Kind)> {
         match event {
-            Event::Envelope { to, from, bytes, .. } => Some((*from, *to, message_kind(bytes)?)),
+            Event::Envelope { to, from, bytes, .. } => {
+                Some((*from, *to, message_kind(bytes, self.marked.as_ref())?))
+            }
             Event::Ran { node, .. } => Some((*node, *node, Kind::Job)),
             Event::RegisterRequest { call } => {
                 let call = &self.world.history.registers[*call];
@@ -398,14 +414,28 @@ pub(super) fn replicas(placement: &Placement, key: &RegisterKey) -> Vec<usize> {
 }
 
 /// `None` for a message of the control core.
-fn message_kind(bytes: &Bytes) -> Option<Kind> {
-    let Body::Data(_, message) = Packet::decode(bytes.clone()).unwrap().body else { return None };
+fn message_kind(bytes: &Bytes, marked: Option<&RegisterKey>) -> Option<Kind> {
+    let Body::Data(partition, message) = Packet::decode(bytes.clone()).unwrap().body else {
+        return None;
+    };
     Some(match message {
         PeerMessage::Sync(_, SyncAsk::Fold(_)) => Kind::Fold,
         PeerMessage::Sync(_, ask) if !ask.is_loss_notice() => Kind::Sync,
         PeerMessage::Search(..) => Kind::Sync,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
-        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Accept { .. })) => Kind::Accept,
+        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Accept { key, state, .. })) => {
+            if RegisterKey::is_journal(key.stored()) {
+                let journal = Journal::of(&state.open(partition, key.stored()).unwrap()).unwrap();
+                if journal.entries.is_empty() { Kind::EmptyJournal } else { Kind::Journal }
+            } else if marked == Some(&key) {
+                Kind::MarkedAccept
+            } else {
+                Kind::Accept
+            }
+        }
+        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::List(scan))) => {
+            Kind::List(scan.direction)
+        }
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Confirm)) => Kind::Confirm,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Compare)) => Kind::Compare,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Read { .. })) => Kind::Read,

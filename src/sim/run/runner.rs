@@ -31,6 +31,7 @@ use crate::sim::report::totals::Totals;
 use crate::sim::workload::mixed::{TURNS, Workload};
 use crate::sim::workload::registers::REGISTERS;
 use crate::sim::workload::sequential::SEQUENTIAL;
+use crate::sim::workload::transactions::TRANSACTIONS;
 use crate::sim::workload::ttls::TTLS;
 use crate::sim::world::state::{Notice, World};
 use crate::types::Key;
@@ -162,7 +163,7 @@ impl Runner {
     fn recover_registers(&mut self) -> Result<(), String> {
         let limit = self.world.time + self.world.paced(RECOVERY_MAX);
         while let (Some(registers), false) = (&mut self.clients.registers, self.exhausted) {
-            let (unread, lost) = (registers.unread.len(), self.world.partitions_lost());
+            let (unread, lost) = (registers.unread(), self.world.partitions_lost());
             let have_ended = self.world.history.registers.iter().all(|call| call.end.is_some());
             if unread + lost == 0 && have_ended && self.world.is_at_rest() {
                 return self.await_catch_up();
@@ -290,6 +291,9 @@ impl Runner {
         if let Some(sequential) = &mut self.clients.sequential {
             sequential.begin(&mut self.world);
         }
+        if let Some(registers) = &mut self.clients.registers {
+            registers.transactions.begin(&mut self.world, &self.plan);
+        }
         self.planned(REGISTERS);
         self.planned(TTLS);
     }
@@ -343,6 +347,7 @@ impl Runner {
             (SEQUENTIAL..TTLS, _) => {}
             _ if world.time >= plan.span.heal => {}
             (REGISTERS, _) => registers.iter_mut().for_each(|it| it.turn(world)),
+            (TRANSACTIONS, _) => registers.iter_mut().for_each(|it| it.transactions.burst(world)),
             (TTLS.., _) => ttls.iter_mut().for_each(|it| it.turn(world, what)),
             _ => {
                 let fault = &plan.faults[what].1;

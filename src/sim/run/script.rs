@@ -103,6 +103,9 @@ fn count_register_calls(world: &World, counts: &mut Counters) {
     }
     let filled = world.history.registers.iter().filter(|it| it.request.place.is_some());
     counts.extend([("places", filled.count() as u64)]);
+    let in_turns = world.history.registers.iter().filter(|it| it.request.operation.needs_turn());
+    let answered = in_turns.filter(|it| matches!(it.end, Some((_, Some(Ok(_))))));
+    counts.extend([("transactions_and_queries", answered.count() as u64)]);
     for call in &world.history.registers {
         let name = match call.end.as_ref().and_then(|(_, result)| result.as_ref()) {
             Some(Err(RegisterError::NotStarted(_))) => "not_started",

@@ -24,12 +24,20 @@ pub(crate) struct Pipelines {
     turns_left: u32,
 }
 
+pub(super) fn name(seed: u64, number: u32) -> String {
+    format!("p{seed}.{number}")
+}
+
 impl Pipelines {
     pub(crate) fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x91e);
-        let key = |number| RegisterKey::new(format!("p{seed}.{number}").as_bytes());
+        let key = |number| RegisterKey::new(name(seed, number).as_bytes());
         let keys = (0..rng.random_range(2..=4)).filter_map(key).collect();
         Self { keys, mix: MIXES[rng.random_range(0..MIXES.len())], rng, turns_left: 0 }
+    }
+
+    pub(crate) fn is_in_burst(&self) -> bool {
+        self.turns_left > 0
     }
 
     pub(crate) fn turn(&mut self, world: &mut World) {

@@ -7,6 +7,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use super::pipelines::Pipelines;
+use super::transactions::Transactions;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::register::{Condition, Operation, RegisterKey, Request, Write};
 use crate::sim::faults::inject::Fault;
@@ -30,10 +31,11 @@ pub(crate) struct Registers {
     rng: ChaCha8Rng,
     mix: Vec<u8>,
     pipelines: Pipelines,
+    pub(crate) transactions: Transactions,
     /// Each register, with the last version and value that a client has seen of it.
     seen: Vec<(RegisterKey, u64, Bytes)>,
     /// The registers that have not been read since the healing.
-    pub(crate) unread: BTreeSet<RegisterKey>,
+    unread: BTreeSet<RegisterKey>,
 }
 
 impl Registers {
@@ -52,6 +54,7 @@ impl Registers {
             rng,
             mix,
             pipelines: Pipelines::new(seed),
+            transactions: Transactions::new(seed, span),
             unread: seen.iter().map(|it| it.0.clone()).collect(),
             seen,
         }
@@ -60,6 +63,9 @@ impl Registers {
     pub(crate) fn turn(&mut self, world: &mut World) {
         self.call(world, None);
         self.pipelines.turn(world);
+        if self.pipelines.is_in_burst() {
+            self.transactions.join_pipelines(world);
+        }
         // Most calls follow closely on another, so that they share batches and meet faults together.
         let mean = (self.span.heal - self.span.begin) / CALLS;
         let most = if self.rng.random_ratio(3, 4) { mean / 8 } else { 8 * mean };
@@ -68,6 +74,7 @@ impl Registers {
 
     /// Faults strike while calls run.
     pub(crate) fn on_fault(&mut self, world: &mut World, fault: &Fault) {
+        self.transactions.on_fault(world, fault);
         match *fault {
             Fault::Overload(node, calls) => (0..calls).for_each(|_| self.call(world, Some(node))),
             _ if world.time >= self.span.begin => {
@@ -78,7 +85,13 @@ impl Registers {
         }
     }
 
+    /// How many of the final reads have not succeeded yet.
+    pub(crate) fn unread(&self) -> usize {
+        self.unread.len() + self.transactions.unread.len()
+    }
+
     pub(crate) fn read_unread(&mut self, world: &mut World) {
+        self.transactions.read_unread(world);
         for key in self.unread.clone() {
             let node = self.rng.random_range(0..world.config.nodes);
             world.call_register(node, Request::new(key, Operation::Get), SECOND);
@@ -118,6 +131,7 @@ impl Registers {
     }
 
     pub(crate) fn ended(&mut self, world: &World, call: usize) {
+        self.transactions.ended(world, call);
         let call = &world.history.registers[call];
         let Some((_, Some(Ok(answer)))) = &call.end else { return };
         if let Some(register) = self.seen.iter_mut().find(|it| it.0 == call.request.key) {

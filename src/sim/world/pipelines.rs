@@ -8,6 +8,7 @@ use crate::protocol::allowance::Allowance;
 use crate::protocol::register::window::{Assignment, Fate, Step, Window, repeat_from};
 use crate::protocol::register::{
     Access, Operation, Place, Refusal, RegisterError, RegisterKey, Request, Reservation, Status,
+    Transaction, TransactionBody,
 };
 use crate::protocol::step::Ticket;
 use crate::protocol::worker::{Publication, WorkerInput};
@@ -23,6 +24,20 @@ impl World {
         node: usize,
         commands: Vec<(RegisterKey, Verb)>,
     ) -> usize {
+        let index = self.add_pipeline(node, commands);
+        self.begin_round(index);
+        index
+    }
+
+    /// Sends one command as a transaction, which has no place. Returns the index of its pipeline.
+    pub(crate) fn send_in_turn(&mut self, node: usize, key: RegisterKey, verb: Verb) -> usize {
+        let index = self.add_pipeline(node, vec![(key, verb)]);
+        self.history.pipelines[index].is_transaction = true;
+        self.send_round(index, Vec::new());
+        index
+    }
+
+    fn add_pipeline(&mut self, node: usize, commands: Vec<(RegisterKey, Verb)>) -> usize {
         let last = self.history.pipelines.last().and_then(|it| it.commands.last());
         let numbers = last.map_or(1, |it| it.number + 1)..;
         let command = |((key, verb), number)| Command {
@@ -39,10 +54,10 @@ impl World {
             node,
             begin: self.time,
             commands,
+            is_transaction: false,
             window,
             state: State::Over,
         });
-        self.begin_round(index);
         index
     }
 
@@ -145,7 +160,7 @@ impl World {
 
     /// If `round` is empty, the first open command runs alone.
     fn send_round(&mut self, index: usize, mut round: Vec<usize>) {
-        let Pipeline { node, commands, .. } = &mut self.history.pipelines[index];
+        let Pipeline { node, commands, is_transaction, .. } = &mut self.history.pipelines[index];
         if round.is_empty() {
             round.extend(commands.iter().position(|it| it.outcome.is_none()));
         }
@@ -163,7 +178,13 @@ impl World {
             let allowance =
                 if first.number.is_multiple_of(7) { Allowance(1) } else { Allowance::UNLIMITED };
             let place = first.place.map(Box::new);
-            (Request { allowance, place, ..Request::new(key, program::commands(&verbs)) }, own)
+            let request = if *is_transaction {
+                let body = TransactionBody::Program(program::compile(&verbs));
+                Request::transact(Transaction::new(vec![key], body).expect("it has one key"))
+            } else {
+                Request::new(key, program::commands(&verbs))
+            };
+            (Request { allowance, place, ..request }, own)
         };
         let (node, requests) = (*node, by_key.into_iter().map(request).collect::<Vec<_>>());
         let mut calls = Vec::new();

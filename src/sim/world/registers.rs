@@ -71,6 +71,9 @@ impl World {
             record.request.allowance = size.next_allowance();
             return self.schedule(WAY, Event::RegisterRequest { call });
         }
+        if let Ok(answer) = &result {
+            self.check_applied(call, answer);
+        }
         self.trace.say(self.time, Some(node), || format!("→ call {call} {result:?}"));
         self.schedule(WAY, Event::RegisterResult { call, result: Some(result) });
     }
