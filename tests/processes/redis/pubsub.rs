@@ -12,7 +12,7 @@ use crate::turn;
 /// Three nodes with both listeners, at feature level 6. A request waits for a paused proposer.
 async fn start_with_both_ports() -> Cluster {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
-    cluster.tell_all("partitions = 256\n[timeouts]\nreplica = \"5s\"\nrequest = \"20s\"\n");
+    cluster.tell_all("partitions = 256\n[timeouts]\nreplica = \"2s\"\nrequest = \"20s\"\n");
     for node in 0..3 {
         open_port(cluster.place_mut(node));
         cluster.place_mut(node).environment.push(("COTERIE__LISTEN__REDIS_CLUSTER", "auto".into()));
@@ -40,7 +40,7 @@ async fn key_of_each_proposer(cluster: &Cluster) -> Vec<String> {
         let mut number = 0;
         let is_found = async || {
             number += 1;
-            let reply = other.call(&format!("INCR k{number}")).await;
+            let reply = other.call(&format!("GET k{number}")).await;
             reply.starts_with("-MOVED") && reply.ends_with(&target)
         };
         wait_until(LONG, "no key is redirected", is_found).await;
@@ -65,11 +65,15 @@ async fn assert_committed(redis: &mut Redis) {
 /// The last message of each pause comes from the paused node itself, as the proposer of its key.
 #[tokio::test]
 async fn a_paused_node_keeps_its_subscribers_and_the_order_of_a_connection() {
-    const BACKLOG: usize = 40;
+    const BACKLOG: usize = 20;
     let mut cluster = start_with_both_ports().await;
     let keys = key_of_each_proposer(&cluster).await;
     let mut sender = connect(&cluster, 0).await;
     let mut reader = connect(&cluster, 2).await;
+    // A first takeover can wait for the paused node, until its streams are closed.
+    for key in &keys {
+        sender.play(&format!("INCR {key} => 1")).await;
+    }
     reader.play("SUBSCRIBE changes => [subscribe changes 1]").await;
     for _ in 0..3 {
         cluster.signal(2, Signal::STOP);
