@@ -12,7 +12,7 @@ use crate::common::wait_until;
 use crate::process::{Signal, coterie};
 use crate::turn;
 
-fn address(cluster: &Cluster, node: usize) -> SocketAddr {
+pub(super) fn address(cluster: &Cluster, node: usize) -> SocketAddr {
     SocketAddr::new(cluster.place(node).client.ip(), cluster.place(node).client.port() + 4)
 }
 
@@ -27,7 +27,7 @@ async fn plan(nodes: u16, settings: &str) -> Cluster {
 }
 
 /// Only the first node also has the standalone listener.
-async fn start(nodes: u16) -> (Cluster, Vec<Redis>) {
+pub(super) async fn start(nodes: u16) -> (Cluster, Vec<Redis>) {
     let mut cluster = plan(nodes, "[redis]\nallow_non_atomic = true\n").await;
     open_port(cluster.place_mut(0));
     let (cluster, mut masters) = (cluster.run().await, Vec::new());
@@ -57,7 +57,7 @@ async fn until_agreed(masters: &mut [Redis]) {
 }
 
 /// Sends the command to every master. All but one must redirect it, and to the same address.
-async fn owner(masters: &mut [Redis], command: &str) -> usize {
+pub(super) async fn owner(masters: &mut [Redis], command: &str) -> usize {
     let mut replies = Vec::new();
     for master in masters {
         replies.push(master.call(command).await);

@@ -10,6 +10,7 @@ mod pubsub;
 mod refusals;
 mod security;
 mod top;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

@@ -1,5 +1,6 @@
 //! TLS, tokens, certificates and roles on the Redis port.
 
+use super::transactions::until_transactions;
 use super::{CLOSED, LONG, Redis, address, open_port};
 use crate::cluster::{single_node, until_ready};
 use crate::common::wait_until;
@@ -111,4 +112,51 @@ async fn prefix_roles_apply_to_channels_and_a_revoked_subscriber_is_disconnected
     wait_until(LONG, "not revoked", async || app.call("PING").await.starts_with('-')).await;
     logger.call("PUBLISH app/1 d").await;
     assert_eq!(app.reply().await, CLOSED);
+}
+
+#[tokio::test]
+async fn a_transaction_needs_the_roles_on_every_key() {
+    let (_turn, dir, mut place) = single_node().await;
+    let files = dir.path().join("security");
+    let security = async |words: &str| {
+        let words = words.split(' ').chain(["--dir", files.to_str().unwrap()]);
+        coterie(&["security"].into_iter().chain(words).collect::<Vec<_>>()).await.exits(0);
+    };
+    security("init --nodes node-0").await;
+    security("add-client app --role read:app/ --role write:app/").await;
+    security("add-client reports --role read").await;
+    security("add-client logger --role write").await;
+    place.more = format!("[security]\ndir = \"{}\"\n", files.display());
+    open_port(&mut place);
+    let _process = place.spawn().unwrap();
+    until_ready(&place, LONG).await;
+
+    let connect = async |user: &str| Redis::connect_tls(address(&place), &files, Some(user)).await;
+    let mut reports = connect("reports").await;
+    until_transactions(&mut reports).await;
+    let steps = "MSET {t}a 1 {t}b 1 => OK
+         MSETNX {t}a 1 {t}b 1 => -NOPERM
+         DEL {t}a {t}b => 0";
+    connect("logger").await.play(steps).await;
+    let steps = "MSET app/{t}1 v app/{t}2 v => OK
+         MSET app/{t}1 w {t}secret w => -NOPERM
+         MSETNX app/{t}3 w {t}secret w => -NOPERM
+         RENAME app/{t}1 {t}secret => -NOPERM
+         RENAMENX {t}secret app/{t}3 => -NOPERM
+         LMOVE app/{t}3 {t}secret LEFT LEFT => -NOPERM
+         RPOPLPUSH {t}secret app/{t}3 => -NOPERM
+         SMOVE app/{t}3 {t}secret m => -NOPERM
+         SMOVE app/{t}3 app/{t}4 secret => 0
+         WATCH app/{t}1 {t}secret => -NOPERM
+         EVAL 'return 1' 2 app/{t}1 {t}secret => -NOPERM
+         EVAL \"return redis.call('get', '{t}secret')\" 2 app/{t}1 app/{t}2 => -REFUSED a script
+         UNWATCH => OK
+         MULTI => OK
+         SET app/{t}1 w => QUEUED
+         GET {t}secret => -NOPERM
+         EXEC => -EXECABORT
+         MGET app/{t}1 app/{t}2 => [v v]
+         DEL app/{t}1 app/{t}2 => 2";
+    connect("app").await.play(steps).await;
+    reports.play("EXISTS {t}a {t}b {t}secret => 0").await;
 }
