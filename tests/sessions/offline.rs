@@ -133,7 +133,7 @@ const WORLDS: &[(&str, &str)] = &[
     ),
     (r"(sequential clients|register calls|TTLs|runs): .*", "$1: [counts]"),
     (
-        r#""(answered|\w+_reads|histories|not_started|places|settled|undecided)": \d+"#,
+        r#""(answered|\w+_reads|histories|not_started|places|settled|transactions_and_queries|undecided)": \d+"#,
         r#""$1": [n]"#,
     ),
     (r#""(keys|writes|unchecked_writes|excused_\w+)": \d+"#, r#""$1": [n]"#),
