@@ -109,7 +109,8 @@ impl KeyQueue {
                     self.parked.insert(op, (request, env.timers.set(due, timer)));
                 }
                 result => {
-                    publishing += report(key, partition, (op, request, result), shared.results, env);
+                    publishing +=
+                        report(key, partition, (op, request, result), shared.results, env);
                 }
             }
         }
