@@ -215,8 +215,8 @@ Examples:
 Registers are ordered by partition, and bytewise within each partition. A scan is not a snapshot
 and is not linearizable: it can show a write with an unknown outcome that never takes effect.
 
-The line of a register group's item has its group, a tab and its sort key in place of the key, and
-ends with a tab and `(item)`. A scan can show half of a transaction, unlike `register query`.
+To list a register group, use `register query`. A scan can show half of a transaction, and only its
+JSON names an item by group and sort key.
 
 Exit codes: 0 found, 3 no registers match. `coterie register --help` lists the others.
 

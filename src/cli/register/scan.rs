@@ -11,8 +11,8 @@ use crate::cli::exit::{Coded, Exit};
 use crate::cli::scan::ScanOutput;
 use crate::client::Options;
 use crate::client::registers::Entry;
+use crate::term;
 use crate::transfer::syntax::tsv;
-use crate::{register_item, term};
 
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
@@ -46,13 +46,8 @@ fn line(entry: &Entry, args: &ScanArgs) -> serde_json::Result<Vec<u8>> {
     let mut line = Vec::new();
     match args.output {
         ScanOutput::Tsv => {
-            let item = register_item::decode(&entry.key);
-            let mut columns: Vec<&[u8]> = match &item {
-                Some(item) => vec![&item.group, &item.sort],
-                None => vec![&entry.key],
-            };
+            let mut columns = vec![&entry.key[..]];
             columns.extend(listed.columns());
-            columns.extend(item.as_ref().map(|_| &b"(item)"[..]));
             tsv::row(&columns, &mut line);
         }
         ScanOutput::Json => listed.json_line(&entry.key, &mut line)?,
