@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicU16, Ordering};
 const FIRST: u16 = 12_000;
 /// How many a process of tests takes in turn, and how many such ranges there are: processes that run at the same time
 /// have ids next to each other.
-const EACH: u16 = 100;
-const PROCESSES: u32 = 200;
+const EACH: u16 = 200;
+const PROCESSES: u32 = 100;
 
 /// An address on this machine's loopback whose port is free, for TCP and for UDP, and is given to nobody else in
 /// this process.
 pub(crate) fn free_address() -> SocketAddr {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let range = u16::try_from(std::process::id() % PROCESSES).expect("less than 200");
+    let range = u16::try_from(std::process::id() % PROCESSES).expect("less than 100");
     loop {
         let taken = TAKEN.fetch_add(1, Ordering::Relaxed);
         assert!(taken < EACH, "the tests of one process take more than {EACH} ports");
