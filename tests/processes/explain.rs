@@ -90,8 +90,9 @@ async fn set(cluster: &Cluster, node: usize, value: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
-    // The first comparison after a start comes at any time of its interval, and would mend what is to be seen.
-    let mut cluster = Cluster::start_with(3, "[anti_entropy]\ninterval = \"24h\"\n").await;
+    // A comparison would repair the stale replica before it is seen. From feature level 5, a restart starts one.
+    let settings = "[anti_entropy]\ninterval = \"24h\"\n[upgrade]\nmax_feature_level = 4\n";
+    let mut cluster = Cluster::start_with(3, settings).await;
     let explained = explain(&cluster, &[0]).await;
     assert_eq!(explained.code, Some(3), "{}", explained.verdict());
 

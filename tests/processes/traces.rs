@@ -14,7 +14,7 @@ use opentelemetry::trace::{
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 
 use crate::cluster::{Cluster, NO_EARLY_HINTS};
-use crate::common::PATIENCE;
+use crate::common::{PATIENCE, wait_until};
 use crate::otlp::{Collector, Told, value_of};
 use crate::process::Signal;
 use crate::turn;
@@ -253,6 +253,9 @@ async fn a_replayed_hint_is_linked_to_its_write() {
     cluster.kill(2);
     let caller = Caller::sampled(7 << 64 | 3);
     client.set(KEY, never_offered()).with_context(caller.context()).await.unwrap();
+    // A replica that is back before the hint is stored would get the write directly.
+    let has_hint = async || cluster.answer(0).await.counters.unwrap().hints_held > 0;
+    wait_until(PATIENCE, "no hint is stored", has_hint).await;
     cluster.spawn(2);
     cluster.wait_without_hints().await;
 
