@@ -1,4 +1,4 @@
-//! Runs a [program](super::program) on the proposer, on one key or on the keys of a transaction.
+//! Runs a [program] on the proposer, on one key or on the keys of a transaction.
 //!
 //! A program blocks its keys and its output travels in one message, so it stops early if it has used
 //! much of either. The port then sends the remaining blocks again.
