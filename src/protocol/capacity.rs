@@ -135,31 +135,24 @@ fn moved<'a>(from: &'a Placement, to: &'a Placement) -> BTreeMap<&'a NodeName, M
     moved
 }
 
-/// The members that may have to store data before the change from `from` to `to` can end.
+/// Whether a member of one of the `live` versions is missing from `to`. It may never have been in the
+/// version that is read, if a later change has undone its join.
+pub(crate) fn has_leaver<'a>(
+    live: impl IntoIterator<Item = &'a Placement>,
+    to: &Placement,
+) -> bool {
+    live.into_iter().flat_map(|it| &it.members).any(|it| to.member(&it.name).is_none())
+}
+
+/// The members that may have to store data before the change from `from` to `to` can end. Any replica
+/// may get the hints of a [leaver](has_leaver).
 pub(crate) fn receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
-) -> impl Iterator<Item = &'a NodeName> {
-    // Any replica may get a leaving member's hints.
-    receivers_of(from, to, from.members.iter().any(|it| to.member(&it.name).is_none()))
-}
-
-/// A receiver that is low on space, in a change whose leaving member is dead and so delivers no hints.
-pub(crate) fn low_copy_receiver<'a>(
-    from: &'a Placement,
-    to: &'a Placement,
-    disks: &BTreeMap<NodeName, DiskUse>,
-) -> Option<&'a NodeName> {
-    receivers_of(from, to, false).find(|name| is_low(name, disks))
-}
-
-fn receivers_of<'a>(
-    from: &'a Placement,
-    to: &'a Placement,
-    delivers_hints: bool,
+    has_leaver: bool,
 ) -> impl Iterator<Item = &'a NodeName> {
     // With fewer replicas, each gets what it has missed.
-    let all_receive = delivers_hints || to.replicas < from.replicas;
+    let all_receive = has_leaver || to.replicas < from.replicas;
     moved(from, to).into_iter().filter_map(move |(name, moved)| {
         (moved.gained > 0 || all_receive && to.member(name).is_some()).then_some(name)
     })
@@ -169,9 +162,19 @@ fn receivers_of<'a>(
 pub(crate) fn low_receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
+    has_leaver: bool,
     disks: &BTreeMap<NodeName, DiskUse>,
 ) -> impl Iterator<Item = &'a NodeName> {
-    receivers(from, to).filter(|name| is_low(name, disks))
+    receivers(from, to, has_leaver).filter(|name| is_low(name, disks))
+}
+
+/// A receiver that is low on space, in a change whose leaving member is dead and so delivers no hints.
+pub(crate) fn low_copy_receiver<'a>(
+    from: &'a Placement,
+    to: &'a Placement,
+    disks: &BTreeMap<NodeName, DiskUse>,
+) -> Option<&'a NodeName> {
+    low_receivers(from, to, false, disks).next()
 }
 
 fn is_low(name: &NodeName, disks: &BTreeMap<NodeName, DiskUse>) -> bool {
@@ -240,8 +243,17 @@ mod tests {
         let to = from.without(vec![member(0).name]).unwrap();
         let full = DiskUse { data: GIB, used: GIB, free: 0, min_free: GIB };
         let disks = BTreeMap::from([(member(1).name, full)]);
-        assert_eq!(low_receivers(&from, &to, &disks).next(), Some(&member(1).name));
+        assert_eq!(low_receivers(&from, &to, true, &disks).next(), Some(&member(1).name));
         assert_eq!(low_copy_receiver(&from, &to, &disks), None);
+    }
+
+    #[test]
+    fn a_node_whose_join_is_undone_is_a_leaver() {
+        let (read, _) = cluster(3, 99);
+        let joined = read.next(&Change { joins: vec![member(3)], ..Change::default() }).unwrap();
+        let undone = joined.without(vec![member(3).name]).unwrap();
+        assert!(!has_leaver([&read, &joined], &joined));
+        assert!(has_leaver([&read, &joined, &undone], &undone));
     }
 
     #[test]
@@ -251,8 +263,8 @@ mod tests {
         let forecasts = forecast(&from, &to, &disks);
         assert!(forecasts.len() == 10 && forecasts.iter().all(Forecast::fits));
         assert!(forecasts.iter().all(|it| it.used_after() < 90 * GIB));
-        assert_eq!(low_receivers(&from, &to, &disks).next(), None);
+        assert_eq!(low_receivers(&from, &to, false, &disks).next(), None);
         let fewer = from.without(vec![member(8).name]).unwrap();
-        assert_eq!(low_receivers(&from, &fewer, &disks).next(), Some(&member(0).name));
+        assert_eq!(low_receivers(&from, &fewer, true, &disks).next(), Some(&member(0).name));
     }
 }

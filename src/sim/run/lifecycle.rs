@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 
 use super::runner::Runner;
-use crate::protocol::capacity::{DiskUse, low_receivers};
+use crate::protocol::capacity::{DiskUse, has_leaver, low_receivers};
 use crate::protocol::control::{Activity, HealingState};
 use crate::protocol::feature::Capability;
 use crate::protocol::op::Op;
@@ -213,7 +213,10 @@ impl World {
         let disks: BTreeMap<NodeName, DiskUse> =
             nodes.map(|it| (it.name.clone(), it.disk.usage())).collect();
         let live = self.observer.live();
-        live[1..].iter().any(|version| low_receivers(&live[0], version, &disks).next().is_some())
+        (1..live.len()).any(|at| {
+            let has_leaver = has_leaver(live[..at].iter().map(AsRef::as_ref), &live[at]);
+            low_receivers(&live[0], &live[at], has_leaver, &disks).next().is_some()
+        })
     }
 
     fn enlarge_disks(&mut self) {

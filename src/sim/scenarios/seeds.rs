@@ -118,6 +118,11 @@ fn a_leaving_member_may_be_fenced_once_a_later_write_is_on_a_majority_of_the_new
 }
 
 #[test]
+fn a_join_relieves_full_replicas_that_refuse_the_hints_of_a_node_whose_own_join_was_undone() {
+    assert_eq!(run(9_508_447, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");
