@@ -93,17 +93,29 @@ pub(super) fn count_lookups(meters: &CommandMeters, plan: &Plan) {
     let replies =
         plan.tasks.iter().filter_map(|task| task.result.as_ref()?.as_ref().ok()?.as_ref());
     for reply in replies.flatten() {
-        let mut rest = &reply[..];
-        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-            let (line, after) = rest.split_at(end + 1);
-            let length = line.strip_prefix(b"$").and_then(|it| integer(it.trim_ascii_end()).ok());
-            let length = length.and_then(|length| usize::try_from(length).ok());
-            if !line.starts_with(b"*") {
-                meters.lookup(length.is_some() || line.starts_with(b"-"));
-            }
-            rest = after.get(length.map_or(0, |length| length + 2)..).unwrap_or_default();
+        match reply.first() {
+            Some(b'*') => count_array(meters, reply),
+            _ => meters.lookup(is_hit(reply)),
         }
     }
+}
+
+fn count_array(meters: &CommandMeters, array: &[u8]) {
+    let mut rest = array;
+    while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+        let (line, after) = rest.split_at(end + 1);
+        if !line.starts_with(b"*") {
+            meters.lookup(is_hit(line));
+        }
+        let length = line.strip_prefix(b"$").and_then(|it| integer(it.trim_ascii_end()).ok());
+        let length = length.and_then(|length| usize::try_from(length).ok());
+        rest = after.get(length.map_or(0, |length| length + 2)..).unwrap_or_default();
+    }
+}
+
+/// Whether a reply is anything but the null of RESP2 or RESP3.
+fn is_hit(reply: &[u8]) -> bool {
+    !matches!(reply, [b'_', ..] | [b'$', b'-', ..])
 }
 
 /// `None` on the cluster-mode listener while it has no slot map, or the nodes disagree on it.
