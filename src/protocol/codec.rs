@@ -194,6 +194,15 @@ pub trait Write: BufMut {
     }
 }
 
+/// Writes the position of `value` in `table`, which must list it and have under 128 entries.
+pub(crate) fn encode_listed<T: PartialEq>(table: &[T], value: T, out: &mut impl Write) {
+    out.varint(table.iter().position(|it| *it == value).expect("every value is listed") as u64);
+}
+
+pub(crate) fn decode_listed<T: Copy>(table: &[T], r: &mut Reader) -> Result<T, DecodeError> {
+    table.get(usize::from(r.u8()?)).copied().ok_or(DecodeError::Malformed("code"))
+}
+
 /// A string that carries a checksum of itself at its end: for what is given out and comes back.
 pub trait Checked: BufMut + AsRef<[u8]> {
     /// Appends the crc32 of everything before it.

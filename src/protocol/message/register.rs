@@ -22,7 +22,7 @@ use super::places::{
 use super::scan::{decode_range, encode_range};
 use super::{CallId, PlacementTag, Session};
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
 use crate::protocol::expiry::TimeRange;
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
@@ -170,7 +170,6 @@ pub enum Disk {
 
 // The encodings of enums without fields are their positions in these tables.
 const DISKS: [Disk; 3] = [Disk::Good, Disk::Full, Disk::Faulty];
-const STATUSES: [Status; 3] = [Status::Unchanged, Status::Changed, Status::ConditionFailed];
 /// A forward's `may_relay` and `min_zones`. The last two are sent from feature level 4.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
@@ -446,14 +445,14 @@ fn decode_accepted_key(r: &mut Reader) -> Result<RegisterKey, DecodeError> {
 }
 
 fn encode_answer(answer: &Answer, out: &mut impl Write) {
-    encode_listed(&STATUSES, answer.status, out);
+    encode_listed(&Status::ALL, answer.status, out);
     out.put_u64_le(answer.version);
     out.bytes(&answer.value);
     encode_ttl(answer.ttl_ms, out);
 }
 
 fn decode_answer(r: &mut Reader) -> Result<Answer, DecodeError> {
-    let (status, version) = (decode_listed(&STATUSES, r)?, r.u64()?);
+    let (status, version) = (decode_listed(&Status::ALL, r)?, r.u64()?);
     Ok(Answer { status, version, value: r.bytes()?, ttl_ms: decode_ttl(r)?, extras: None })
 }
 
@@ -503,14 +502,6 @@ fn decode_forward(
 fn encode_all<T, W: Write>(items: &[T], encode: impl Fn(&T, &mut W), out: &mut W) {
     out.varint(items.len() as u64);
     items.iter().for_each(|it| encode(it, out));
-}
-
-fn encode_listed<T: PartialEq>(table: &[T], value: T, out: &mut impl Write) {
-    out.varint(table.iter().position(|it| *it == value).expect("every value is listed") as u64);
-}
-
-fn decode_listed<T: Copy>(table: &[T], r: &mut Reader) -> Result<T, DecodeError> {
-    table.get(usize::from(r.u8()?)).copied().ok_or(DecodeError::Malformed("code"))
 }
 
 #[cfg(test)]
@@ -631,7 +622,7 @@ mod tests {
             Reservation::TakingOver,
             Reservation::NoProposer,
         ];
-        let results = STATUSES.map(answer).into_iter().chain(ERRORS.map(Err));
+        let results = Status::ALL.map(answer).into_iter().chain(ERRORS.map(Err));
         (operations.map(forward).map(RegisterMessage::Forward).into_iter())
             .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
             .chain(votes.map(|it| RegisterMessage::Vote(call, Disk::Faulty, it)))

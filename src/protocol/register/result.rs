@@ -31,6 +31,11 @@ pub enum Status {
     ConditionFailed,
 }
 
+impl Status {
+    /// Encoded by position.
+    pub const ALL: [Self; 3] = [Self::Unchanged, Self::Changed, Self::ConditionFailed];
+}
+
 /// Why an operation failed. Only after [`Self::Unknown`] may it have changed the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegisterError {

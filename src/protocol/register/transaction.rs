@@ -10,7 +10,7 @@ use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::result::{Answer, RegisterError, Status};
 use super::state::State;
 use crate::protocol::allowance::Allowance;
-use crate::protocol::codec::{DecodeError, Reader, Write as _};
+use crate::protocol::codec::{DecodeError, Reader, Write as _, decode_listed, encode_listed};
 use crate::types::Stamp;
 
 /// Invariant: it has 1 to [`Self::KEYS_MAX`] distinct keys of one slot.
@@ -43,8 +43,7 @@ pub(crate) enum StepResults {
     Rejected(usize, RegisterError),
 }
 
-// The encodings are the positions in these tables.
-const STATUSES: [Status; 3] = [Status::Unchanged, Status::Changed, Status::ConditionFailed];
+/// Encoded by position.
 const REJECTIONS: [RegisterError; 3] =
     [RegisterError::NotAnInteger, RegisterError::Overflow, RegisterError::WrongType];
 
@@ -145,7 +144,7 @@ impl StepResults {
         let mut answers = Vec::new();
         while !r.is_at_end() {
             answers.push(Answer {
-                status: decode_listed(&STATUSES, &mut r)?,
+                status: decode_listed(&Status::ALL, &mut r)?,
                 version: r.u64()?,
                 value: r.bytes()?,
                 ttl_ms: Some(r.varint()?).filter(|ttl_ms| *ttl_ms != 0),
@@ -161,7 +160,7 @@ impl StepResults {
         match self {
             Self::Answers(answers) => {
                 for answer in answers {
-                    encode_listed(&STATUSES, &answer.status, &mut out);
+                    encode_listed(&Status::ALL, answer.status, &mut out);
                     out.put_u64_le(answer.version);
                     out.bytes(&answer.value);
                     out.varint(answer.ttl_ms.unwrap_or(0));
@@ -169,7 +168,7 @@ impl StepResults {
             }
             Self::Rejected(step, error) => {
                 out.varint(*step as u64);
-                encode_listed(&REJECTIONS, error, &mut out);
+                encode_listed(&REJECTIONS, *error, &mut out);
             }
         }
         out.into()
@@ -207,14 +206,6 @@ fn evaluate_steps(
     };
     let answers = steps.iter().zip(states).zip(&effects).map(answer).collect();
     (effects, StepResults::Answers(answers))
-}
-
-fn encode_listed<T: PartialEq>(table: &[T], value: &T, out: &mut Vec<u8>) {
-    out.varint(table.iter().position(|it| it == value).expect("every value is listed") as u64);
-}
-
-fn decode_listed<T: Copy>(table: &[T], r: &mut Reader) -> Result<T, DecodeError> {
-    table.get(usize::from(r.u8()?)).copied().ok_or(DecodeError::Malformed("code"))
 }
 
 #[cfg(test)]
