@@ -135,26 +135,23 @@ fn moved<'a>(from: &'a Placement, to: &'a Placement) -> BTreeMap<&'a NodeName, M
     moved
 }
 
-/// Whether a member of one of the `live` versions is missing from `to`. It may never have been in the
-/// version that is read, if a later change has undone its join.
-pub(crate) fn has_leaver<'a>(
-    live: impl IntoIterator<Item = &'a Placement>,
-    to: &Placement,
-) -> bool {
-    live.into_iter().flat_map(|it| &it.members).any(|it| to.member(&it.name).is_none())
+/// Whether these consecutive versions may send data even to members that gain no partition. Any replica
+/// may get a leaving member's hints, and with fewer replicas, each gets what it has missed. That holds
+/// even if a later version undoes the change.
+pub(crate) fn sends_to_all<'a>(versions: impl Iterator<Item = &'a Placement> + Clone) -> bool {
+    versions.clone().zip(versions.skip(1)).any(|(old, new)| {
+        new.replicas < old.replicas || old.members.iter().any(|it| new.member(&it.name).is_none())
+    })
 }
 
-/// The members that may have to store data before the change from `from` to `to` can end. Any replica
-/// may get the hints of a [leaver](has_leaver).
+/// The members that may have to store data before the change from `from` to `to` can end.
 pub(crate) fn receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
-    has_leaver: bool,
+    sends_to_all: bool,
 ) -> impl Iterator<Item = &'a NodeName> {
-    // With fewer replicas, each gets what it has missed.
-    let all_receive = has_leaver || to.replicas < from.replicas;
     moved(from, to).into_iter().filter_map(move |(name, moved)| {
-        (moved.gained > 0 || all_receive && to.member(name).is_some()).then_some(name)
+        (moved.gained > 0 || sends_to_all && to.member(name).is_some()).then_some(name)
     })
 }
 
@@ -162,10 +159,10 @@ pub(crate) fn receivers<'a>(
 pub(crate) fn low_receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
-    has_leaver: bool,
+    sends_to_all: bool,
     disks: &BTreeMap<NodeName, DiskUse>,
 ) -> impl Iterator<Item = &'a NodeName> {
-    receivers(from, to, has_leaver).filter(|name| is_low(name, disks))
+    receivers(from, to, sends_to_all).filter(|name| is_low(name, disks))
 }
 
 /// A receiver that is low on space, in a change whose leaving member is dead and so delivers no hints.
@@ -174,7 +171,7 @@ pub(crate) fn low_copy_receiver<'a>(
     to: &'a Placement,
     disks: &BTreeMap<NodeName, DiskUse>,
 ) -> Option<&'a NodeName> {
-    low_receivers(from, to, false, disks).next()
+    low_receivers(from, to, to.replicas < from.replicas, disks).next()
 }
 
 fn is_low(name: &NodeName, disks: &BTreeMap<NodeName, DiskUse>) -> bool {
@@ -248,12 +245,17 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_join_is_undone_is_a_leaver() {
+    fn a_change_that_a_later_one_undoes_may_still_send_data_to_all() {
         let (read, _) = cluster(3, 99);
         let joined = read.next(&Change { joins: vec![member(3)], ..Change::default() }).unwrap();
-        let undone = joined.without(vec![member(3).name]).unwrap();
-        assert!(!has_leaver([&read, &joined], &joined));
-        assert!(has_leaver([&read, &joined, &undone], &undone));
+        let left = joined.without(vec![member(3).name]).unwrap();
+        assert!(!sends_to_all([&read, &joined].into_iter()));
+        assert!(sends_to_all([&read, &joined, &left].into_iter()));
+
+        let fewer = read.next(&Change { replicas: Some(2), ..Change::default() }).unwrap();
+        let more = fewer.next(&Change { replicas: Some(3), ..Change::default() }).unwrap();
+        assert!(!sends_to_all([&fewer, &more].into_iter()));
+        assert!(sends_to_all([&read, &fewer, &more].into_iter()));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::capacity::{DiskUse, has_leaver};
+use crate::protocol::capacity::{DiskUse, sends_to_all};
 use crate::protocol::feature::Capability;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
 use crate::types::NodeName;
@@ -14,8 +14,8 @@ pub(super) type Disks = BTreeMap<NodeName, DiskUse>;
 pub(super) struct Live<'a> {
     pub(super) read: &'a Placement,
     pub(super) newest: &'a Placement,
-    /// Whether a member of any live version is missing from the newest.
-    pub(super) has_leaver: bool,
+    /// Whether any member may have to store data: see [`sends_to_all`].
+    pub(super) sends_to_all: bool,
     /// How many more versions may be live. `None` below feature level 6, where changes never overlap.
     pub(super) spare_versions: Option<usize>,
 }
@@ -26,10 +26,7 @@ impl<'a> Live<'a> {
         Self {
             read: &ring.reads().placement,
             newest: &ring.newest().placement,
-            has_leaver: has_leaver(
-                ring.live().iter().map(|it| &*it.placement),
-                &ring.newest().placement,
-            ),
+            sends_to_all: sends_to_all(ring.live().iter().map(|it| &*it.placement)),
             spare_versions: ring.supports(Capability::DeferredCopies).then_some(spare),
         }
     }

@@ -109,7 +109,7 @@ impl Capacity {
         if live.read.tag == live.newest.tag {
             this.headroom_warning = losses::headroom_warning(live.newest, &disks);
         } else {
-            let low = low_receivers(live.read, live.newest, live.has_leaver, &disks);
+            let low = low_receivers(live.read, live.newest, live.sends_to_all, &disks);
             this.receivers_low_on_space = low.map(ToString::to_string).collect();
             this.further_changes = live.spare_versions.filter(|_| this.is_stalled());
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::inputs::{Disks, Live};
 use super::losses;
 use crate::proto::{ClusterView, MemberStatus, RingChange};
-use crate::protocol::capacity::{Forecast, forecast, has_leaver, low_copy_receiver, receivers};
+use crate::protocol::capacity::{Forecast, forecast, low_copy_receiver, receivers, sends_to_all};
 use crate::protocol::placement::{Change, Placement};
 use crate::types::NodeName;
 
@@ -58,7 +58,8 @@ impl Preview {
             let is_known = |name: &NodeName| nodes.iter().any(|it| it.name == name.as_str());
             // Below feature level 6, the nodes may all be too old to report.
             let expects_reports = live.spare_versions.is_some() || !disks.is_empty();
-            receivers(live.read, newest, has_leaver([live.read, live.newest], newest))
+            let to_all = live.sends_to_all || sends_to_all([live.newest, newest].into_iter());
+            receivers(live.read, newest, to_all)
                 .filter(|it| expects_reports && !disks.contains_key(*it) && is_known(it))
                 .map(ToString::to_string)
                 .collect()

@@ -6,7 +6,7 @@ use crate::health::vitals::Disk;
 use crate::proto::{
     ClusterHealth, MemberStatus, NewWeight, NodeReport, RingChange, StatusResponse,
 };
-use crate::protocol::capacity::has_leaver;
+use crate::protocol::capacity::sends_to_all;
 use crate::protocol::control::{Activity, HealingState};
 use crate::protocol::placement::{Change, Member, Placement};
 
@@ -90,7 +90,7 @@ impl Cluster {
         let live = Some(Live {
             read: &self.read,
             newest: &self.newest,
-            has_leaver: has_leaver([&self.read], &self.newest),
+            sends_to_all: sends_to_all([&self.read, &self.newest].into_iter()),
             spare_versions: self.spare_versions,
         });
         for (key, value) in wire::values(&request, &self.view, live, &self.vitals) {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 
 use super::runner::Runner;
-use crate::protocol::capacity::{DiskUse, has_leaver, low_receivers};
+use crate::protocol::capacity::{DiskUse, low_receivers, sends_to_all};
 use crate::protocol::control::{Activity, HealingState};
 use crate::protocol::feature::Capability;
 use crate::protocol::op::Op;
@@ -214,8 +214,8 @@ impl World {
             nodes.map(|it| (it.name.clone(), it.disk.usage())).collect();
         let live = self.observer.live();
         (1..live.len()).any(|at| {
-            let has_leaver = has_leaver(live[..at].iter().map(AsRef::as_ref), &live[at]);
-            low_receivers(&live[0], &live[at], has_leaver, &disks).next().is_some()
+            let sends_to_all = sends_to_all(live[..=at].iter().map(AsRef::as_ref));
+            low_receivers(&live[0], &live[at], sends_to_all, &disks).next().is_some()
         })
     }
 

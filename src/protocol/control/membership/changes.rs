@@ -1,6 +1,6 @@
 //! What a membership change needs: it admits or removes names, and then plans a placement version.
 
-use crate::protocol::capacity::{has_leaver, low_receivers};
+use crate::protocol::capacity::{low_receivers, sends_to_all};
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -32,10 +32,10 @@ impl ChangeContext<'_> {
             return !self.planner.has_plan();
         }
         let disks = self.reports.disks(self.env, self.peers);
-        let has_leaver = has_leaver(self.topology.live().iter().map(AsRef::as_ref), newest);
+        let sends_to_all = sends_to_all(self.topology.live().iter().map(AsRef::as_ref));
         self.env.supports(Capability::DeferredCopies)
             && self.topology.live().len() + spare < LIVE_MAX
-            && low_receivers(reads, newest, has_leaver, &disks).next().is_some()
+            && low_receivers(reads, newest, sends_to_all, &disks).next().is_some()
     }
 
     /// What a member gets back if it returns after its removal. `None` if it is leaving anyway.
