@@ -36,7 +36,7 @@ impl Reach {
             && wanted.iter().zip(&counts).any(|(wanted, count)| wanted > count)
         {
             return Err(Error::refusal(format!(
-                "this would wait forever: a write is acknowledged once its master and {} replicas have {} it",
+                "this would wait forever: a write is acknowledged once its master and {} of its replicas have {} it",
                 self.replicas,
                 if self.is_synced { "synced" } else { "buffered" },
             )));

@@ -433,8 +433,10 @@ impl Shape {
 }
 
 pub(super) fn names_several_keys(command: &Command, args: &[Bytes]) -> bool {
-    let mut keys = command.keys_in(args);
-    keys.next().is_some_and(|first| keys.any(|key| key != first))
+    args.len() > 2 && {
+        let mut keys = command.keys_in(args);
+        keys.next().is_some_and(|first| keys.any(|key| key != first))
+    }
 }
 
 pub(super) fn array_header(count: usize, out: &mut impl for<'a> Extend<&'a u8>) {
