@@ -80,6 +80,23 @@ fn a_full_new_replica_answers_no_read_until_it_has_its_copy() {
 }
 
 #[test]
+fn a_join_ends_once_the_new_replica_has_room_although_one_that_stays_is_full() {
+    let mut s = cluster(3, 4, false);
+    write(&mut s, 0, "all");
+    fill(&mut s, &[1]);
+    write(&mut s, 0, "two");
+    s.world.nodes[3].disk.capacity = Some(0);
+    join(&mut s, 3..4);
+    assert!(s.wait(30_000, |s| s.partitions_lost() > 0), "the new replica defers its copies");
+    s.run(20_000);
+    assert_eq!(s.world.observer.live().len(), 2, "only one replica could store some keys");
+    s.world.nodes[3].disk.capacity = None;
+    s.world.report_disk(3);
+    assert!(s.wait(30_000, |s| has_members(s, 4)));
+    assert_readable(&mut s, 3, "two", Consistency::Quorum);
+}
+
+#[test]
 fn a_join_ends_a_decommission_that_no_member_has_room_for() {
     let mut s = cluster(4, 7, false);
     write(&mut s, 0, "all");

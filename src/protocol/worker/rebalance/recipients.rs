@@ -7,7 +7,8 @@
 //!   write are a minority of the base, and so of a version with at least as many replicas.
 //! - A full new replica may *defer* its copy. It has marked the partition as lost, so it answers no
 //!   read until it has rebuilt it. In the version that the transfer leads to, the others must remain
-//!   a majority. A sender that will delete its copy then waits for all of those.
+//!   a majority. A sender that will delete its copy then waits for all of those. Until it has heard
+//!   from them, it also asks the deferring replica again, because that may get room first.
 
 use std::ops::RangeInclusive;
 
@@ -34,8 +35,10 @@ pub fn awaited<'a>(
     let in_last = || route.targets.iter().filter(|it| it.versions.contains(last));
     let deferred = in_last().filter(|it| pushed(it) == Some(Pushed::Deferred)).count();
     let removed = in_last().filter(|it| it.removed).count();
-    let may_defer = size(last) >= majority(size(last)) + deferred + removed;
     let leaves = route.own_target.is_none_or(|own| !route.targets[own].versions.contains(last));
+    let all_answered = in_last().all(|it| it.removed || pushed(it).is_some());
+    let has_majority = size(last) >= majority(size(last)) + deferred + removed;
+    let may_defer = has_majority && (all_answered || !leaves);
 
     let stays = |target: &Target| {
         target.versions.contains(base) && !env.has(SeededDefect::WaitForFullDisks)
@@ -101,7 +104,7 @@ mod tests {
     #[test]
     fn a_minority_may_defer_and_a_sender_that_leaves_then_waits_for_all_others() {
         assert_eq!(waits(&["abc", "abd"], "d"), "");
-        assert_eq!(waits(&["abc", "bcd"], "d"), "bc");
+        assert_eq!(waits(&["abc", "bcd"], "d"), "bcd");
         assert_eq!(waits(&["abc", "ade"], "de"), "de");
     }
 
