@@ -135,13 +135,18 @@ pub fn folder() -> TempDir {
 pub fn address(nodes: u16) -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(1);
     raise_file_limit();
-    let [.., high, low] = std::process::id().to_be_bytes();
+    let process = std::process::id();
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let number = u8::try_from(number).expect("found no free address");
         let host = if cfg!(target_os = "linux") {
-            SocketAddr::from(([127, 64 | high & 0x3f, low, number], PORT))
+            // 127.64.0.0/10 leaves 12 bits for the process, and 10 for its clusters.
+            assert!(number < 1 << 10, "found no free address");
+            let offset = (process % (1 << 12)) << 10 | u32::from(number);
+            let first = Ipv4Addr::new(127, 64, 0, 0);
+            SocketAddr::from((Ipv4Addr::from_bits(first.to_bits() + offset), PORT))
         } else {
+            let number = u8::try_from(number).expect("found no free address");
+            let [.., low] = process.to_be_bytes();
             assert!(nodes * PORT_STEP <= PORT_RANGE, "{nodes} nodes do not fit into a port range");
             let range = u16::from(number.wrapping_add(low));
             SocketAddr::from((Ipv4Addr::LOCALHOST, PORT + range * PORT_RANGE))

@@ -12,7 +12,7 @@
 //!   `coterie bench`.
 //! - Nothing but children of these tests is ever signalled, by process id. A child ends with its
 //!   test, however that ends: its standard input is a pipe from here.
-//! - At most three clusters run at a time.
+//! - [`turn`] limits the clusters that run at a time.
 
 mod acknowledged_writes;
 mod additions;
@@ -65,6 +65,7 @@ mod restarts;
 mod reused_addresses;
 mod ring;
 mod selective_restore;
+mod sessions;
 mod shared_channel;
 mod shutdown;
 mod slow_link;

@@ -1,0 +1,7 @@
+//! Tests of the chaos runner and its scripts. They form one program, because Cargo runs test programs
+//! one after another.
+
+mod docs;
+mod image;
+mod k3d;
+mod runs;

@@ -1,0 +1,414 @@
+//! The rules of the repository: which module may import which, how long a file may be, and what
+//! the pure core must never touch.
+
+mod imports;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use proptest::test_runner::{Config, RngSeed};
+
+use self::imports::Imports;
+use crate::modules::Modules;
+
+/// The layers, lowest first. A module imports only modules of lower layers (and, within its own
+/// folder, its neighbours).
+const LAYERS: &[&[&str]] = &[
+    &[
+        "types",
+        "text",
+        "sync",
+        "files",
+        "item",
+        "register_item",
+        "clock_rate",
+        "codec",
+        "consistency",
+        "linearizability",
+    ],
+    &["protocol"],
+    &["metrics", "health"],
+    &["security"],
+    &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
+    &["redis"],
+    &["node", "term", "backup"],
+    &["harness", "fuzz"],
+    &["transfer"],
+    &["cli"],
+    &["main"],
+];
+
+/// Neighbours that may be imported though they are of the same layer: (who, whom).
+const NEIGHBOURS: &[(&str, &str)] = &[
+    // An item's name is encoded as a key.
+    ("item", "types"),
+    ("register_item", "types"),
+    // Settings are turned into what each driver is told.
+    ("config", "store"),
+    ("config", "gossip"),
+    ("api", "config"),
+    ("http", "config"),
+    ("telemetry", "config"),
+    // Requests have spans.
+    ("api", "telemetry"),
+    // The admin port shows what the services' backend knows.
+    ("http", "api"),
+    // The simulator builds the reports of its nodes as a real node does.
+    ("sim", "api"),
+    // Gossip and streams share the control core's driver.
+    ("gossip", "peers"),
+    // A node that returns saves the writes that its cluster refuses as a backup.
+    ("node", "backup"),
+];
+
+/// What the chaos harness knows of the store: what its clients know. Its checkers know nothing.
+const CLIENTS_KNOW: &[&str] = &["client", "proto"];
+
+const LINES_MAX: usize = 800;
+
+/// What a pure core does not do: wait, perform I/O, read a clock, draw from ambient randomness.
+const IMPURE: &[&str] = &[
+    "async ",
+    ".await",
+    "tokio",
+    "std::net::Tcp",
+    "std::net::Udp",
+    "std::fs",
+    "std::thread",
+    "std::process",
+    "std::env",
+    "Instant::now",
+    "SystemTime",
+    "rand::rng(",
+    "thread_rng",
+    "from_os_rng",
+    "println!",
+    "eprintln!",
+    "tracing::",
+];
+
+static LIBRARY: LazyLock<Imports> = LazyLock::new(|| imports_of_crate("src"));
+
+fn imports_of_crate(directory: &str) -> Imports {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let root = fs::read_to_string(directory.join("lib.rs")).unwrap();
+    Imports::of_crate(&Modules::parse(&root, &directory))
+}
+
+fn sources(folder: &str) -> Vec<(PathBuf, String)> {
+    let mut found = vec![];
+    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|ending| ending == "rs") {
+                let text = fs::read_to_string(&path).unwrap();
+                found.push((
+                    path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_owned(),
+                    text,
+                ));
+            }
+        }
+    }
+    found
+}
+
+fn without_comments(text: &str) -> String {
+    let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    code.collect::<Vec<_>>().join("\n")
+}
+
+/// The top-level module that a file of `src` belongs to.
+fn module_of(path: &Path) -> String {
+    let inside = path.strip_prefix("src").unwrap();
+    let first = inside.components().next().unwrap().as_os_str().to_str().unwrap();
+    first.trim_end_matches(".rs").to_owned()
+}
+
+fn layer_of(module: &str) -> Option<usize> {
+    LAYERS.iter().position(|layer| layer.contains(&module))
+}
+
+/// Top-level modules that a text names by `crate::module` or `coterie::module`.
+fn imports(text: &str) -> Vec<String> {
+    let mut found = vec![];
+    for prefix in ["crate::", "coterie::"] {
+        for (at, _) in text.match_indices(prefix) {
+            let rest = &text[at + prefix.len()..];
+            let name: String =
+                rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            found.push(name);
+        }
+    }
+    found
+}
+
+#[test]
+fn imports_point_one_way() {
+    let (mut wrong, mut used) = (vec![], vec![]);
+    for (path, text) in sources("src") {
+        let module = module_of(&path);
+        if module == "lib" {
+            continue;
+        }
+        let layer = layer_of(&module).unwrap_or_else(|| panic!("{module} belongs to no layer"));
+        for import in imports(&without_comments(&text)) {
+            let Some(below) = layer_of(&import) else { continue };
+            if import == module || below < layer {
+                continue;
+            }
+            match NEIGHBOURS.iter().find(|neighbours| **neighbours == (&*module, &*import)) {
+                Some(neighbours) => used.push(neighbours),
+                None => wrong.push(format!("{} imports {import}", path.display())),
+            }
+        }
+    }
+    let idle = NEIGHBOURS.iter().filter(|neighbours| !used.contains(neighbours));
+    wrong.extend(idle.map(|(who, whom)| format!("{who} may import {whom}, and does not")));
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn no_files_import_each_other() {
+    let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python/src/coterie_client");
+    for imports in [&*LIBRARY, &imports_of_crate("chaos/src"), &Imports::of_python_package(&python)]
+    {
+        assert!(imports.edges().next().is_some());
+        let wrong = imports.on_cycles();
+        assert!(wrong.is_empty(), "move what these files share below them:\n{}", wrong.join("\n"));
+    }
+}
+
+#[test]
+fn a_cycle_is_found_through_re_exports_and_macros_but_not_through_tests() {
+    let directory = tempfile::tempdir().unwrap();
+    for (file, text) in [
+        ("a.rs", "pub struct A(crate::Renamed, crate::c::C);"),
+        ("b.rs", "use super::a; pub struct B; fn f() { vec![a::A::new()]; }"),
+        ("c.rs", "pub struct C; #[cfg(test)] mod tests { fn f(_: crate::a::A) {} }"),
+    ] {
+        fs::write(directory.path().join(file), text).unwrap();
+    }
+    let modules = Modules::parse("mod a; mod b; mod c; pub use b::B as Renamed;", directory.path());
+    let expected = [r#"a imports {"Renamed"} from b"#, r#"b imports {"A"} from a"#];
+    assert_eq!(Imports::of_crate(&modules).on_cycles(), expected);
+}
+
+#[test]
+fn only_compat_modules_use_the_released_types_in_them() {
+    let is_compat = |file: &str| file.split("::").any(|module| module == "compat");
+    let wrong: Vec<_> =
+        LIBRARY.edges().filter(|(from, to, _)| is_compat(to) && !is_compat(from)).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Users name targets in `log.level`, so a file that moves keeps its target as `LOG_TARGET`.
+#[test]
+fn log_targets_are_the_listed_ones() {
+    let mut found = BTreeSet::new();
+    for (path, text) in sources("src") {
+        let module = path.to_str().unwrap().trim_end_matches(".rs").trim_end_matches("/mod");
+        let calls = text.split("tracing::").skip(1).filter_map(|rest| rest.split_once("!("));
+        for (_, arguments) in calls.filter(|(name, _)| name.chars().all(char::is_lowercase)) {
+            found.insert(if arguments.trim_start().starts_with("target: ") {
+                let (_, constant) = text.split_once("TARGET: &str").unwrap();
+                constant.split('"').nth(1).unwrap().to_owned()
+            } else {
+                module.replacen("src", "coterie", 1).replace('/', "::")
+            });
+        }
+    }
+    let listed = include_str!("log-targets.txt").lines().map(str::to_owned).collect();
+    let wrong: Vec<_> = found.symmetric_difference(&listed).collect();
+    assert!(wrong.is_empty(), "lost, or not in tests/repository/layers/log-targets.txt: {wrong:?}");
+}
+
+#[test]
+fn property_tests_have_a_fixed_seed() {
+    assert!(matches!(Config::default().rng_seed, RngSeed::Fixed(_)), "see .cargo/config.toml");
+}
+
+#[test]
+fn the_core_is_pure() {
+    let mut wrong = vec![];
+    for (path, text) in sources("src/protocol") {
+        // Tests of the core may do as they like.
+        if path.file_stem().is_some_and(|stem| stem.to_str().unwrap().ends_with("tests")) {
+            continue;
+        }
+        let code = without_comments(text.split("#[cfg(test)]\nmod").next().unwrap());
+        for line in code.lines() {
+            let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
+            let has = |it: &str| {
+                line.split(it).skip(1).any(|rest| it != ".await" || !rest.starts_with(is_in_word))
+            };
+            for impure in IMPURE.iter().filter(|impure| has(impure)) {
+                wrong.push(format!("{}: `{impure}` in: {}", path.display(), line.trim()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Other code asks for a `Capability`, so that one table says what each level enables.
+#[test]
+fn only_the_upgrade_protocol_names_a_feature_level() {
+    /// These negotiate or store the numbers.
+    const OWNERS: &[&str] = &[
+        "src/protocol/feature.rs",
+        "src/protocol/control/upgrade.rs",
+        "src/protocol/control/wire/features.rs",
+    ];
+    /// Uses that compare nothing: an initial value, and the newest directory format.
+    const VALUES: &[&str] = &[
+        "feature_level: FeatureLevel::WITHOUT_REGISTERS,",
+        "format_of(FeatureLevel::NEWEST);",
+        "raise_format(path, FeatureLevel::NEWEST)?;",
+    ];
+    let is_followed_by = |line: &str, text: &str, is_next: fn(char) -> bool| {
+        line.split(text).skip(1).any(|rest| rest.starts_with(is_next))
+    };
+    let names_a_level = |line: &str| {
+        let compared = line.replace("()", "").replace(".0 ", " ");
+        let compares = |it: &str| {
+            is_followed_by(&compared, &format!("feature_level {it} "), |c| c.is_ascii_digit())
+        };
+        is_followed_by(line, "FeatureLevel::", char::is_uppercase)
+            || is_followed_by(line, "FeatureLevel(", |c| c.is_ascii_digit())
+            || ["<", "<=", "==", "!=", ">=", ">"].into_iter().any(compares)
+    };
+    assert!(names_a_level("level >= FeatureLevel::NEWEST") && names_a_level("FeatureLevel(5)"));
+    assert!(names_a_level("view.feature_level().0 >= 5"));
+    let mut wrong = vec![];
+    for (path, text) in sources("src") {
+        let name = path.to_str().unwrap();
+        if OWNERS.contains(&name) || name.contains("tests") || module_of(&path) == "sim" {
+            continue;
+        }
+        let code = without_comments(text.split("#[cfg(test)]\nmod tests {").next().unwrap());
+        let lines = code.lines().filter(|line| !VALUES.iter().any(|it| line.ends_with(it)));
+        wrong.extend(lines.filter(|it| names_a_level(it)).map(|it| format!("{name}: {it}")));
+    }
+    assert!(wrong.is_empty(), "ask for a capability:\n{}", wrong.join("\n"));
+}
+
+/// Checks that the type `name` only composes and dispatches, and that no component names it.
+fn assert_only_composes(name: &str, folder: &str) {
+    let (mut fields, mut methods, mut wrong) = (0, 0, vec![]);
+    for (path, text) in sources(folder) {
+        let is_in = |folder| path.components().any(|part| part.as_os_str() == folder);
+        let code = without_comments(&text);
+        if is_in("dispatch") {
+            let body = code.split(&format!("pub struct {name} {{\n")).nth(1).unwrap_or("}");
+            fields += body.lines().take_while(|line| *line != "}").count();
+            let is_method = |line: &&str| line.starts_with("    ") && line.contains("fn ");
+            methods += code.lines().filter(is_method).count();
+        } else if !is_in("tests") && !is_in("tests.rs") {
+            // `Message::Control` is a variant of another type.
+            let code = code.replace("Message::Control", "");
+            let code = code.replace(&format!("pub use self::dispatch::{name};"), "");
+            if code.split(|c: char| !c.is_alphanumeric()).any(|word| word == name) {
+                wrong.push(path);
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "these components name {name}: {wrong:?}");
+    assert!((1..=15).contains(&fields) && methods <= 100, "{fields} fields, {methods} methods");
+}
+
+#[test]
+fn control_only_composes_and_its_components_do_not_name_it() {
+    assert_only_composes("Control", "src/protocol/control");
+}
+
+#[test]
+fn worker_only_composes_and_its_components_do_not_name_it() {
+    assert_only_composes("Worker", "src/protocol/worker");
+}
+
+#[test]
+fn worker_components_import_only_what_lies_below_them() {
+    const COMPONENTS: &[&str] = &[
+        "coordinator",
+        "hinted_handoff",
+        "anti_entropy",
+        "tombstone_gc",
+        "replica",
+        "rebuild",
+        "rebalance",
+        "registers",
+    ];
+    let may_import = |own: &str, other: &str| match (own, other) {
+        ("rebuild", "anti_entropy")
+        | ("rebalance", "anti_entropy" | "hinted_handoff" | "coordinator" | "registers") => true,
+        (_, "services") => own != "continuation",
+        _ => own == other,
+    };
+    let mut wrong = vec![];
+    for (path, text) in sources("src/protocol/worker") {
+        let own = Path::new(path.iter().nth(3).unwrap()).file_stem().unwrap().to_str().unwrap();
+        if ["mod", "dispatch", "tests"].contains(&own) {
+            continue;
+        }
+        // `self::` paths name a module's own children.
+        let code = without_comments(&text);
+        let imports = code.split("use ").skip(1).filter(|rest| !rest.starts_with("self::"));
+        let imports = imports.map(|rest| rest.split(';').next().unwrap());
+        for word in imports.flat_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_'))
+        {
+            let is_module = COMPONENTS.contains(&word) || ["services", "dispatch"].contains(&word);
+            if is_module && !may_import(own, word) {
+                wrong.push(format!("{} imports {word}", path.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_chaos_harness_knows_what_clients_know() {
+    let mut wrong = vec![];
+    for (path, text) in sources("chaos/src") {
+        let code = without_comments(&text);
+        let judges = path.components().any(|part| part.as_os_str() == "checkers");
+        for (at, _) in code.match_indices("coterie::") {
+            let rest = &code[at + "coterie::".len()..];
+            let name: String = rest.chars().take_while(|c| c.is_alphanumeric()).collect();
+            if judges || !CLIENTS_KNOW.contains(&name.as_str()) {
+                wrong.push(format!("{} imports {name}", path.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_file_is_one_idea() {
+    let long = |text: &str| text.lines().count() > LINES_MAX;
+    let files = ["src", "tests", "chaos/src", "chaos/tests"].into_iter().flat_map(sources);
+    let wrong: Vec<_> = files.filter(|(_, text)| long(text)).map(|file| file.0).collect();
+    assert!(wrong.is_empty(), "longer than {LINES_MAX} lines: {wrong:?}");
+}
+
+#[test]
+fn nothing_is_left_for_later() {
+    let marks = [
+        concat!("TO", "DO"),
+        concat!("FIX", "ME"),
+        concat!("unimpl", "emented!"),
+        concat!("to", "do!("),
+    ];
+    let mut wrong = vec![];
+    for (path, text) in ["src", "tests", "chaos"].into_iter().flat_map(sources) {
+        for (number, line) in (1..).zip(text.lines()) {
+            if marks.iter().any(|mark| line.contains(mark)) {
+                wrong.push(format!("{}:{number}: {}", path.display(), line.trim()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
