@@ -29,6 +29,9 @@ use crate::types::NodeName;
 /// Timeouts that the client causes: it sent or read too slowly, or gave a scan too little time.
 const CLIENT_TIMEOUTS: [&str; 3] = ["REQUEST_NOT_WHOLE", "SCAN_NOT_READ", "OUT_OF_TIME"];
 
+/// The advice for an oversized request. It must fit a transaction, which cannot be split.
+pub(super) const SEND_LESS: &str = "send fewer or smaller values, or store large values elsewhere";
+
 /// What can be told of a reason alone.
 struct Told {
     name: &'static str,
@@ -117,10 +120,8 @@ pub(super) fn answer_full(bytes_max: usize) -> Status {
 
 /// The status of a request that is too large to be read at all; nothing was begun.
 pub(super) fn too_large(bytes_max: usize) -> Status {
-    let message = format!(
-        "a request is limited to {bytes_max} bytes (see limits.value_bytes); split the batch, or \
-         store large values elsewhere"
-    );
+    let message =
+        format!("a request is limited to {bytes_max} bytes (see limits.value_bytes); {SEND_LESS}");
     not_begun("REQUEST_TOO_LARGE", Code::OutOfRange, message)
 }
 

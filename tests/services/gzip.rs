@@ -49,7 +49,7 @@ async fn limits_apply_after_decompression() {
     let status = kv.set(set("k", vec![0; 16 << 20])).await.unwrap_err();
     assert_eq!(status.code(), Code::OutOfRange, "{status}");
     assert_eq!(status.get_details_error_info().unwrap().reason, "REQUEST_TOO_LARGE");
-    assert!(status.message().contains("after decompression"), "{status}");
+    assert!(status.message().contains("after decompression; send fewer or smaller"), "{status}");
     assert!(reached(&node, "request_size") > before);
 
     let keys = vec![Bytes::new(); 100_000];

@@ -224,6 +224,12 @@ impl Grant {
         self.check(|user| user.may_read(prefix), |user| outside(what, "read", user.read_prefixes()))
     }
 
+    /// Requires read access to the items of a group whose keys start with `prefix`.
+    pub(crate) fn query(&self, prefix: &[u8]) -> Result<(), Denial> {
+        let why = |user: &Principal| outside("query this group", "read", user.read_prefixes());
+        self.check(|user| user.may_read(prefix), why)
+    }
+
     pub(crate) fn locate(&self, key: &[u8]) -> Result<(), Denial> {
         self.check(
             |user| user.may_monitor() || user.may_read(key) || user.may_write(key),

@@ -113,7 +113,7 @@ impl Selection {
     ) -> Result<Self, Status> {
         let (group, mut fields) = (&message.group, Fields::default());
         let prefix = item::group_prefix(group);
-        call.grant.read(&prefix)?;
+        call.grant.query(&prefix)?;
         let first = fields.item(group, b"", || "group".to_owned());
         let keys = keys_of(group, &message.range.clone().unwrap_or_default(), &mut fields);
         let consistency = fields.consistency(message.consistency);

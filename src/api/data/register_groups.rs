@@ -68,7 +68,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
         message: proto::RegisterQueryRequest,
     ) -> Result<proto::RegisterQueryResponse, Status> {
         let selection = Selection::parse(&message)?;
-        call.grant.scan(&selection.common_prefix())?;
+        call.grant.query(&selection.common_prefix())?;
         self.check_level()?;
         let (cluster, _) = self.0.cluster()?;
         let Some(query) = selection.query_after(message.page_token, cluster)? else {

@@ -76,9 +76,9 @@ impl Decompressed {
             return status;
         }
         let message = format!(
-            "a request is limited to {} bytes after decompression; split the batch, or store large \
-             values elsewhere",
-            self.bytes_max
+            "a request is limited to {} bytes after decompression; {}",
+            self.bytes_max,
+            error::SEND_LESS
         );
         error::not_begun("REQUEST_TOO_LARGE", Code::OutOfRange, message)
     }

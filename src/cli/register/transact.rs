@@ -104,7 +104,6 @@ fn document(steps: &[ParsedStep], outcome: &TransactionOutcome) -> TransactionDo
 
 fn print(steps: &[ParsedStep], outcome: &TransactionOutcome) -> io::Result<()> {
     let mut lines = Vec::new();
-    let mut failed = Vec::new();
     for (step, result) in steps.iter().zip(&outcome.steps) {
         let status = match (outcome.succeeded, result.condition_failed) {
             (true, _) => "ok",
@@ -116,15 +115,32 @@ fn print(steps: &[ParsedStep], outcome: &TransactionOutcome) -> io::Result<()> {
         let shown = result.register.as_ref().filter(|_| shows_value(step, outcome));
         columns.extend(shown.map(|register| &register.value[..]));
         tsv::row(&columns, &mut lines);
-        failed.extend(result.condition_failed.then(|| shown_bytes(&step.sort)));
     }
     if !outcome.succeeded {
-        let failed = some_of(&failed, ", ");
-        term::note(format_args!("nothing was changed: a condition did not hold for {failed}"));
+        term::note(format_args!("nothing was changed: {}", causes(steps, outcome)));
     }
     let mut out = term::Escaping::new(io::stdout().lock());
     out.write_all(&lines)?;
     out.flush()
+}
+
+/// Why a transaction did not succeed. Nodes report an expire without an item as a failed condition.
+fn causes(steps: &[ParsedStep], outcome: &TransactionOutcome) -> String {
+    let mut unmet = Vec::new();
+    let mut absent = Vec::new();
+    for (step, result) in steps.iter().zip(&outcome.steps).filter(|it| it.1.condition_failed) {
+        let lacks_item = step.verb == Some(Verb::Expire) && result.register.is_none();
+        let list = if lacks_item { &mut absent } else { &mut unmet };
+        list.push(shown_bytes(&step.sort));
+    }
+    let mut causes = Vec::new();
+    if !unmet.is_empty() {
+        causes.push(format!("a condition did not hold for {}", some_of(&unmet, ", ")));
+    }
+    if !absent.is_empty() {
+        causes.push(format!("there is no item to expire for {}", some_of(&absent, ", ")));
+    }
+    causes.join("; ")
 }
 
 /// A set or an expire that took effect does not return the value.

@@ -52,7 +52,10 @@ async fn each_step_needs_the_roles_of_the_single_call_and_reveals_no_more() {
     assert_eq!(failed.steps[1].register, None);
 
     for user in [&writer, &courier, &outsider] {
-        assert!(is_denied(user.query(Query::all()).next().await));
+        let denied = user.query(Query::all()).next().await;
+        let message = denied.as_ref().unwrap_err().message();
+        assert!(!message.contains("scan"), "{message}");
+        assert!(is_denied(denied));
     }
     assert_eq!(courier.query(Query::all().prefix("msg/")).collect().await.unwrap().len(), 1);
     let items = reader.query(Query::all()).collect().await.unwrap();
