@@ -29,6 +29,8 @@ readonly NAMESPACE=coterie
 readonly IMAGE=coterie:0.1.3
 # What k3d takes by itself depends on how it was built, and may be years old.
 readonly K3S_IMAGE=${K3S_IMAGE:-rancher/k3s:v1.34.1-k3s1}
+# The pods' preStop hook sleeps without a shell, and `k3d image import` needs its flag --mode.
+readonly KUBERNETES_MIN=1.30 K3D_MIN=5.2
 readonly OVERLAY=k8s/overlays/k3d
 readonly REPORT=chaos-k3d.html HISTORY=chaos-k3d.ndjson
 # In seconds. k3d fetches its own images first.
@@ -88,6 +90,23 @@ need() { # program, how to get it
     printf 'missing: %s. %s\n' "$1" "$2" >&2
     missing=1
 }
+# A version that cannot be read passes, because a development build may work.
+need_version() { # what, text that holds its version, the oldest that works, what to do
+    [[ $2 =~ ([0-9]+)\.([0-9]+) ]] || return 0
+    local major=${BASH_REMATCH[1]} minor=${BASH_REMATCH[2]}
+    ((10#$major * 1000 + 10#$minor < ${3%.*} * 1000 + ${3#*.})) || return 0
+    echo "too old: $1 is version $major.$minor, but $3 or later is required. $4" >&2
+    exit 2
+}
+need_server() {
+    local versions server
+    versions=$(kubectl version --output json) || {
+        echo "kubectl cannot reach a cluster. Set KUBECONFIG, or omit --existing." >&2
+        exit 2
+    }
+    server=$(tr -d ' \n' <<<"$versions" | sed -n 's/.*"serverVersion":{[^}]*"gitVersion":"\([^"]*\).*/\1/p')
+    need_version "the cluster's Kubernetes" "$server" "$KUBERNETES_MIN" "For a new k3d cluster, set K3S_IMAGE."
+}
 need_engine() {
     need docker "https://docs.docker.com/engine/install, or Debian's docker.io"
     need k3d "https://k3d.io/#installation"
@@ -96,13 +115,19 @@ need_engine() {
         echo "Docker does not respond. Start it (systemctl start docker), and check that you are in the docker group." >&2
         exit 2
     }
+    need_version k3d "$(k3d version | sed -n '/^k3d/p')" "$K3D_MIN" "See https://k3d.io/#installation"
 }
 need cargo "Rust: https://rustup.rs"
-need kubectl "https://kubernetes.io/docs/tasks/tools, or your distribution's package kubernetes-client"
+cxx=${CXX:-c++}
+need "${cxx%% *}" "A C++ compiler, such as Debian's g++"
+need kubectl "https://kubernetes.io/docs/tasks/tools"
+command -v timeout >/dev/null || need perl "It stands in for timeout from coreutils"
 [ -r "$scenario" ] || { echo "missing: the scenario $scenario (paths are relative to the repository root)" >&2; missing=1; }
 [ -d "$OVERLAY" ] || { echo "missing: $OVERLAY. Run this script from a complete checkout." >&2; missing=1; }
 if ! $existing; then
     need_engine
+    need_version "K3S_IMAGE's Kubernetes" "$(sed -n 's|.*:\(v[^:/]*\)$|\1|p' <<<"${K3S_IMAGE%@*}")" "$KUBERNETES_MIN" \
+        "Choose a newer image."
     # It may be in use: kept by an earlier run, or of one that goes on.
     if k3d cluster list "$CLUSTER" >/dev/null 2>&1; then
         cat >&2 <<-END
@@ -113,15 +138,18 @@ if ! $existing; then
     fi
 fi
 [ "$missing" = 0 ] || exit 2
+# What matters about kubectl's version is whether its kustomize understands the overlay.
+manifests=$(kubectl kustomize "$OVERLAY") || {
+    echo "kubectl cannot render $OVERLAY. It is probably too old: $(kubectl version --client 2>&1 | head -n 1)" >&2
+    echo "Install $KUBERNETES_MIN or later from https://kubernetes.io/docs/tasks/tools" >&2
+    exit 2
+}
 
 # The cluster of k3d that an image is to be brought to, if one is.
 k3d_cluster=$CLUSTER is_there=false
 if $existing; then
     # Whoever may see nothing but one namespace may see this.
-    kubectl version >/dev/null || {
-        echo "kubectl cannot reach a cluster. Set KUBECONFIG, or omit --existing." >&2
-        exit 2
-    }
+    need_server
     phase=$(kubectl get namespace "$NAMESPACE" --output 'jsonpath={.status.phase}' 2>/dev/null || true)
     if [ "$phase" = Terminating ]; then
         say "Waiting for the namespace of an earlier run to be deleted"
@@ -269,13 +297,8 @@ if $made; then
         within "$IMPORT_WITHIN" docker exec "k3d-$CLUSTER-$machine" crictl pull "$helper" ||
             echo "Warning: $machine could not pull the volume provisioner's helper image. The pods may start late."
     done
-fi
-
-# The pods' preStop hook sleeps without a shell.
-minor=$(kubectl version --output json | tr -d ' \n' | sed -n 's/.*"serverVersion":{[^}]*"minor":"\([0-9]*\).*/\1/p')
-if [ "${minor:-30}" -lt 30 ]; then
-    echo "The cluster runs Kubernetes 1.$minor, but 1.30 or later is required. For k3d, set K3S_IMAGE." >&2
-    exit 2
+    # The image's tag need not name a version.
+    need_server
 fi
 
 say "Deploying Coterie"
@@ -285,7 +308,7 @@ if $is_there; then
 else
     found=$(kubectl get namespace "$NAMESPACE" --ignore-not-found --output name) || exit 2
     [ -z "$found" ] || had_namespace=true
-    kubectl kustomize "$OVERLAY" | sed "s|image: $IMAGE\$|image: ${image:-$IMAGE}|" >"$scratch/manifests.yaml"
+    printf '%s\n' "$manifests" | sed "s|image: $IMAGE\$|image: ${image:-$IMAGE}|" >"$scratch/manifests.yaml"
     applied=true began=$(date +%s)
     kubectl apply -f "$scratch/manifests.yaml"
     of_coterie rollout status statefulset/coterie --timeout="${PODS_WITHIN}s"

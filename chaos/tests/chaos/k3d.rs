@@ -16,6 +16,8 @@ case $call in "$STOPS"*) kill -TERM $PPID ;; esac
 case $call in "$FAILS"*) exit 1 ;; "$THERE"*) echo it; exit 0 ;; esac
 case $call in
   "k3d cluster list"*) exit 1 ;;
+  "k3d version") printf 'k3d version v%s\nk3s version v1.21.7-k3s1 (default)\n' "$K3D" ;;
+  "kubectl version"*) printf '{"clientVersion": {"gitVersion": "v1.34.0"},\n"serverVersion": {"gitVersion": "v%s"}}' "$SERVER" ;;
   "kubectl get nodes"*) echo k3d-a k3d-b ;;
   "kubectl config"*) echo "$CONTEXT" ;;
   "kubectl kustomize"*) printf 'kind: Namespace\n---\nkind: StatefulSet\n  image: coterie:0.1.3\n' ;;
@@ -65,7 +67,7 @@ impl Checkout {
         command.arg(self.0.path().join("chaos/k3d.sh")).args(flags).current_dir(self.0.path());
         command.env("PATH", format!("{}:{path}", self.0.path().join("bin").display()));
         command.envs([("FAILS", "none"), ("STOPS", "none"), ("THERE", "none"), ("VERDICT", "0")]);
-        command.env("READY_AFTER", "60");
+        command.envs([("READY_AFTER", "60"), ("K3D", "5.2.0"), ("SERVER", "1.30.0+k3s1")]);
         let output: Output = command.envs(settings.iter().copied()).output().unwrap();
         let calls = self.read("calls");
         let short = |call: &str| call.split(' ').take(3).collect::<Vec<_>>().join(" ");
@@ -79,7 +81,9 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
     let (code, calls) = checkout.run(&[], &[]);
     let wanted = [
         "docker info",
+        "k3d version",
         "k3d cluster list",
+        "kubectl kustomize k8s/overlays/k3d",
         "cargo build --release",
         "docker build --tag",
         "k3d cluster list",
@@ -97,7 +101,6 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
         "docker exec k3d-coterie-chaos-agent-1",
         "kubectl version --output",
         "kubectl get namespace",
-        "kubectl kustomize k8s/overlays/k3d",
         "kubectl apply -f",
         "kubectl --namespace coterie",
         "coterie-chaos run chaos/scenarios/kubernetes.toml",
@@ -105,6 +108,23 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
     ];
     assert_eq!((code, calls), (Some(0), wanted.map(str::to_owned).to_vec()));
     assert!(checkout.read("chaos-k3d.html").contains("page"));
+}
+
+#[test]
+fn a_tool_that_is_missing_or_too_old_stops_the_script_before_it_builds() {
+    let checkout = Checkout::new();
+    for (flags, setting) in [
+        (&[][..], ("FAILS", "kubectl kustomize")),
+        (&[], ("K3D", "5.1.0")),
+        (&[], ("K3D", "4.10.8")),
+        (&[], ("K3S_IMAGE", "registry:5000/k3s:v1.29.9-k3s1")),
+        (&[], ("CXX", "no-such-compiler")),
+        (&["--existing"], ("SERVER", "1.9.11")),
+    ] {
+        let (code, calls) = checkout.run(flags, &[setting, ("CONTEXT", "k3d-mine")]);
+        assert_eq!(code, Some(2), "{setting:?}");
+        assert!(!calls.iter().any(|call| call.contains("build")), "{setting:?}: {calls:?}");
+    }
 }
 
 #[test]
