@@ -39,6 +39,7 @@ fn compile_protos() -> Result<(), Box<dyn std::error::Error>> {
         "proto/coterie/v1/register_admin.proto",
         "proto/coterie/v1/fencing.proto",
         "proto/coterie/v1/groups.proto",
+        "proto/coterie/v1/lookups.proto",
         "proto/coterie/v1/register_groups.proto",
         "proto/coterie/v1/diagnostics.proto",
         "proto/coterie/v1/healing.proto",

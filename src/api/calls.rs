@@ -65,9 +65,10 @@ const OTHER: &str = "_OTHER";
 /// The start of the names of the methods that read and write keys.
 const KV: &str = "coterie.v1.Kv/";
 const GROUPS: &str = "coterie.v1.Groups/";
+const LOOKUPS: &str = "coterie.v1.Lookups/";
 const REGISTERS: &str = "coterie.v1.Registers/";
 const REGISTER_GROUPS: &str = "coterie.v1.RegisterGroups/";
-const READS: &[&str] = &["Get", "BatchGet", "Scan", "Query"];
+const READS: &[&str] = &["Get", "BatchGet", "Scan", "Query", "Count"];
 const WRITES: &[&str] =
     &["Set", "Delete", "BatchSet", "DeleteRange", "Increment", "Expire", "Load", "Transact"];
 
@@ -172,7 +173,8 @@ impl Calls {
                 stats.failures += results.failures();
             }
         }
-        for (durations, results) in self.named(GROUPS, &["Query"]) {
+        for (durations, results) in self.named(GROUPS, &["Query"]).chain(self.named(LOOKUPS, READS))
+        {
             stats.gets += durations.count();
             stats.failures += results.failures();
         }
@@ -181,7 +183,7 @@ impl Calls {
 
     fn requests(&self, names: &[&str], keys: &ResultCounts, tally: Tally) -> Requests {
         let mut sum = Requests { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
-        let services = [KV, GROUPS, REGISTERS, REGISTER_GROUPS];
+        let services = [KV, GROUPS, LOOKUPS, REGISTERS, REGISTER_GROUPS];
         let methods = services.into_iter().flat_map(|it| self.named(it, names));
         for (durations, results) in methods.chain(self.commands(tally)) {
             sum.buckets.iter_mut().zip(durations.buckets()).for_each(|(sum, count)| *sum += count);
@@ -241,9 +243,9 @@ impl Calls {
                 "Calls of the Kv service, by method and result. A batch is one call.",
             ),
             (
-                &[GROUPS],
+                &[GROUPS, LOOKUPS],
                 "coterie_group_requests_total",
-                "Calls of the Groups service, by method and result. A batch is one call.",
+                "Calls of the Groups and Lookups services, by method and result. A batch is one call.",
             ),
             (
                 &[REGISTERS, REGISTER_GROUPS],

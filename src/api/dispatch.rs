@@ -21,6 +21,7 @@ use super::admission::usage::Usage;
 use super::calls::Calls;
 use super::data::groups::GroupService;
 use super::data::kv::{self, KvService};
+use super::data::lookups::LookupService;
 use super::data::register_groups::RegisterGroupService;
 use super::data::registers::RegisterService;
 use super::node::NodeApi;
@@ -46,6 +47,7 @@ use crate::proto::groups_server::{Groups as _, GroupsServer};
 use crate::proto::healing_server::HealingServer;
 use crate::proto::identity::FINGERPRINT;
 use crate::proto::kv_server::{Kv as _, KvServer};
+use crate::proto::lookups_server::LookupsServer;
 use crate::proto::register_admin_server::RegisterAdminServer;
 use crate::proto::register_groups_server::{RegisterGroups as _, RegisterGroupsServer};
 use crate::proto::registers_server::{Registers as _, RegistersServer};
@@ -96,6 +98,10 @@ impl<B: NodeApi> Dispatch<B> {
             )
             .add_service(
                 RegisterGroupsServer::from_arc(register_groups.clone())
+                    .max_decoding_message_size(bytes_max),
+            )
+            .add_service(
+                LookupsServer::new(LookupService(keys.clone()))
                     .max_decoding_message_size(bytes_max),
             )
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
@@ -278,11 +284,12 @@ pub(super) fn is_small(request: &Request<Incoming>) -> bool {
         && !request.headers().contains_key(&gzip::ENCODING)
 }
 
-/// Whether a call is for the `Kv`, `Groups`, `Registers` or `RegisterGroups` service.
+/// Whether a call is for the `Kv`, `Groups`, `Lookups`, `Registers` or `RegisterGroups` service.
 fn is_for_keys(path: &str) -> bool {
     [
         "/coterie.v1.Kv/",
         "/coterie.v1.Groups/",
+        "/coterie.v1.Lookups/",
         "/coterie.v1.Registers/",
         "/coterie.v1.RegisterGroups/",
     ]

@@ -13,6 +13,7 @@ use super::error::Error;
 use super::handle::Client;
 use super::options::{BatchOptions, ReadOptions, WriteOptions, millis, request_id};
 use super::results::{Got, Reading, WriteReply, Written};
+use super::stub::RpcClient;
 use super::transport::Effect;
 use crate::proto::groups_client::GroupsClient;
 use crate::{item, proto};
@@ -85,7 +86,7 @@ impl Group {
             strict: self.client.strict(options.strict),
             all_siblings: options.all_siblings,
         };
-        let send = |mut stub: GroupsClient<_>, request| async move {
+        let send = |mut stub: GroupsClient<Connection>, request| async move {
             Ok(stub.get(request).await?.map(Reading::from))
         };
         self.call("coterie.v1.Groups/Get", message, Effect::Reads, options.timeout, send).await
@@ -123,7 +124,7 @@ impl Group {
             ttl_ms: options.ttl.map_or(0, millis),
             request_id: request_id(options.request_id),
         };
-        let send = |mut stub: GroupsClient<_>, request| async move {
+        let send = |mut stub: GroupsClient<Connection>, request| async move {
             Ok(WriteReply::of(stub.set(request).await?))
         };
         self.call("coterie.v1.Groups/Set", message, Effect::Writes, options.timeout, send).await
@@ -154,7 +155,7 @@ impl Group {
             strict: self.client.strict(options.strict),
             request_id: request_id(options.request_id),
         };
-        let send = |mut stub: GroupsClient<_>, request| async move {
+        let send = |mut stub: GroupsClient<Connection>, request| async move {
             Ok(WriteReply::of(stub.delete(request).await?))
         };
         self.call("coterie.v1.Groups/Delete", message, Effect::Writes, options.timeout, send).await
@@ -186,13 +187,13 @@ impl Group {
     }
 
     /// Sends a request to a replica of the group, and then to other nodes until one answers it.
-    pub(super) async fn call<M, R, Called>(
+    pub(super) async fn call<S: RpcClient, M, R, Called>(
         &self,
         method: &'static str,
         message: M,
         effect: Effect,
         timeout: Option<Duration>,
-        send: impl Fn(GroupsClient<Connection>, Request<M>) -> Called,
+        send: impl Fn(S, Request<M>) -> Called,
     ) -> Result<R, Error>
     where
         M: Clone + prost::Message,

@@ -67,6 +67,7 @@ mod identity;
 mod kv;
 mod lanes;
 mod link;
+mod lookups;
 mod node_clock;
 mod nodes;
 mod options;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::batch::{self, SetEntry};
+use super::connection::Connection;
 use super::error::Error;
 use super::group::Group;
 use super::options::BatchOptions;
@@ -22,15 +23,15 @@ const OVERLOAD_DIVISOR: u64 = 16;
 /// An item that a query has found.
 pub type Item = proto::Item;
 
-/// Which items of a group to read or delete. An item must meet every condition, and the conditions do
+/// Which items of a group to read, count or delete. An item must meet every condition, and the conditions do
 /// not depend on the direction. Sort keys are compared byte by byte.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Query {
-    request: proto::QueryRequest,
-    limit: Option<u64>,
-    consistency: Option<Consistency>,
-    timeout: Option<Duration>,
+    pub(super) request: proto::QueryRequest,
+    pub(super) limit: Option<u64>,
+    pub(super) consistency: Option<Consistency>,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// The items of a query. It holds one page, and reads the next only when that is wanted.
@@ -209,7 +210,8 @@ impl Items {
             consistency: self.group.client.consistency(query.consistency),
             ..query.request.clone()
         };
-        let send = |mut stub: GroupsClient<_>, request| async move { stub.query(request).await };
+        let send =
+            |mut stub: GroupsClient<Connection>, request| async move { stub.query(request).await };
         let method = "coterie.v1.Groups/Query";
         let page = self.group.call(method, message, Effect::Reads, query.timeout, send).await?;
         query.limit = query.limit.map(|it| it.saturating_sub(page.items.len() as u64));

@@ -18,8 +18,8 @@ use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::silent;
 use crate::consistency::Consistency;
-use crate::proto;
 use crate::proto::kv_client::KvClient;
+use crate::{item, proto};
 
 /// What a walk shows, and where it starts.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +40,7 @@ pub struct ScanOptions {
     pub timeout: Option<Duration>,
 }
 
-/// A key that was found.
+/// A key or an [item](Entry::item) that was found.
 pub type Entry = proto::ScanEntry;
 
 /// Some keys, and how far the walk has come.
@@ -76,6 +76,15 @@ impl Client {
             ended: false,
             partial: None,
         }
+    }
+}
+
+impl Entry {
+    /// Its group and its sort key, if it is an item of a [`Group`](super::Group). Its `key` is then an
+    /// encoding of the two.
+    #[must_use]
+    pub fn item(&self) -> Option<(Bytes, Bytes)> {
+        item::decode(&self.key).map(|name| (name.group, name.sort))
     }
 }
 

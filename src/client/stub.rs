@@ -10,6 +10,7 @@ use super::transport::ANSWER_BYTES_MAX;
 use crate::proto::ERROR_DOMAIN;
 use crate::proto::groups_client::GroupsClient;
 use crate::proto::kv_client::KvClient;
+use crate::proto::lookups_client::LookupsClient;
 
 pub(super) trait RpcClient: Send {
     fn on(connection: Connection) -> Self;
@@ -23,6 +24,12 @@ pub(super) trait RpcClient: Send {
 impl RpcClient for KvClient<Connection> {
     fn on(connection: Connection) -> Self {
         Self::new(connection).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+}
+
+impl RpcClient for LookupsClient<Connection> {
+    fn on(connection: Connection) -> Self {
+        Self::new(connection)
     }
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::client::{
-    BatchOptions, Client, Consistency, Error, Group, Options, Query, ReadOptions, SetEntry,
-    UpdateOptions, WriteOptions,
+    BatchOptions, Client, Consistency, Error, Group, Options, Query, ReadOptions, ScanOptions,
+    SetEntry, UpdateOptions, WriteOptions,
 };
 use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::proto::admin_client::AdminClient;
@@ -73,9 +73,18 @@ async fn queries_read_ranges_in_order_on_any_node() {
         (Query::all().gt("0006").lt("0003"), vec![]),
     ] {
         assert_eq!(sorts(&group, query.clone()).await, expected, "{query:?}");
+        assert_eq!(group.count(query.clone()).await.unwrap(), expected.len() as u64, "{query:?}");
         let backwards: Vec<String> = expected.into_iter().rev().collect();
         assert_eq!(sorts(&group, query.clone().reverse()).await, backwards, "{query:?}");
     }
+
+    let token = token_after(&group, Query::all(), 4).await;
+    assert_eq!(elsewhere.count(Query::all().page_token(token)).await.unwrap(), 26);
+    let options = ScanOptions { prefix: "inbox/1\0".into(), ..ScanOptions::default() };
+    let entries = client.scan(options).next().await.unwrap().unwrap().entries;
+    let named = |at: usize| entries[at].item();
+    assert_eq!(named(0), Some(("inbox/1".into(), "0000".into())));
+    assert_eq!(named(5), None, "it is the ordinary key");
 
     let token = token_after(&group, Query::all().reverse(), 4).await;
     let next = Query::all().reverse().page_token(token.clone()).limit(2);
@@ -88,6 +97,33 @@ async fn queries_read_ranges_in_order_on_any_node() {
         let error = refusal(group, query.page_token(token.clone())).await;
         assert_says(error.message(), &["another group, range or direction"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_count_moves_no_values_between_nodes() {
+    const VALUE_BYTES: u32 = 100_000;
+    let cluster = Cluster::start_with(3, SMALL).await;
+    let group = cluster.client_of(0).group("photos");
+    let all = BatchOptions {
+        consistency: Some(Consistency::All),
+        timeout: Some(LONG),
+        ..Default::default()
+    };
+    let photo = |sort| SetEntry::set(sort, vec![7; VALUE_BYTES as usize]);
+    for entries in
+        [numbered(0..60).into_iter().map(photo).collect(), vec![SetEntry::delete("0007")]]
+    {
+        assert!(group.set_many(entries, &all).await.iter().all(Result::is_ok));
+    }
+    let series = r#"coterie_stream_bytes_total{direction="in"}"#;
+    let received = async || cluster.metric(0, series).await.unwrap();
+    let before = received().await;
+    assert_eq!(group.count(Query::all().timeout(LONG)).await.unwrap(), 59);
+    let by_count = received().await - before;
+    assert_eq!(sorts(&group, Query::all().keys_only().timeout(LONG)).await.len(), 59);
+    let by_query = received().await - before - by_count;
+    assert!(by_query > 59.0 * f64::from(VALUE_BYTES), "{by_query}");
+    assert!(by_count < by_query / 10.0, "{by_count} of {by_query}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

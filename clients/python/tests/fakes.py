@@ -45,7 +45,7 @@ class FakeNode(grpc.GenericRpcHandler):
             name += "Item"
         if service.endswith("Groups") and name == "BatchSet":
             name += "Items"
-        if service.endswith("RegisterGroups") and name == "Query":
+        if service.endswith("RegisterGroups") and name in ("Query", "Count"):
             prefix = "Register"
         decode = getattr(proto, f"{prefix}{name}Request").FromString
         return handler(self._answer, decode, lambda response: response.SerializeToString())

@@ -8,6 +8,7 @@ from coterie_client import (
     DELETE,
     AccessDeniedError,
     Delete,
+    Entry,
     InvalidRequestError,
     OutcomeUnknownError,
     Put,
@@ -160,6 +161,40 @@ def test_a_query_is_lazy_and_continues_through_empty_pages_and_failures(connect,
     assert sorts(items) == [b"b", b"c"]
     asked = [(it.page_token, it.limit) for it in node.requests]
     assert asked == [(b"", 3), (b"1", 2), (b"2", 2), (b"2", 2)]
+
+
+def test_a_scan_names_each_item_by_its_group_and_sort_key(client, key):
+    name = key.encode() + b"\0\1"
+    room = 219 - len(name) - 1
+    wanted = [*SORTS, b"\0\1\0\xff", *(b"s" * size for size in range(1, room + 1))]
+    client.group(name).set_many(dict.fromkeys(wanted, b"v"))
+    client.set(key, "ordinary")
+    entries = list(client.scan(key))
+    assert {(it.group, it.sort) for it in entries} == {(None, None), *((name, it) for it in wanted)}
+
+    stored = next(it.key for it in entries if it.sort == b"a")
+    for at in range(len(stored)):
+        lookalike = stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :]
+        assert Entry(lookalike, b"", conflicted=False, expires_at=None).group is None
+
+
+def test_a_count_agrees_with_a_query(client, group, key):
+    assert group.count() == 0
+    client.group(key + "a").set("a", "other group")
+    group.set_many(dict.fromkeys([*SORTS, b"gone"], b"v"))
+    group.delete("gone")
+    assert group.count() == len(SORTS)
+    for bounds in {"prefix": "a"}, {"gt": "", "lte": "ab"}, {"gte": "b", "lt": None}, {"lt": ""}:
+        assert group.count(**bounds) == len(list(group.query(**bounds)))
+
+
+def test_a_count_goes_on_with_a_query_on_an_older_build(connect, fake):
+    first = proto.CountResponse(count=5, page_token=b"1")
+    node = fake(first, older_build, response("ab", b"2"), response("c", b""))
+    assert connect(node.address).group("g").count(prefix="p") == 8
+    assert [it.page_token for it in node.requests] == [b"", b"1", b"1", b"2"]
+    assert node.requests[-1].keys_only
+    assert node.requests[-1].range.prefix == b"p"
 
 
 def test_an_older_build_is_skipped(connect, fake):

@@ -189,10 +189,23 @@ def test_a_transaction_that_only_reads_is_resent(connect, fake):
     assert not connect(node.address).registers.group("g").transact(Get("a", if_version=7))
 
 
+def test_a_count_covers_more_items_than_a_page(client, key):
+    group = client.registers.group(key)
+    assert group.count() == 0
+    for prefix in "ab":
+        group.transact(*(Set(f"{prefix}{number}", "v") for number in range(200)))
+    group.delete("a0")
+    assert (group.count(), group.count(prefix="a"), group.count(gte="b", lt=None)) == (
+        399,
+        199,
+        200,
+    )
+
+
 def test_a_server_without_register_groups_needs_an_upgrade(connect, fake):
     node = fake(lambda _, context: context.abort(grpc.StatusCode.UNIMPLEMENTED, ""))
     group = connect(node.address).registers.group("g")
-    for call in lambda: group.transact(Increment("n")), lambda: group.page(limit=1):
+    for call in lambda: group.transact(Increment("n")), lambda: group.page(limit=1), group.count:
         with pytest.raises(RefusedError, match="no register groups and needs an upgrade") as caught:
             call()
         assert caught.value.reason == "UPGRADE_REQUIRED"

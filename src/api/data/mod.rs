@@ -1,10 +1,12 @@
-//! The services for applications: `Kv`, `Groups`, `Registers` and `RegisterGroups`.
+//! The services for applications: `Kv`, `Groups`, `Lookups`, `Registers` and `RegisterGroups`.
 
 pub(super) mod batch;
 mod batch_reads;
 mod convert;
+mod find;
 pub(super) mod groups;
 pub(super) mod kv;
+pub(super) mod lookups;
 mod ranges;
 pub(super) mod register_groups;
 mod register_range;

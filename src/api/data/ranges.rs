@@ -1,4 +1,4 @@
-//! Queries and deletes ranges of a group. [`Query`] decides which pages to read, and
+//! Queries, counts and deletes ranges of a group. [`Query`] decides which pages to read, and
 //! [`range_delete`] what to delete.
 
 use std::ops::{Bound, Range};
@@ -8,12 +8,13 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::batch::KEYS_MAX;
-use super::kv::{Call, KvService, unless_given_up};
+use super::kv::{Call, KvService, places, unless_given_up};
 use crate::api::admission::gate::Gate;
 use crate::api::error;
 use crate::api::node::NodeApi;
 use crate::api::register_error::upgrade_required;
 use crate::api::request::Fields;
+use crate::api::scan::names::Names;
 use crate::api::scan::token::{PageToken, TokenError, prefix_hash};
 use crate::api::scan::walk::{Scope, Show};
 use crate::protocol::feature::Capability;
@@ -28,6 +29,8 @@ use crate::{item, proto};
 
 /// A bound may be longer than any sort key, as when a client appends to the last one.
 const BOUND_BYTES_MAX: usize = 1024;
+/// The stored records that a count reads at a time. Only their names travel.
+const COUNT_PAGE_BYTES: u32 = 256 << 10;
 
 /// What a call reads of a group.
 struct Selection {
@@ -66,6 +69,33 @@ pub(super) async fn query<B: NodeApi>(
     let page_token = selection.read(&service.backend, limit, call.timeout, take).await?;
     call.traced.details.note_items(items.len());
     Ok(proto::QueryResponse { items, page_token })
+}
+
+pub(super) async fn count<B: NodeApi>(
+    service: &KvService<B>,
+    call: &mut Call,
+    message: proto::CountRequest,
+) -> Result<proto::CountResponse, Status> {
+    let proto::CountRequest { group, range, page_token, consistency } = message;
+    let query = proto::QueryRequest { group, range, page_token, consistency, ..Default::default() };
+    let selection = Selection::new(service, call, &query)?;
+    let _places = Gate::enter(&service.requests, places(COUNT_PAGE_BYTES as usize))?;
+    let Selection { partition, consistency, .. } = selection;
+    let mut names = Names::new(partition, selection.keys.clone(), consistency, COUNT_PAGE_BYTES);
+    let began = Instant::now();
+    let mut count = 0;
+    loop {
+        let page = names.next_page(&service.backend, call.timeout.saturating_sub(began.elapsed()));
+        let page = page.await.map_err(|failure| error::failed(&failure, &Action::Get))?;
+        count += page.iter().filter(|(key, _)| item::decode(key.bytes()).is_some()).count();
+        // A page that started this late might fail, and waste those before it.
+        if names.rest().is_none() || began.elapsed() > call.timeout / 4 {
+            break;
+        }
+    }
+    call.traced.details.note_items(count);
+    let page_token = names.rest().map(|rest| selection.token(rest)).unwrap_or_default();
+    Ok(proto::CountResponse { count: count as u64, page_token })
 }
 
 pub(super) async fn delete<B: NodeApi>(

@@ -25,7 +25,8 @@ use crate::protocol::register::{
 
 pub(crate) struct RegisterGroupService<B>(pub(crate) Arc<KvService<B>>);
 
-leveled!(|_| (proto::Consistency::Quorum.into(), true); TransactRequest, RegisterQueryRequest);
+leveled!(|_| (proto::Consistency::Quorum.into(), true);
+    TransactRequest, RegisterQueryRequest, RegisterCountRequest);
 
 impl<B: NodeApi> RegisterGroupService<B> {
     async fn run_steps(
@@ -46,7 +47,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
         unless_given_up().await;
         let timeout = node_clock::limit(call.timeout, &call.metadata)?;
         for step in &steps {
-            self.count(&step.key, step.action.write.is_some());
+            self.count_traffic(&step.key, step.action.write.is_some());
         }
         let answer = self.run(call, register::Request::transact(transaction), timeout).await?;
         match StepResults::decode(answer.value) {
@@ -66,6 +67,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
         &self,
         call: &mut Call,
         message: proto::RegisterQueryRequest,
+        timeout: Duration,
     ) -> Result<proto::RegisterQueryResponse, Status> {
         let selection = Selection::parse(&message)?;
         call.grant.query(&selection.common_prefix())?;
@@ -76,9 +78,9 @@ impl<B: NodeApi> RegisterGroupService<B> {
         };
         let _place = Gate::enter(&self.0.requests, 1)?;
         let group = selection.group().clone();
-        self.count(&group, false);
+        self.count_traffic(&group, false);
         let request = register::Request::new(group, Operation::Query(Box::new(query)));
-        let answer = self.run(call, request, call.timeout).await?;
+        let answer = self.run(call, request, timeout).await?;
         let QueryPage { items, last } = QueryPage::decode(answer.value)
             .map_err(|_| error::defect("the result of a query is not a page"))?;
         call.traced.details.items = Some(items.len());
@@ -86,6 +88,36 @@ impl<B: NodeApi> RegisterGroupService<B> {
             items: items.into_iter().map(item).collect(),
             page_token: last.map(|last| selection.token(last, cluster)).unwrap_or_default(),
         })
+    }
+
+    /// The proposer is a replica, so the pages of a query for keys move no values between nodes.
+    async fn count_items(
+        &self,
+        call: &mut Call,
+        message: proto::RegisterCountRequest,
+    ) -> Result<proto::CountResponse, Status> {
+        let proto::RegisterCountRequest { group, range, page_token } = message;
+        let mut query = proto::RegisterQueryRequest {
+            group,
+            range,
+            page_token,
+            keys_only: true,
+            ..Default::default()
+        };
+        let began = Instant::now();
+        let mut count = 0;
+        loop {
+            let left = call.timeout.saturating_sub(began.elapsed());
+            let page = self.read_page(call, query.clone(), left).await?;
+            count += page.items.len();
+            query.page_token = page.page_token;
+            // A page that started this late might fail, and waste those before it.
+            if query.page_token.is_empty() || began.elapsed() > call.timeout / 4 {
+                break;
+            }
+        }
+        call.traced.details.items = Some(count);
+        Ok(proto::CountResponse { count: count as u64, page_token: query.page_token })
     }
 
     async fn run(
@@ -117,7 +149,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
         upgrade_required(what, Capability::Transactions, &self.0.backend)
     }
 
-    fn count(&self, key: &RegisterKey, is_write: bool) {
+    fn count_traffic(&self, key: &RegisterKey, is_write: bool) {
         if let Some(traffic) = self.0.backend.traffic() {
             traffic.count_register(Instant::now(), key, is_write);
         }
@@ -141,7 +173,17 @@ impl<B: NodeApi> RegisterGroups for RegisterGroupService<B> {
         request: Request<proto::RegisterQueryRequest>,
     ) -> Result<Response<proto::RegisterQueryResponse>, Status> {
         let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Query", request);
-        let answer = self.read_page(&mut call, message).await;
+        let timeout = call.timeout;
+        let answer = self.read_page(&mut call, message, timeout).await;
+        call.end(answer)
+    }
+
+    async fn count(
+        &self,
+        request: Request<proto::RegisterCountRequest>,
+    ) -> Result<Response<proto::CountResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Count", request);
+        let answer = self.count_items(&mut call, message).await;
         call.end(answer)
     }
 }

@@ -109,7 +109,7 @@ fn just_after(sort: &[u8]) -> Bytes {
 }
 
 /// The first sort key after all that start with `prefix`, if there is one.
-fn after_all_with(prefix: &[u8]) -> Option<Bytes> {
+pub(super) fn after_all_with(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
 }

@@ -18,10 +18,11 @@ use crate::metrics::Limit;
 use crate::proto::CLOCK;
 
 /// The services that can be asked about; the empty name is the node as a whole.
-const SERVICES: [&str; 8] = [
+const SERVICES: [&str; 9] = [
     "",
     "coterie.v1.Kv",
     "coterie.v1.Groups",
+    "coterie.v1.Lookups",
     "coterie.v1.Registers",
     "coterie.v1.RegisterGroups",
     "coterie.v1.Admin",

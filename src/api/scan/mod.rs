@@ -5,6 +5,7 @@ mod compat_tests;
 mod expired;
 mod fetch;
 mod journals;
+pub(super) mod names;
 pub(crate) mod pager;
 mod plan;
 pub(crate) mod token;

@@ -9,7 +9,7 @@ use super::call::{Call, Kind};
 use super::group::Group;
 use super::scan::type_name;
 use crate::client::error::Error;
-use crate::proto::{RegisterItem, RegisterQueryRequest, SortRange};
+use crate::proto::{RegisterCountRequest, RegisterItem, RegisterQueryRequest, SortRange};
 
 /// Which items of a register group to read. An item must meet every condition, and the conditions do
 /// not depend on the direction. Sort keys are compared byte by byte.
@@ -116,6 +116,34 @@ impl Group {
     #[must_use]
     pub fn query(&self, query: Query) -> Items {
         Items { group: self.clone(), rest: Some(query), read: VecDeque::new() }
+    }
+
+    /// Counts the items in the range of `query`, without transferring their values. The count is
+    /// linearizable if the range fits one [page](Items::next_page). Otherwise it is no snapshot.
+    ///
+    /// # Errors
+    /// See [`Error`]. A query with a limit is refused.
+    pub async fn count(&self, query: Query) -> Result<u64, Error> {
+        if query.limit.is_some() {
+            return Err(Error::invalid("a count has no limit".to_owned()));
+        }
+        let RegisterQueryRequest { range, page_token, .. } = query.request;
+        let mut message = RegisterCountRequest { group: self.name().clone(), range, page_token };
+        let mut count = 0;
+        loop {
+            let call =
+                Call::on_group(&self.registers, "coterie.v1.RegisterGroups/Count", Kind::Read);
+            let answered = call.run(|mut stub, request| {
+                let request = request.map(|()| message.clone());
+                async move { stub.count(request).await }
+            });
+            let page = answered.await?.response;
+            count += page.count;
+            if page.page_token.is_empty() {
+                return Ok(count);
+            }
+            message.page_token = page.page_token;
+        }
     }
 }
 

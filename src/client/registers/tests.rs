@@ -154,6 +154,17 @@ impl RegisterGroups for Script {
     ) -> Answer<proto::RegisterQueryResponse> {
         Err(Status::unimplemented(""))
     }
+
+    /// Three responses, which count 1, 2 and 3 items.
+    async fn count(
+        &self,
+        it: Request<proto::RegisterCountRequest>,
+    ) -> Answer<proto::CountResponse> {
+        let token = Bytes::from([&it.get_ref().page_token[..], b"k"].concat());
+        let count = token.len() as u64;
+        let page_token = if count < 3 { token } else { Bytes::new() };
+        Ok(Response::new(proto::CountResponse { count, page_token }))
+    }
 }
 
 async fn listen() -> (TcpListener, String) {
@@ -235,6 +246,12 @@ async fn a_transaction_settles_an_unknown_outcome_only_with_proof() {
         assert_eq!(result.map(|it| it.succeeded).map_err(|it| it.outcome_is_known()), expected);
         assert_eq!(script.left(), left);
     }
+}
+
+#[tokio::test]
+async fn a_count_adds_up_its_responses() {
+    let (registers, _) = scripted([]).await;
+    assert_eq!(registers.group("g").count(super::Query::all()).await.unwrap(), 6);
 }
 
 #[tokio::test]

@@ -58,6 +58,8 @@ async fn each_step_needs_the_roles_of_the_single_call_and_reveals_no_more() {
         assert!(is_denied(denied));
     }
     assert_eq!(courier.query(Query::all().prefix("msg/")).collect().await.unwrap().len(), 1);
+    assert!(is_denied(courier.count(Query::all()).await));
+    assert_eq!(courier.count(Query::all().prefix("msg/")).await.unwrap(), 1);
     let items = reader.query(Query::all()).collect().await.unwrap();
     assert_eq!(items.iter().map(|item| &item.value[..]).collect::<Vec<_>>(), [&b"hi"[..], b"7"]);
 }

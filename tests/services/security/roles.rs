@@ -50,14 +50,16 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Registers/Watch"
         | "Registers/Scan"
         | "RegisterGroups/Query"
+        | "RegisterGroups/Count"
+        | "Lookups/Count"
         | "RegisterAdmin/Inspect" => &["reader"],
         "Kv/Set" | "Kv/Delete" | "Groups/Set" | "Groups/Delete" | "Registers/Set"
         | "Registers/Delete" | "Registers/Load" => &["writer"],
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" | "Groups/BatchGet" | "Fencing/HighestBallot" => &["reader", "outsider"],
         "Kv/BatchSet" | "Groups/BatchSet" => &["writer", "outsider"],
-        // It has no steps here, so no key is checked.
-        "RegisterGroups/Transact" => &["reader", "writer", "outsider"],
+        // The transaction has no steps here, and `Find` leaves out what the caller may not read.
+        "RegisterGroups/Transact" | "Lookups/Find" => &["reader", "writer", "outsider"],
         "Admin/Locate" => &["reader", "writer", "monitor"],
         "Admin/Status"
         | "Admin/Members"
@@ -137,9 +139,17 @@ fn http_routes() -> Vec<String> {
 async fn call(channel: &Channel, path: &str, user: Option<&str>) -> Code {
     let bytes = if path.ends_with(".Kv/BatchSet") {
         BatchSetEntry { key: KEY.into(), ..BatchSetEntry::default() }.encode_to_vec()
-    } else if [".Kv/", ".Groups/", ".Registers/", ".RegisterGroups/", "/Locate", "/Inspect"]
-        .iter()
-        .any(|it| path.contains(it))
+    } else if [
+        ".Kv/",
+        ".Groups/",
+        ".Lookups/",
+        ".Registers/",
+        ".RegisterGroups/",
+        "/Locate",
+        "/Inspect",
+    ]
+    .iter()
+    .any(|it| path.contains(it))
     {
         KEY.into()
     } else {

@@ -12,6 +12,7 @@ from ._groups import GroupOperations
 from ._keys import KeyOperations
 from ._steps import R, Steps
 from ._types import (
+    CountOptions,
     Data,
     Delete,
     Duration,
@@ -163,6 +164,10 @@ class AsyncGroup(GroupOperations, AsyncKeys):
     async def page(self, *, limit: int, **options: Unpack[QueryOptions]) -> Page:
         """Returns the first `limit` items of `query`, and a token for the next page."""
         return await self._run(self._page(limit, options))
+
+    async def count(self, **options: Unpack[CountOptions]) -> int:
+        """Counts items without transferring their values. See `Group.count`."""
+        return await self._run(self._count(options))
 
     async def delete_range(self, **options: Unpack[RangeOptions]) -> int:
         """Deletes the items in a range, or the whole group. See `Group.delete_range`."""

@@ -17,6 +17,7 @@ from ._types import (
     Duration,
     Outcome,
     Register,
+    RegisterCountOptions,
     RegisterEntry,
     RegisterItem,
     RegisterOptions,
@@ -195,3 +196,7 @@ class AsyncRegisterGroup(AsyncRegisterCalls):
     async def page(self, *, limit: int, **options: Unpack[RegisterQueryOptions]) -> RegisterPage:
         """Returns the first `limit` items of `query`, and a token for the next page."""
         return await self._client._run(self._operations.page(limit, options))
+
+    async def count(self, **options: Unpack[RegisterCountOptions]) -> int:
+        """Counts items without transferring their values. See `RegisterGroup.count`."""
+        return await self._client._run(self._operations.count(options))

@@ -1,6 +1,8 @@
-"""Queries and range deletes, shared by Group and AsyncGroup."""
+"""Queries, counts and range deletes, shared by Group and AsyncGroup."""
 
 from typing import Any, cast
+
+from grpc import StatusCode
 
 from . import _arguments as arguments
 from . import _methods as methods
@@ -11,7 +13,7 @@ from ._keys import KeyOperations
 from ._operations import Operations
 from ._retry import Call
 from ._steps import Steps
-from ._types import Data, Delete, Item, Options, Page, QueryOptions, RangeOptions
+from ._types import CountOptions, Data, Delete, Item, Options, Page, QueryOptions, RangeOptions
 
 BOUNDS = ("prefix", "gte", "gt", "lte", "lt")
 # The limit in a request has 32 bits.
@@ -72,6 +74,34 @@ class GroupOperations(KeyOperations):
             if not more:
                 return Page(items, cursor.request.page_token or None)
 
+    def _count(self, options: CountOptions) -> Steps[int]:
+        given: dict[str, Any] = dict(options)
+        bounds = {name: it for name in BOUNDS if (it := given.pop(name, None)) is not None}
+        rest = cast(Options, given)
+        selection = self._selection(bounds, rest)
+        request = proto.CountRequest(**selection)
+        total = 0
+        while True:
+            _, call = self._begin(rest)
+            try:
+                response = yield from call.one(methods.COUNT, request)
+            except CoterieError as error:
+                if error.code is not StatusCode.UNIMPLEMENTED:
+                    raise
+                break
+            total += response.count
+            if not response.page_token:
+                return total
+            request.page_token = response.page_token
+        # An older node can only list the sort keys.
+        query = proto.QueryRequest(**selection, page_token=request.page_token, keys_only=True)
+        cursor = Cursor(self, query, None, rest)
+        while True:
+            found, more = yield from cursor.advance()
+            total += len(found)
+            if not more:
+                return total
+
     def _delete_range(self, options: RangeOptions) -> Steps[int]:
         """Reads each page, and deletes its items with their contexts.
 
@@ -111,9 +141,9 @@ class GroupOperations(KeyOperations):
             request.page_token = page.page_token
 
     def _selection(self, bounds: dict[str, Any], options: Options) -> dict[str, Any]:
-        """The fields that the requests of a query and a range delete share."""
+        """The fields that the requests of a query, a count and a range delete share."""
         if options.get("strict"):
-            raise ValueError("a query or a range delete cannot be strict")
+            raise ValueError("a query, a count or a range delete cannot be strict")
         settings, _ = self._begin(options)
         encoded = {name: arguments.data(name, it) for name, it in bounds.items()}
         return {"group": self._group, "range": encoded, "consistency": settings.consistency}

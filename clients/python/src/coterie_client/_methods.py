@@ -93,6 +93,9 @@ def batch_set(settings: Settings, group: bytes | None) -> Method[Write, Written]
 QUERY: Method[proto.QueryRequest, proto.QueryResponse] = Method(
     "Query", proto.QueryResponse, itemgetter(0), attrgetter("responses"), service="Groups"
 )
+COUNT: Method[proto.CountRequest, proto.CountResponse] = Method(
+    "Count", proto.CountResponse, itemgetter(0), attrgetter("responses"), service="Lookups"
+)
 
 
 def scan(start: proto.ScanRequest, stream: Stream) -> Method[Any, Page[Entry]]:

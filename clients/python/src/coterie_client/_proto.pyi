@@ -628,6 +628,63 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class CountRequest(_message.Message):
+    __slots__ = ("group", "range", "page_token", "consistency")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    range: SortRange
+    page_token: bytes
+    consistency: Consistency
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
+
+class CountResponse(_message.Message):
+    __slots__ = ("count", "page_token")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    page_token: bytes
+    def __init__(self, count: _Optional[int] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+
+class FindRequest(_message.Message):
+    __slots__ = ("name", "sort")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SORT_FIELD_NUMBER: _ClassVar[int]
+    name: bytes
+    sort: bytes
+    def __init__(self, name: _Optional[bytes] = ..., sort: _Optional[bytes] = ...) -> None: ...
+
+class FindResponse(_message.Message):
+    __slots__ = ("key", "group", "registers", "register_group", "complete")
+    class Register(_message.Message):
+        __slots__ = ("database", "is_collection")
+        DATABASE_FIELD_NUMBER: _ClassVar[int]
+        IS_COLLECTION_FIELD_NUMBER: _ClassVar[int]
+        database: int
+        is_collection: bool
+        def __init__(self, database: _Optional[int] = ..., is_collection: _Optional[bool] = ...) -> None: ...
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    REGISTERS_FIELD_NUMBER: _ClassVar[int]
+    REGISTER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    key: bool
+    group: bool
+    registers: _containers.RepeatedCompositeFieldContainer[FindResponse.Register]
+    register_group: bool
+    complete: bool
+    def __init__(self, key: _Optional[bool] = ..., group: _Optional[bool] = ..., registers: _Optional[_Iterable[_Union[FindResponse.Register, _Mapping]]] = ..., register_group: _Optional[bool] = ..., complete: _Optional[bool] = ...) -> None: ...
+
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
 class TransactRequest(_message.Message):
     __slots__ = ("group", "steps")
     GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -736,6 +793,16 @@ class RegisterItem(_message.Message):
     ttl_ms: int
     type: RegisterType
     def __init__(self, sort: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., type: _Optional[_Union[RegisterType, str]] = ...) -> None: ...
+
+class RegisterCountRequest(_message.Message):
+    __slots__ = ("group", "range", "page_token")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    range: SortRange
+    page_token: bytes
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ...) -> None: ...
 
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor

@@ -1,6 +1,6 @@
 """Transactions and queries, without I/O. RegisterGroup and AsyncRegisterGroup share them."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from operator import attrgetter, itemgetter
 from typing import Any
@@ -17,6 +17,7 @@ from ._steps import Steps
 from ._types import (
     Data,
     Duration,
+    RegisterCountOptions,
     RegisterItem,
     RegisterPage,
     RegisterQueryOptions,
@@ -33,6 +34,9 @@ _TRANSACT: Method[proto.TransactRequest, proto.TransactResponse] = Method(
 )
 _QUERY: Method[proto.RegisterQueryRequest, proto.RegisterQueryResponse] = Method(
     "Query", proto.RegisterQueryResponse, itemgetter(0), attrgetter("responses"), service=_SERVICE
+)
+_COUNT: Method[proto.RegisterCountRequest, proto.CountResponse] = Method(
+    "Count", proto.CountResponse, itemgetter(0), attrgetter("responses"), service=_SERVICE
 )
 
 
@@ -61,18 +65,12 @@ class RegisterGroupOperations(RegisterOperations):
         return TransactionOutcome(response.succeeded, tuple(outcomes))
 
     def query(self, limit: int | None, options: RegisterQueryOptions) -> "Cursor":
-        if unknown := sorted(options.keys() - RegisterQueryOptions.__optional_keys__):
-            raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
+        _refuse_unknown(options, RegisterQueryOptions.__optional_keys__)
         if not isinstance(token := options.get("page_token"), bytes | None):
             raise TypeError(f"page_token must be bytes, not {type(token).__name__}")
-        bounds = {
-            name: arguments.data(name, bound)
-            for name, bound in options.items()
-            if name in BOUNDS and bound is not None
-        }
         request = proto.RegisterQueryRequest(
             group=self.group,
-            range=bounds,
+            range=_bounds(options),
             reverse=bool(options.get("reverse")),
             page_token=token,
             keys_only=bool(options.get("keys_only")),
@@ -88,6 +86,18 @@ class RegisterGroupOperations(RegisterOperations):
             found, more = yield from cursor.advance()
             items += found
         return RegisterPage(items, cursor.request.page_token or None, linearizable)
+
+    def count(self, options: RegisterCountOptions) -> Steps[int]:
+        _refuse_unknown(options, RegisterCountOptions.__optional_keys__)
+        request = proto.RegisterCountRequest(group=self.group, range=_bounds(options))
+        timeout = self.timeout(options.get("timeout"))
+        total = 0
+        while True:
+            response = yield from self.call(timeout).one(_COUNT, request)
+            total += response.count
+            if not response.page_token:
+                return total
+            request.page_token = response.page_token
 
     def _encode_steps(self, steps: Sequence[Step]) -> list[proto.TransactStep]:
         if not 0 < len(steps) <= STEPS_MAX:
@@ -126,6 +136,16 @@ class Cursor:
             self._left -= len(response.items)
         items = [_item(it) for it in response.items]
         return items, b"" if self._left == 0 else response.page_token
+
+
+def _refuse_unknown(options: Mapping[str, object], known: frozenset[str]) -> None:
+    if unknown := sorted(options.keys() - known):
+        raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
+
+
+def _bounds(options: Mapping[str, Any]) -> dict[str, bytes]:
+    given = (name for name in BOUNDS if options.get(name) is not None)
+    return {name: arguments.data(name, options[name]) for name in given}
 
 
 def _resend(request: proto.TransactRequest) -> Resend | None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from . import _proto as proto
 from ._errors import ClientClosedError
+from ._item_names import GROUP_BITS
 from ._pool import Link, Pool
 from ._steps import R, Send, Steps
 from ._xxh3 import xxh3_64
@@ -21,8 +22,6 @@ from ._xxh3 import xxh3_64
 REFRESH_SECONDS = 30.0
 # A script that uses fewer keys would gain nothing from more connections.
 KEYS_BEFORE_DISCOVERY = 8
-# The items of a group share these bits of their hashes.
-GROUP_BITS = 0x3FFF << 50
 # A node with such an address listens everywhere, and does not know what to advertise.
 UNSPECIFIED_HOSTS = ("", "0.0.0.0", "[::]")
 

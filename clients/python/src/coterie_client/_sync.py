@@ -12,6 +12,7 @@ from ._steps import R, Steps
 from ._sync_driver import Driver
 from ._sync_registers import Registers
 from ._types import (
+    CountOptions,
     Data,
     Delete,
     Duration,
@@ -136,7 +137,10 @@ class Client(Driver, Keys):
         return Group(self, name)
 
     def scan(self, prefix: Data = b"", **options: Unpack[Options]) -> Iterator[Entry]:
-        """Yields the entries with this prefix, unsorted. `timeout` applies to each page."""
+        """Yields the entries with this prefix, unsorted. `timeout` applies to each page.
+
+        It includes the items of every group whose name has the prefix: see `Entry.group`.
+        """
         return self._scan(prefix, options, keys_only=False)
 
     def keys(self, prefix: Data = b"", **options: Unpack[Options]) -> Iterator[bytes]:
@@ -187,6 +191,13 @@ class Group(GroupOperations, Keys):
         and direction.
         """
         return self._run(self._page(limit, options))
+
+    def count(self, **options: Unpack[CountOptions]) -> int:
+        """Counts the items within the bounds of `query`, without transferring their values.
+
+        The count is no snapshot. `timeout` applies to each of its requests.
+        """
+        return self._run(self._count(options))
 
     def delete_range(self, **options: Unpack[RangeOptions]) -> int:
         """Deletes the items in a range, or the whole group, and returns their number.

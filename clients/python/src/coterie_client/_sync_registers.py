@@ -17,6 +17,7 @@ from ._types import (
     Duration,
     Outcome,
     Register,
+    RegisterCountOptions,
     RegisterEntry,
     RegisterItem,
     RegisterOptions,
@@ -228,3 +229,11 @@ class RegisterGroup(RegisterCalls):
         the same group, range and direction.
         """
         return self._client._run(self._operations.page(limit, options))
+
+    def count(self, **options: Unpack[RegisterCountOptions]) -> int:
+        """Counts the items within the bounds of `query`, without transferring their values.
+
+        The count is linearizable if one response of `query` would hold the items. Otherwise it is
+        no snapshot.
+        """
+        return self._client._run(self._operations.count(options))

@@ -6,6 +6,7 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
 from typing import Final, Literal, TypeAlias, TypedDict
 
+from ._item_names import split_item_key
 from ._register_names import split_item_name
 
 Data: TypeAlias = str | bytes | bytearray | memoryview
@@ -117,13 +118,24 @@ class Written:
 
 @dataclass(frozen=True)
 class Entry:
-    """A key that a scan found, with its latest value."""
+    """A key or an item that a scan found, with its latest value."""
 
     key: bytes
+    """For an item, this is an encoding of `group` and `sort`."""
     value: bytes
     conflicted: bool
     """The key has other concurrent values, which `read` returns."""
     expires_at: datetime | None
+
+    @property
+    def group(self) -> bytes | None:
+        """The name of its group, or None if it is not an item of one."""
+        return item[0] if (item := split_item_key(self.key)) else None
+
+    @property
+    def sort(self) -> bytes | None:
+        """Its sort key, or None if it is not an item of a group."""
+        return item[1] if (item := split_item_key(self.key)) else None
 
 
 class RangeOptions(Options, total=False):
@@ -136,14 +148,19 @@ class RangeOptions(Options, total=False):
     lt: Data
 
 
-class QueryOptions(Options, total=False):
-    """Keyword arguments of a query. See `Group.query`."""
+class CountOptions(Options, total=False):
+    """The sort keys to count or to read."""
 
     prefix: Data | None
     gte: Data | None
     gt: Data | None
     lte: Data | None
     lt: Data | None
+
+
+class QueryOptions(CountOptions, total=False):
+    """Keyword arguments of a query. See `Group.query`."""
+
     reverse: bool
     keys_only: bool
     records: bool
@@ -280,18 +297,23 @@ class TransactionOutcome:
         return self.succeeded
 
 
-class RegisterQueryOptions(TypedDict, total=False):
-    """Keyword arguments of a query. See `RegisterGroup.query`."""
+class RegisterCountOptions(TypedDict, total=False):
+    """The sort keys to count or to read."""
 
     prefix: Data | None
     gte: Data | None
     gt: Data | None
     lte: Data | None
     lt: Data | None
+    timeout: Duration
+
+
+class RegisterQueryOptions(RegisterCountOptions, total=False):
+    """Keyword arguments of a query. See `RegisterGroup.query`."""
+
     reverse: bool
     keys_only: bool
     page_token: bytes | None
-    timeout: Duration
 
 
 @dataclass(frozen=True)

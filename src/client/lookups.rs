@@ -1,0 +1,86 @@
+//! Questions that need no values: how many items a group has, and what has a name.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tonic::{Code, Request};
+
+use super::call::{self, Preference, within};
+use super::connection::Connection;
+use super::error::Error;
+use super::group::Group;
+use super::handle::Client;
+use super::query::Query;
+use super::transport::Effect;
+use crate::proto;
+use crate::proto::lookups_client::LookupsClient;
+
+type Stub = LookupsClient<Connection>;
+
+impl Group {
+    /// Counts the items in the range of `query`, without transferring their values. It is no snapshot.
+    ///
+    /// # Errors
+    /// See [`Error`]. A query with a limit is refused.
+    pub async fn count(&self, mut query: Query) -> Result<u64, Error> {
+        if query.limit.is_some() {
+            return Err(Error::invalid("a count has no limit".to_owned()));
+        }
+        query.request.reverse = false;
+        let mut count = 0;
+        loop {
+            let page = match self.count_page(&query).await {
+                Err(error) if error.code() == Code::Unimplemented => {
+                    return Ok(count + self.count_by_query(query).await?);
+                }
+                page => page?,
+            };
+            count += page.count;
+            if page.page_token.is_empty() {
+                return Ok(count);
+            }
+            query = query.page_token(page.page_token);
+        }
+    }
+
+    async fn count_page(&self, query: &Query) -> Result<proto::CountResponse, Error> {
+        let message = proto::CountRequest {
+            group: self.name.clone(),
+            range: query.request.range.clone(),
+            page_token: query.request.page_token.clone(),
+            consistency: self.client.consistency(query.consistency),
+        };
+        let send = |mut stub: Stub, request| async move { stub.count(request).await };
+        self.call("coterie.v1.Lookups/Count", message, Effect::Reads, query.timeout, send).await
+    }
+
+    /// For an older node, which can only list the sort keys.
+    async fn count_by_query(&self, query: Query) -> Result<u64, Error> {
+        let mut items = self.query(query.keys_only());
+        let mut count = 0;
+        while items.next().await?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+}
+
+impl Client {
+    /// What has this name in either key space, or with `sort`, which groups have that item.
+    pub(crate) async fn find(
+        &self,
+        name: Bytes,
+        sort: Option<Bytes>,
+        timeout: Duration,
+    ) -> Result<proto::FindResponse, Error> {
+        let send = |mut stub: Stub, request: Request<proto::FindRequest>| async move {
+            stub.find(request).await
+        };
+        let preference = Preference { replica: None, asked: &[] };
+        let message = proto::FindRequest { name, sort };
+        let method = "coterie.v1.Lookups/Find";
+        call::run(self, preference, method, message, Effect::Reads, within(timeout), &send)
+            .await
+            .answer
+    }
+}
