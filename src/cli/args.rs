@@ -60,6 +60,22 @@ impl Target {
         Ok(client::Client::dial(self.dialer()?, self.addresses()?, options)?)
     }
 
+    /// The flags that were given, with their values, for a command that is to reach the same cluster.
+    pub(super) fn flags(&self) -> Vec<(&'static str, Option<Vec<u8>>)> {
+        let mut flags = Vec::new();
+        if !self.addr.is_empty() {
+            flags.push(("--addr", Some(self.addr.join(",").into())));
+        }
+        if let Some(context) = &self.context {
+            flags.push(("--context", Some(context.clone().into())));
+        }
+        if self.pinned {
+            flags.push(("--pinned", None));
+        }
+        flags.extend(self.credentials.flags());
+        flags
+    }
+
     /// The loaded credentials.
     pub(super) fn dialer(&self) -> anyhow::Result<client::Dialer> {
         if let Some(dialer) = self.dialer.get() {

@@ -85,6 +85,24 @@ impl Credentials {
         })
     }
 
+    /// The flags that say the same, with their values. A token is a secret, and is left out.
+    pub(super) fn flags(&self) -> Vec<(&'static str, Option<Vec<u8>>)> {
+        let path = |path: &PathBuf| path.as_os_str().as_encoded_bytes().to_vec();
+        let values = [
+            ("--ca-file", self.ca_file.as_ref().map(path)),
+            ("--token-file", self.token_file.as_ref().map(path)),
+            ("--cert-file", self.cert_file.as_ref().map(path)),
+            ("--key-file", self.key_file.as_ref().map(path)),
+            ("--server-name", self.server_name.clone().map(String::into_bytes)),
+            ("--node-domain", self.node_domain.clone().map(String::into_bytes)),
+        ];
+        let mut flags: Vec<_> = values.into_iter().filter(|(_, value)| value.is_some()).collect();
+        if self.allow_plaintext {
+            flags.push(("--allow-plaintext", None));
+        }
+        flags
+    }
+
     /// Fills in what is not set from `other`. The token and the certificate come from one side
     /// only, because a token from the other side would override the user of the certificate.
     #[must_use]

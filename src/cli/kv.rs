@@ -1,7 +1,6 @@
 //! `get`, `set` and `delete`: one key, or one item of a group.
 
 use std::ffi::OsString;
-use std::io::Read as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -10,9 +9,13 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
+use super::delete_prefix::PrefixArgs;
 use super::exit::Exit;
 use super::failure::Tried;
+use super::key_space::KeySpace;
 use super::name::{Name, NameArgs};
+use super::namesakes::{Holder, Intent, Sought};
+use super::value::value_of;
 use crate::client::{
     Client, Options, ReadOptions, Reading, UpdateOptions, WriteOptions, WriteReply, Written,
 };
@@ -24,6 +27,10 @@ use crate::transfer::syntax::tsv;
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
     did not confirm it, so an earlier value may reappear. Write the key again when `coterie status` \
     reports a healthy cluster.";
+
+/// `delete --prefix` cannot honour these.
+const FLAGS_OF_ONE_WRITE: [&str; 5] =
+    ["causal_context", "context_from_get", "allow_stale", "request_id", "strict"];
 
 /// How a value is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
@@ -58,7 +65,8 @@ struct Common {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 If the key has concurrent values (siblings), the one with the latest timestamp is printed.
-Registers are a separate key space: read those with `coterie register get`.
+Registers are a separate key space: read those with `coterie register get`. If the key is not
+found, a note says whether a group or a register has its name.
 
 Exit codes: 0 found, 3 key not found, 4 too few replicas responded.
 
@@ -117,21 +125,30 @@ pub struct SetArgs {
     write: Write,
 }
 
-/// Delete a key or an item
+/// Delete a key, an item, or everything with a prefix
 #[derive(Args, Debug)]
+#[command(mut_arg("key", PrefixArgs::replace_key))]
+#[command(mut_arg("prefix", |prefix| prefix.conflicts_with_all(FLAGS_OF_ONE_WRITE)))]
 #[command(after_help = "\
 A delete writes a tombstone, and follows the same rules as `coterie set`. Deleting a key that does
-not exist succeeds.
+not exist succeeds. A group or a register with the same name stays, and a note says so.
+
+--prefix counts the matching keys and items, asks for confirmation, and then deletes the values that
+it has counted. Later writes survive. It does not restore values that an import has overwritten.
+After a failure or an interruption, run it again.
 
 Exit codes: the same as for `coterie set`.
 
 Examples:
   coterie delete greeting
   coterie delete cart/7 --sort milk         one item; for several, use `coterie delete-range`
-  coterie delete cart --context-from-get    keep a value that is written concurrently")]
+  coterie delete cart --context-from-get    keep a value that is written concurrently
+  coterie delete --prefix users/            undo an import of users/1, users/2 and so on")]
 pub struct DeleteArgs {
     #[command(flatten)]
     name: NameArgs,
+    #[command(flatten)]
+    many: PrefixArgs,
     #[command(flatten)]
     write: Write,
 }
@@ -222,6 +239,7 @@ pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
         if args.output == ValueOutput::Raw {
             term::note(format_args!("{kind}{label} not found"));
         }
+        args.common.sought(&name, Intent::Read).print_notes(&client).await;
         return Ok(Exit::NotFound);
     }
     if reading.siblings > 0 && !args.all_siblings && args.output == ValueOutput::Raw {
@@ -238,7 +256,7 @@ pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
 /// If the key is no key, or the value cannot be read, or the write fails.
 pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let name = args.name.parse()?;
-    let value = value_of(args.value)?;
+    let value = value_of(args.value, &args.write.common.target).await?;
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &name, false).await?;
     options.ttl = args.ttl;
@@ -251,22 +269,42 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
 /// # Errors
 /// If the key is no key, or the write fails.
 pub async fn delete(args: DeleteArgs) -> anyhow::Result<Exit> {
+    let common = &args.write.common;
+    if args.many.is_given() {
+        let output = args.write.output;
+        return args.many.delete(KeySpace::Keys, &common.target, common.options(), output).await;
+    }
     let name = args.name.parse()?;
-    let client = args.write.common.client()?;
+    let client = common.client()?;
     let (options, id) = args.write.options(&client, &name, true).await?;
     let written = name.target().write(&client, None, &options, None).await;
-    args.write.report(written, &format!("cannot delete {}", name.label), id)
+    let exit = args.write.report(written, &format!("cannot delete {}", name.label), id)?;
+    common.sought(&name, Intent::Delete).print_notes(&client).await;
+    Ok(exit)
 }
 
 impl Common {
     fn client(&self) -> anyhow::Result<Client> {
-        let options = Options {
+        self.target.client(self.options())
+    }
+
+    fn options(&self) -> Options {
+        Options {
             timeout: self.timeout,
             consistency: self.consistency.into(),
             strict: self.strict,
             ..Options::default()
-        };
-        self.target.client(options)
+        }
+    }
+
+    fn sought(&self, name: &Name, intent: Intent) -> Sought<'_> {
+        Sought {
+            holder: if name.sort.is_some() { Holder::Group } else { Holder::Key },
+            name: name.key.clone(),
+            sort: name.sort.clone(),
+            intent,
+            target: &self.target,
+        }
     }
 }
 
@@ -393,17 +431,6 @@ fn lines(siblings: &[Sibling]) -> Vec<u8> {
         out.push(b'\n');
     }
     out
-}
-
-/// The value that was typed, or standard input for `-`.
-pub(super) fn value_of(text: OsString) -> anyhow::Result<Vec<u8>> {
-    if text != "-" {
-        return Ok(text.into_encoded_bytes());
-    }
-    let mut value = Vec::new();
-    let read = std::io::stdin().lock().read_to_end(&mut value);
-    read.context("cannot read the value from standard input")?;
-    Ok(value)
 }
 
 fn request_id(text: &str) -> Result<u128, String> {

@@ -1,7 +1,7 @@
 //! `local`: a cluster in the foreground.
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -283,7 +283,8 @@ fn print_addresses(
 /// Prints lines to paste into a shell. They name the token's file, and not the token.
 fn print_how_to_connect(cluster: &Cluster, redis_cli: Option<String>) -> anyhow::Result<()> {
     let (files, first) = (cluster.layout().security_files(), cluster.place(0));
-    let (ca, token) = (shell_word(&files.ca_file()), shell_word(&files.token_file()));
+    let [ca, token] = [files.ca_file(), files.token_file()]
+        .map(|path| super::suggestion::shell_word(path.as_os_str().as_encoded_bytes()));
     let header = r#"-H "authorization: Bearer $(cat "$COTERIE_TOKEN_FILE")""#;
     let lines = [
         String::new(),
@@ -312,13 +313,4 @@ pub(super) fn redis_cli(address: SocketAddr, secure: bool) -> String {
     format!(
         r#"REDISCLI_AUTH="$(cat "$COTERIE_TOKEN_FILE")" {command} --tls --cacert "$COTERIE_CA_FILE""#
     )
-}
-
-/// A path, quoted if a shell would change it.
-fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -12,9 +12,10 @@ use serde_json::json;
 use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
 use super::name::{bytes_of, item_key, shown};
-use super::range::{Bound, Paging, SortRange, note_page_token};
+use super::namesakes::{Holder, Intent, Sought, not_found};
+use super::range::{Bound, Paging, SortRange, note_page_token, print_count};
 use super::scan::{EntryDocument, ScanOutput};
-use crate::client::{Entry, Group, Item, Options, Query};
+use crate::client::{Client, Entry, Item, Options, Query};
 use crate::term::{self, Output};
 use crate::transfer::syntax::tsv;
 
@@ -34,6 +35,7 @@ Examples:
   coterie query cart/7
   coterie query inbox/7 --reverse --limit 20          the 20 greatest sort keys
   coterie query inbox/7 --gte 2026-03 --lt 2026-06
+  coterie query inbox/7 --count
   coterie query cart/7 --all-siblings -o json")]
 pub struct QueryArgs {
     /// The group's name, 1 to 219 bytes
@@ -43,7 +45,7 @@ pub struct QueryArgs {
     #[command(flatten)]
     paging: Paging,
     /// Print all concurrent values (siblings), each on its own line, not only the latest
-    #[arg(long, conflicts_with = "keys_only")]
+    #[arg(long, conflicts_with_all = ["keys_only", "count"])]
     all_siblings: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
@@ -97,10 +99,20 @@ struct Common {
 /// # Errors
 /// If the group's name is invalid, the query fails, or standard output is closed.
 pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
-    let group = args.common.group(&args.group)?;
+    let client = args.common.client_for(&args.group)?;
+    let group = client.group(bytes_of(&args.group));
+    let sought = args.common.sought(&args.group, Intent::Read);
+    let failed = || format!("cannot query group {}", shown(&args.group));
+    if args.paging.count {
+        let count = group.count(query_of(&args.range)).await.with_context(failed)?;
+        print_count(count, args.output)?;
+        if count == 0 {
+            sought.print_notes(&client).await;
+        }
+        return Ok(Exit::Ok);
+    }
     let mut items = group.query(args.query());
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
-    let failed = || format!("cannot query group {}", shown(&args.group));
     let (mut is_empty, mut with_siblings) = (true, 0);
     while let Some(item) = items.next().await.with_context(failed)? {
         is_empty = false;
@@ -109,7 +121,7 @@ pub async fn query(args: QueryArgs) -> anyhow::Result<Exit> {
     }
     out.flush()?;
     if is_empty {
-        return Err(Coded::error(Exit::NotFound, "no items found"));
+        return Err(not_found("no items found", sought.notes(&client).await));
     }
     let is_text = args.output == ScanOutput::Tsv;
     if with_siblings > 0 && is_text && !args.paging.keys_only && !args.all_siblings {
@@ -136,7 +148,8 @@ pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
             "give --prefix, --gte, --gt, --lte or --lt, none of them empty, or --all to delete the whole group",
         ));
     }
-    let group = args.common.group(&args.group)?;
+    let client = args.common.client_for(&args.group)?;
+    let group = client.group(bytes_of(&args.group));
     let deleted = group.delete_range(query_of(&args.range)).await.with_context(|| {
         let group = shown(&args.group);
         format!(
@@ -146,6 +159,9 @@ pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
     match args.output {
         Output::Json => term::json(&json!({ "deleted": deleted }))?,
         Output::Text => term::line(format_args!("deleted {}", term::count(deleted, "item")))?,
+    }
+    if deleted == 0 {
+        args.common.sought(&args.group, Intent::Delete).print_notes(&client).await;
     }
     Ok(Exit::Ok)
 }
@@ -192,11 +208,16 @@ impl QueryArgs {
 }
 
 impl Common {
-    fn group(&self, name: &OsString) -> anyhow::Result<Group> {
-        let (name, consistency) = (bytes_of(name), self.consistency.into());
-        item_key(&name, b"")?;
-        let options = Options { timeout: self.timeout, consistency, ..Options::default() };
-        Ok(self.target.client(options)?.group(name))
+    /// An invalid name of a group is a usage error.
+    fn client_for(&self, group: &OsString) -> anyhow::Result<Client> {
+        item_key(&bytes_of(group), b"")?;
+        let consistency = self.consistency.into();
+        self.target.client(Options { timeout: self.timeout, consistency, ..Options::default() })
+    }
+
+    fn sought(&self, group: &OsString, intent: Intent) -> Sought<'_> {
+        let name = bytes_of(group);
+        Sought { holder: Holder::Group, name, sort: None, intent, target: &self.target }
     }
 }
 

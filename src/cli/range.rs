@@ -56,6 +56,9 @@ pub(super) struct Paging {
     /// Print only the sort keys
     #[arg(long, alias = "keys")]
     pub(super) keys_only: bool,
+    /// Print only the number of items, without transferring them; 0 is a success too
+    #[arg(long, conflicts_with_all = ["reverse", "limit", "page_token", "keys_only"])]
+    pub(super) count: bool,
 }
 
 impl SortRange {
@@ -69,6 +72,13 @@ impl SortRange {
             (Bound::Lt, &self.lt),
         ];
         flags.into_iter().filter_map(|(bound, sort)| Some((bound, bytes_of(sort.as_ref()?))))
+    }
+}
+
+pub(super) fn print_count(count: u64, output: ScanOutput) -> std::io::Result<()> {
+    match output {
+        ScanOutput::Tsv => term::line(count),
+        ScanOutput::Json => term::line(json!({ "count": count })),
     }
 }
 

@@ -11,7 +11,9 @@ use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
+use super::key_space::KeySpace;
 use super::kv::SiblingDocument;
+use super::namesakes::{not_found, note_on_prefix};
 use crate::client::{Entry, Options, Scan, ScanOptions};
 use crate::item::item_of;
 use crate::term::{self, Progress};
@@ -107,8 +109,9 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
         return Err(Coded::error(Exit::Usage, "--contexts requires -o json"));
     }
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
-    let scan = client.throttled(args.timeout).scan(ScanOptions {
-        prefix: Bytes::from(args.prefix.into_encoded_bytes()),
+    let prefix = Bytes::from(args.prefix.into_encoded_bytes());
+    let scan = client.clone().throttled(args.timeout).scan(ScanOptions {
+        prefix: prefix.clone(),
         consistency: Some(args.consistency.into()),
         contexts: args.contexts,
         keys_only: args.keys,
@@ -122,7 +125,8 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(out.lock()));
     let shown = run(scan, printer, args.limit.unwrap_or(u64::MAX), &mut out, bar).await?;
     if shown.keys == 0 {
-        return Err(Coded::error(Exit::NotFound, "no keys found"));
+        let note = note_on_prefix(KeySpace::Keys, &prefix, &client, &args.target).await;
+        return Err(not_found("no keys found", note));
     }
     if shown.with_siblings > 0 && args.output == ScanOutput::Tsv && !args.keys {
         let keys = term::count(shown.with_siblings, "key");

@@ -226,7 +226,7 @@ impl Error {
     }
 
     /// A failure that the client has concluded itself. Nothing was changed.
-    pub(super) fn concluded(code: Code, reason: &str, message: String) -> Self {
+    pub(crate) fn concluded(code: Code, reason: &str, message: String) -> Self {
         let status = Some(Status::new(code, &message));
         let Self { inner } = Self::invalid(message);
         let (kind, reason) = (kind(code, None), reason.to_owned());

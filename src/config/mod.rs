@@ -60,7 +60,7 @@ pub use crate::security::{Mode as SecurityMode, SecuritySettings};
 use crate::types::NodeName;
 
 /// The largest `limits.value_bytes`.
-const VALUE_BYTES_MAX: u64 = 16 << 20;
+pub(crate) const VALUE_BYTES_MAX: u64 = 16 << 20;
 /// The largest `limits.record_bytes`: an answer that shows all siblings still fits a client's
 /// [`crate::client::ANSWER_BYTES_MAX`].
 const RECORD_BYTES_MAX: u64 = 48 << 20;

@@ -1,6 +1,7 @@
 //! What is to be applied, and on which version it was planned.
 
-use std::io::Read as _;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -9,6 +10,9 @@ use serde::Deserialize;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::plan::{ChangeArgs, ChangeDocument};
 use crate::proto::RingChange;
+
+/// Several times the plan that moves every replica of the largest ring.
+const PLAN_BYTES_MAX: u64 = 64 << 20;
 
 /// A plan's file: what `coterie plan -o json` prints, as far as it counts.
 #[derive(Deserialize)]
@@ -52,13 +56,12 @@ impl Planned {
             return wrong("specify the change with either a plan file or flags, not both");
         }
         let shown = file.display();
-        let mut text = String::new();
-        if file == Path::new("-") {
-            std::io::stdin().read_to_string(&mut text).context("cannot read standard input")?;
+        let text = if file == Path::new("-") {
+            read_plan(io::stdin()).context("cannot read standard input")?
         } else {
-            text = std::fs::read_to_string(file).with_context(|| format!("cannot read {shown}"))?;
-        }
-        let plan: PlanFile = serde_json::from_str(&text).with_context(|| {
+            File::open(file).and_then(read_plan).with_context(|| format!("cannot read {shown}"))?
+        };
+        let plan: PlanFile = serde_json::from_slice(&text).with_context(|| {
             format!(
                 "{shown} is not a valid plan file; create one with `coterie plan -o json > \
                  plan.json`"
@@ -66,4 +69,12 @@ impl Planned {
         })?;
         Ok(Self { change: plan.change.into(), parent: Some(plan.parent), tag: Some(plan.tag) })
     }
+}
+
+fn read_plan(source: impl Read) -> io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    if source.take(PLAN_BYTES_MAX + 1).read_to_end(&mut text)? as u64 > PLAN_BYTES_MAX {
+        return Err(io::Error::other(format!("a plan is limited to {} MiB", PLAN_BYTES_MAX >> 20)));
+    }
+    Ok(text)
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 
 use crate::cli::args::{self, Target};
+use crate::cli::delete_prefix::PrefixArgs;
 use crate::cli::name;
+use crate::cli::namesakes::{Holder, Intent, Sought};
 use crate::cli::range::{Paging, SortRange};
 use crate::cli::register_name::{item_key, register_key};
 use crate::cli::scan::ScanOutput;
@@ -82,17 +84,27 @@ Examples:
         condition: ConditionArgs,
     },
     /// Delete a register, optionally only if a condition holds
+    #[command(mut_arg("key", PrefixArgs::replace_key))]
+    #[command(mut_arg("prefix", |prefix| prefix.conflicts_with("ConditionArgs")))]
     #[command(after_help = "\
 Deleting a register that does not exist succeeds, unless you pass --if-present.
+
+--prefix counts the matching registers, including Redis keys of database 0, and asks for
+confirmation. It then deletes them one by one, except those that have changed since the count. After
+a failure or an interruption, run it again.
 
 Exit codes: 0 deleted, 6 the condition did not hold. `coterie register --help` lists the others.
 
 Examples:
   coterie register delete config
-  coterie register delete order/17 --if-value worker-1")]
+  coterie register delete order/17 --if-value worker-1
+  coterie register delete --prefix session:
+  coterie register delete --prefix 'inbox/7{inbox/7}'    only the register group inbox/7")]
     Delete {
         #[command(flatten)]
         common: Common,
+        #[command(flatten)]
+        many: PrefixArgs,
         #[command(flatten)]
         condition: ConditionArgs,
     },
@@ -208,6 +220,7 @@ Exit codes: 0 found, 3 no items match. `coterie register --help` lists the other
 Examples:
   coterie register query inbox/7
   coterie register query inbox/7 --prefix msg/ --reverse --limit 20
+  coterie register query inbox/7 --prefix msg/ --count
   coterie register query inbox/7 --gte msg/40 --lt msg/50 -o json")]
     Query(QueryArgs),
     /// List the registers that start with a prefix, and their values
@@ -264,7 +277,7 @@ pub(super) struct Subject {
     #[arg(long, allow_negative_numbers = true)]
     sort: Option<OsString>,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
     /// Timeout for each request, including retries
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
     timeout: Duration,
@@ -390,8 +403,21 @@ impl Subject {
     /// The cluster's registers, and the key.
     pub(super) fn open(&self) -> anyhow::Result<(Registers, Bytes)> {
         let key = register_key(&self.key, self.sort.as_ref())?;
-        let client = self.target.client(Options { timeout: self.timeout, ..Options::default() })?;
-        Ok((client.registers(), key))
+        Ok((self.target.client(self.options())?.registers(), key))
+    }
+
+    pub(super) fn options(&self) -> Options {
+        Options { timeout: self.timeout, ..Options::default() }
+    }
+
+    pub(super) fn sought(&self, intent: Intent) -> Sought<'_> {
+        Sought {
+            holder: if self.sort.is_some() { Holder::RegisterGroup } else { Holder::Register },
+            name: name::bytes_of(&self.key),
+            sort: self.sort.as_ref().map(name::bytes_of),
+            intent,
+            target: &self.target,
+        }
     }
 
     /// The key, for a message.
@@ -410,6 +436,16 @@ impl GroupArgs {
         item_key(&group, b"")?;
         let client = self.target.client(Options { timeout: self.timeout, ..Options::default() })?;
         Ok(client.registers().group(group))
+    }
+
+    pub(super) fn sought(&self) -> Sought<'_> {
+        Sought {
+            holder: Holder::RegisterGroup,
+            name: name::bytes_of(&self.group),
+            sort: None,
+            intent: Intent::Read,
+            target: &self.target,
+        }
     }
 
     /// The group's name, for a message.

@@ -21,7 +21,9 @@ use self::output::{
     CONDITION_FAILED, Document, Verb, cannot, print_written, version_of, write_failed,
 };
 use super::exit::{self, Exit};
-use super::kv::value_of;
+use super::key_space::KeySpace;
+use super::namesakes::Intent;
+use super::value::value_of;
 use crate::client::registers::{Outcome, Register, Write};
 use crate::term::{self, Output};
 
@@ -35,14 +37,24 @@ pub async fn register(args: RegisterArgs) -> anyhow::Result<ExitCode> {
             let (registers, key) = common.subject.open()?;
             let read = registers.get(key).await;
             let register = read.with_context(|| cannot("read", &common.subject))?;
-            print(register.as_ref(), &common)
+            let exit = print(register.as_ref(), &common)?;
+            if register.is_none() {
+                common.subject.sought(Intent::Read).print_notes(registers.client()).await;
+            }
+            Ok(exit)
         }
         Command::Set { common, value, ttl, keep_ttl, condition } => {
             let (registers, key) = common.subject.open()?;
-            let set = with_ttl(registers.set(key, value_of(value)?), ttl);
+            let value = value_of(value, &common.subject.target).await?;
+            let set = with_ttl(registers.set(key, value), ttl);
             write(Verb::Set, if keep_ttl { set.keep_ttl() } else { set }, condition, &common).await
         }
-        Command::Delete { common, condition } => {
+        Command::Delete { common: Common { subject, output }, many, .. } if many.is_given() => {
+            let deleted =
+                many.delete(KeySpace::REGISTERS, &subject.target, subject.options(), output);
+            Ok(deleted.await?.into())
+        }
+        Command::Delete { common, condition, .. } => {
             let (registers, key) = common.subject.open()?;
             write(Verb::Delete, registers.delete(key), condition, &common).await
         }
@@ -91,6 +103,7 @@ async fn write(
     condition: ConditionArgs,
     common: &Common,
 ) -> anyhow::Result<ExitCode> {
+    let client = write.registers().client().clone();
     let condition = condition.chosen();
     let is_conditional = condition.is_some();
     let written = condition.into_iter().fold(write, Write::when).await;
@@ -101,6 +114,10 @@ async fn write(
         Output::Json => term::json(&Document::of_write(verb, &outcome)),
         Output::Text => describe(verb, &outcome, &common.subject).map_err(Into::into),
     })?;
+    if outcome.register.is_none() && !outcome.deleted {
+        let intent = if verb == Verb::Delete { Intent::Delete } else { Intent::Read };
+        common.subject.sought(intent).print_notes(&client).await;
+    }
     Ok(match (outcome.succeeded, is_conditional) {
         (true, _) => Exit::Ok.into(),
         (false, true) => CONDITION_FAILED.into(),

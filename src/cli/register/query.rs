@@ -7,8 +7,9 @@ use anyhow::Context as _;
 
 use super::args::QueryArgs;
 use super::listing::Listed;
-use crate::cli::exit::{Coded, Exit};
-use crate::cli::range::{Bound, note_page_token};
+use crate::cli::exit::Exit;
+use crate::cli::namesakes::not_found;
+use crate::cli::range::{Bound, note_page_token, print_count};
 use crate::cli::register_name::item_key;
 use crate::cli::scan::ScanOutput;
 use crate::client::registers::{Item, Query};
@@ -17,9 +18,18 @@ use crate::transfer::syntax::tsv;
 
 pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     let group = args.group.open()?;
+    let client = group.registers().client();
+    let failed = || format!("cannot query register group {}", args.group.name());
+    if args.paging.count {
+        let count = group.count(query_of(args)).await.with_context(failed)?;
+        print_count(count, args.output)?;
+        if count == 0 {
+            args.group.sought().print_notes(client).await;
+        }
+        return Ok(Exit::Ok.into());
+    }
     let mut items = group.query(query_of(args));
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
-    let failed = || format!("cannot query register group {}", args.group.name());
     let mut is_empty = true;
     while let Some(page) = items.next_page().await.with_context(failed)? {
         is_empty &= page.is_empty();
@@ -29,7 +39,7 @@ pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
         out.flush()?;
     }
     if is_empty {
-        return Err(Coded::error(Exit::NotFound, "no items found"));
+        return Err(not_found("no items found", args.group.sought().notes(client).await));
     }
     note_page_token(items.page_token(), args.output);
     Ok(Exit::Ok.into())

@@ -7,7 +7,10 @@ use anyhow::Context as _;
 
 use super::args::ScanArgs;
 use super::listing::Listed;
-use crate::cli::exit::{Coded, Exit};
+use crate::cli::exit::Exit;
+use crate::cli::key_space::KeySpace;
+use crate::cli::name::bytes_of;
+use crate::cli::namesakes::{not_found, note_on_prefix};
 use crate::cli::scan::ScanOutput;
 use crate::client::Options;
 use crate::client::registers::Entry;
@@ -16,7 +19,8 @@ use crate::transfer::syntax::tsv;
 
 pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
-    let scan = client.registers().scan(args.prefix.as_encoded_bytes().to_vec());
+    let prefix = bytes_of(&args.prefix);
+    let scan = client.registers().scan(prefix.clone());
     let mut scan = if args.keys { scan.keys_only() } else { scan };
     let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(io::stdout().lock()));
     let (mut shown, limit) = (0, args.limit.unwrap_or(u64::MAX));
@@ -30,7 +34,8 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
         out.flush()?;
     }
     if shown == 0 {
-        return Err(Coded::error(Exit::NotFound, "no registers found"));
+        let note = note_on_prefix(KeySpace::REGISTERS, &prefix, &client, &args.target).await;
+        return Err(not_found("no registers found", note));
     }
     Ok(Exit::Ok.into())
 }

@@ -10,7 +10,7 @@ use super::args::UpdateArgs;
 use super::output::{Document, print_written, version_of, write_failed};
 use crate::cli::exit::Exit;
 use crate::cli::name::shown;
-use crate::client::ANSWER_BYTES_MAX;
+use crate::cli::value;
 use crate::client::registers::{Change, Register};
 use crate::term::{self, Output};
 
@@ -52,9 +52,16 @@ async fn filter(current: Option<&Register>, args: &UpdateArgs) -> anyhow::Result
     // The command need not read its input, so a failed write is no error.
     tokio::spawn(async move { stdin.write_all(&input).await });
     let mut output = Vec::new();
-    let read = stdout.take(ANSWER_BYTES_MAX as u64 + 1).read_to_end(&mut output).await;
-    read.with_context(|| format!("cannot read the output of {name}"))?;
-    ensure!(output.len() <= ANSWER_BYTES_MAX, "the output of {name} is too large for a value");
+    let unreadable = || format!("cannot read the output of {name}");
+    let mut stdout = stdout.take(value::SMALL_BYTES + 1);
+    stdout.read_to_end(&mut output).await.with_context(unreadable)?;
+    if stdout.limit() == 0 {
+        let limit = value::limit(&args.common.subject.target).await?;
+        stdout.set_limit(limit.saturating_sub(value::SMALL_BYTES));
+        stdout.read_to_end(&mut output).await.with_context(unreadable)?;
+        value::check(&output, limit)
+            .with_context(|| format!("the output of {name} is too large for a value"))?;
+    }
     let status = child.wait().await?;
     ensure!(status.success(), "{name} failed ({status}); nothing was changed");
     Ok(output)

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, stdin};
 
 use super::args::{Command, Revoke, SecurityArgs};
+use crate::cli::confirm::confirm;
 use crate::cli::exit::Exit;
 use crate::security::{
     CertificateOptions, Directory, Error, Inventory, NODE_DOMAIN, Revocation, Step, Target,
@@ -123,11 +124,7 @@ fn revoke(directory: &Directory, args: &Revoke) -> anyhow::Result<String> {
     }
     // A script cannot answer, and an urgent revocation must not fail for that.
     if !revocation.warnings.is_empty() && !args.yes && term::is_watched() && stdin().is_terminal() {
-        term::note("Revoke? [y/N]");
-        let mut answer = String::new();
-        stdin().read_line(&mut answer)?;
-        let is_confirmed = ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str());
-        anyhow::ensure!(is_confirmed, "nothing was revoked");
+        anyhow::ensure!(confirm("Revoke?")?, "nothing was revoked");
     }
     let certificates = revocation.certificates.join(", ");
     revocation.apply()?;

@@ -109,6 +109,10 @@ impl Group {
         self.registers.update(self.key(sort).map_err(Error::from_name)?, change).await
     }
 
+    pub(crate) fn registers(&self) -> &Registers {
+        &self.registers
+    }
+
     fn key(&self, sort: impl Into<Bytes>) -> Result<Bytes, InvalidName> {
         register_item::encode(&self.name, &sort.into())
     }

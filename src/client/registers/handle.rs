@@ -26,6 +26,10 @@ impl Registers {
         Self { client: self.client.clone(), timeout }
     }
 
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }

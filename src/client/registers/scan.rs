@@ -81,6 +81,12 @@ impl Scan {
         self
     }
 
+    /// Lists another Redis database than 0. Call it before the first page.
+    pub(crate) fn in_database(mut self, database: u8) -> Self {
+        self.request.database = database.into();
+        self
+    }
+
     /// The next page, which may be empty. `None` at the end.
     ///
     /// # Errors

@@ -119,6 +119,10 @@ impl Write {
         Self { registers, key, operation, ttl: None, keep_ttl: false, condition: None }
     }
 
+    pub(crate) fn registers(&self) -> &Registers {
+        &self.registers
+    }
+
     pub(super) fn with_ttl(self, ttl: Option<Duration>) -> Self {
         Self { ttl, ..self }
     }

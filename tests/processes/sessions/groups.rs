@@ -28,6 +28,8 @@ async fn items_are_written_queried_and_deleted() {
         "coterie query cart/7 --gt bread --lte milk --reverse",
         "coterie query cart/7 --gte eggs --lt milk --keys-only",
         "coterie query cart/7 --prefix m -o json",
+        "coterie query cart/7 --count",
+        "coterie query cart/7 --gt milk --count -o json",
         "coterie query cart/7 --limit 2",
         "token=$(coterie query cart/7 --limit 2 -o json 2>&1 >/dev/null | cut -d'\"' -f4); \
          coterie query cart/7 --page-token \"$token\"",

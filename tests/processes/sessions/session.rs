@@ -14,7 +14,16 @@ use crate::process::{PROGRAM, Said, run};
 /// What differs from one run to the next, and what stands for it. In this order.
 const FILTERS: &[(&str, &str)] = &[
     // Progress lines appear only if a command takes several seconds.
-    (r"(?m)^2> +(repair|export|import|scan|backup|restore|simulating): \d.*\n", ""),
+    (
+        r"(?m)^2> +(repair|export|import|scan|backup|restore|simulating|count|delete|check): \d.*\n",
+        "",
+    ),
+    // The look-up of a name's other holders gives up on a busy machine. `namesakes` tests its notes.
+    (
+        r"(?m)^2> note: (could not check whether other data has the name|`.* To (read|delete) it,) .*\n",
+        "",
+    ),
+    (r"(?m)^2> note: some .* match\. To list them, .*\n", ""),
     // Each cluster has a loopback address of its own; its ports are always the same.
     (r"127\.\d+\.\d+\.\d+", "[host]"),
     (r#""context":( ?)"[^"]*""#, r#""context":$1"[context]""#),
