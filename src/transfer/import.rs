@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 
 use super::batches::Batches;
 use super::record::{Place, Record, Register, key_label};
+use super::repeats::Replaced;
 use super::sink::is_zero;
 use super::skipped::Skipped;
 use super::source::{Remarks, Source};
@@ -53,7 +54,13 @@ pub struct Summary {
     /// Registers acknowledged.
     #[serde(skip_serializing_if = "is_zero")]
     pub registers: u64,
-    /// Records that were not, lines that are no records among them.
+    /// Deletions acknowledged, which are among the written records.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub deleted: u64,
+    /// Records that had the key of an earlier one.
+    #[serde(flatten)]
+    pub replaced: Replaced,
+    /// Records that were not acknowledged, lines that are no records among them.
     pub failed: u64,
     /// Records that were skipped because they had expired.
     pub expired: u64,
@@ -137,6 +144,7 @@ impl BatchSize {
 struct Counts {
     written: AtomicU64,
     registers: AtomicU64,
+    deleted: AtomicU64,
     bytes: AtomicU64,
     failed: AtomicU64,
     expired: AtomicU64,
@@ -235,6 +243,9 @@ fn rounds(mut window: Vec<Numbered>) -> Vec<Vec<Numbered>> {
 
 /// The write for a record, unless the record has expired.
 fn entry(record: Record, now_ms: u64) -> Option<SetEntry> {
+    if record.is_deletion {
+        return Some(SetEntry::delete(record.key));
+    }
     let ttl = record.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
     (ttl != Some(Duration::ZERO))
         .then(|| SetEntry { ttl, ..SetEntry::set(record.key, record.value) })
@@ -300,7 +311,7 @@ impl Writer<'_> {
         for numbered in batch {
             let (place, bytes) = (numbered.place, numbered.bytes());
             if let Some(entry) = entry(numbered.record, now_ms) {
-                about.push((place, bytes));
+                about.push((place, bytes, entry.value.is_none()));
                 entries.push(entry);
             } else {
                 counts.expired.fetch_add(1, Relaxed);
@@ -310,7 +321,8 @@ impl Writer<'_> {
         let (results, registers) = tokio::join!(self.client.set_many(entries), registers);
         counts.pending.fetch_sub(pending, Relaxed);
         let has_failed = results.iter().any(Result::is_err) || registers.contains(&true);
-        for ((place, bytes), result) in about.into_iter().zip(results) {
+        for ((place, bytes, is_deletion), result) in about.into_iter().zip(results) {
+            counts.deleted.fetch_add((is_deletion && result.is_ok()).into(), Relaxed);
             counts.count(place, None, bytes, result.err());
         }
         has_failed
@@ -319,7 +331,7 @@ impl Writer<'_> {
     /// Returns whether the write failed.
     async fn write_register(&self, numbered: Numbered, now_ms: u64) -> bool {
         let (counts, place, bytes) = (self.counts, numbered.place, numbered.bytes());
-        let Record { key, value, expires_ms, register } = numbered.record;
+        let Record { key, value, expires_ms, register, .. } = numbered.record;
         let Register { database, kind } = register.expect("only registers are passed");
         let ttl = expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
         let load =
@@ -374,6 +386,8 @@ impl Counts {
         Summary {
             written: self.written.load(Relaxed),
             registers: self.registers.load(Relaxed),
+            deleted: self.deleted.load(Relaxed),
+            replaced: remarks.replaced,
             failed: self.failed.load(Relaxed),
             expired: self.expired.load(Relaxed),
             bytes: self.bytes.load(Relaxed),
@@ -387,133 +401,4 @@ impl Counts {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::Options;
-    use crate::harness::fake::FakeCluster;
-    use crate::transfer::options::{InputFormat, InputOptions};
-    use crate::transfer::read::Reader;
-    use crate::types::Key;
-    use std::io::Cursor;
-    use std::path::Path;
-
-    async fn import_text(fake: &FakeCluster, text: &str, format: InputFormat) -> Summary {
-        let client = Client::connect(fake.addresses(), Options::default()).unwrap();
-        let options = InputOptions { format: Some(format), ..InputOptions::default() };
-        let input = Reader::open(Cursor::new(text.to_owned()), Path::new("-"), &options).unwrap();
-        run(client, input, 8, 3).await.unwrap()
-    }
-
-    #[test]
-    fn a_record_is_written_with_the_time_that_it_has_left() {
-        let ttl = |expires_ms| {
-            entry(Record { expires_ms, ..Record::new("k", "v") }, 1000).map(|entry| entry.ttl)
-        };
-        assert_eq!(ttl(None), Some(None));
-        assert_eq!(ttl(Some(1001)), Some(Some(Duration::from_millis(1))));
-        assert_eq!((ttl(Some(1000)), ttl(Some(999))), (None, None));
-    }
-
-    #[test]
-    fn a_window_is_written_in_ring_order_and_a_repeated_key_in_later_rounds() {
-        let numbered =
-            |line| Numbered::new(Place::line(line), Record::new(format!("k{}", line % 40), "v"));
-        let rounds = rounds((0..100).map(numbered).collect());
-        assert_eq!(rounds.iter().map(Vec::len).collect::<Vec<_>>(), [40, 40, 20]);
-        for (number, round) in (0..).zip(&rounds) {
-            assert!(round.iter().all(|it| it.place.line / 40 == number));
-            assert!(round.is_sorted_by_key(|it| Key::new(it.record.key.clone()).unwrap().hash()));
-        }
-    }
-
-    #[test]
-    fn batches_grow_while_they_are_fast_and_shrink_when_they_are_slow() {
-        let (mut size, fast, slow) = (BatchSize::new(100), Duration::ZERO, BATCH_SLOW);
-        let batches =
-            [(16, fast), (16, fast), (32, fast), (64, fast), (1, fast), (100, slow), (20, slow)];
-        let sizes = batches.map(|(records, took)| {
-            size.observe(records, took);
-            size.records
-        });
-        assert_eq!(sizes, [32, 32, 64, 100, 100, 50, 16]);
-    }
-
-    #[tokio::test]
-    async fn refused_writes_stop_the_import_although_it_has_read_further() {
-        let fake = FakeCluster::start(1).await;
-        let text = format!("a\t1\n{}", "\tno key\n".repeat(200));
-        let summary = import_text(&fake, &text, InputFormat::Tsv).await;
-        assert_eq!((summary.written, summary.failed), (1, 3));
-        assert!(summary.stopped.unwrap().ends_with("too many failures"));
-    }
-
-    #[tokio::test]
-    async fn lines_before_too_many_invalid_ones_are_written() {
-        let fake = FakeCluster::start(1).await;
-        let lines: Vec<String> = (0..50).map(|i| format!("k{i}\tv\n")).collect();
-        let summary =
-            import_text(&fake, &(lines.concat() + "a\nb\nc\nd\t1\n"), InputFormat::Tsv).await;
-        assert_eq!((summary.written, summary.failed), (50, 3));
-    }
-
-    #[tokio::test]
-    async fn the_last_line_of_a_key_wins() {
-        let fake = FakeCluster::start(1).await;
-        let lines: Vec<String> = (0..500).map(|i| format!("k{}\tv{i}", i % 10)).collect();
-        let summary = import_text(&fake, &lines.join("\n"), InputFormat::Tsv).await;
-        assert_eq!((summary.written, summary.failed), (500, 0));
-        for key in 0..10 {
-            let value = fake.value(format!("k{key}").as_bytes()).unwrap();
-            assert_eq!(value, format!("v{}", 490 + key).into_bytes());
-        }
-    }
-
-    #[tokio::test]
-    async fn a_record_that_the_cluster_refuses_is_named_by_its_line_and_the_others_are_written() {
-        let fake = FakeCluster::start(1).await;
-        let summary = import_text(&fake, "a\t1\n\tno key\nb\t2\n", InputFormat::Tsv).await;
-        assert_eq!((summary.written, summary.failed), (2, 1));
-        let told = &summary.failures[0];
-        assert!(told.starts_with("line 2: key: a key must be 1 to 4096 bytes"), "{told}");
-    }
-
-    #[tokio::test]
-    async fn a_cluster_without_registers_fails_their_lines_and_gets_the_keys() {
-        let fake = FakeCluster::start(2).await;
-        let text = r#"{"register":"r","value":"1"}{"key":"k","value":"2"}"#.replace("}{", "}\n{");
-        let summary = import_text(&fake, &text, InputFormat::Ndjson).await;
-        assert_eq!((summary.written, summary.failed, fake.value(b"r")), (1, 1, None));
-        assert!(summary.failures[0].contains("does not serve registers"), "{summary:?}");
-    }
-
-    #[tokio::test]
-    async fn bad_lines_are_named_and_do_not_stop_the_good_ones() {
-        let fake = FakeCluster::start(1).await;
-        let summary = import_text(&fake, "a\t1\nbad\nb\t2\n", InputFormat::Tsv).await;
-        assert_eq!((summary.written, summary.failed), (2, 1));
-        assert!(summary.failures[0].starts_with("line 2: "), "{:?}", summary.failures);
-        assert_eq!(summary.stopped, None);
-    }
-
-    #[tokio::test]
-    async fn a_lasting_overload_stops_the_import_whatever_the_limit_of_failures() {
-        let fake = FakeCluster::start(1).await;
-        fake.overload(usize::MAX);
-        let client = Client::connect(fake.addresses(), Options::default()).unwrap();
-        let text = Cursor::new("k\tv\n".repeat(1000));
-        let input = Reader::open(text, Path::new("a.tsv"), &InputOptions::default()).unwrap();
-        let client = client.throttled(Duration::from_millis(50));
-        let summary = run(client, input, 8, u64::MAX).await.unwrap();
-        assert_eq!((summary.written, summary.failed), (0, 1));
-        assert!(summary.failures[0].contains("stayed overloaded for 50ms"), "{summary:?}");
-        assert!(summary.stopped.unwrap().contains("line 2: the cluster is overloaded"));
-    }
-
-    #[tokio::test]
-    async fn too_many_failures_stop_the_import() {
-        let fake = FakeCluster::start(1).await;
-        let summary = import_text(&fake, &"bad\n".repeat(1000), InputFormat::Ndjson).await;
-        assert_eq!(summary.failed, 3);
-        assert!(summary.stopped.unwrap().contains("line 3"));
-    }
-}
+mod tests;

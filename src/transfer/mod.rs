@@ -1,26 +1,32 @@
 //! Getting records in and out: import and export, and their file formats.
 //!
 //! ```text
-//!   file ─▶ encoding ─▶ reader ─┬─ json ──────────┬─▶ batches ─▶ client ─▶ a replica
-//!           gzip, UTF-16        └─ rows ─▶ table ─┤
-//!   Redis server ─▶ redis ────────────────────────┘
+//!   file ─▶ encoding ─▶ reader ─┬─ json ─────────────────────┬─▶ batches ─▶ client ─▶ a replica
+//!           gzip, UTF-16        ├─ rows ─▶ table ────────────┤   or a dry run
+//!                               └─ other stores ─▶ mapping ──┤
+//!   Redis server ─▶ redis ───────────────────────────────────┘
 //!
 //!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ FullScan ◀─ any node
 //! ```
 
 mod batches;
+pub mod dry_run;
 pub mod encoding;
 pub mod export;
 pub mod format;
 pub mod import;
 mod input;
+mod mapping;
+mod number;
 pub mod options;
 pub mod partial;
 pub mod read;
 mod record;
 pub mod redis;
+pub mod repeats;
 pub mod sink;
 pub mod skipped;
+mod sort_order;
 mod source;
 pub mod syntax;
 mod warnings;

@@ -1,5 +1,6 @@
 //! The flags that describe an import's input.
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 
 use super::encoding::Encoding;
@@ -16,6 +17,15 @@ pub enum InputFormat {
     TsvQuoted,
     /// Separated by commas, semicolons or tabs, with quotes.
     Csv,
+    /// The CSV of cqlsh's `COPY TO`, with backslash escapes.
+    #[value(alias = "cassandra")]
+    Cqlsh,
+    /// DynamoDB's JSON export, or the output of `aws dynamodb scan`.
+    Dynamodb,
+    /// The output of `etcdctl get -w json`.
+    Etcd,
+    /// The output of `consul kv export`.
+    Consul,
 }
 
 impl InputFormat {
@@ -26,8 +36,51 @@ impl InputFormat {
             Self::Tsv => "TSV",
             Self::TsvQuoted => "quoted TSV",
             Self::Csv => "CSV",
+            Self::Cqlsh => "cqlsh's CSV",
+            Self::Dynamodb => "DynamoDB's JSON",
+            Self::Etcd => "etcd's JSON",
+            Self::Consul => "Consul's JSON",
         }
     }
+
+    /// Whether `--delimiter` applies.
+    pub fn has_delimiter(self) -> bool {
+        matches!(self, Self::Csv | Self::Cqlsh)
+    }
+}
+
+/// What the text of a column stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ColumnType {
+    Text,
+    Number,
+    Boolean,
+    Json,
+    Blob,
+    Timeuuid,
+}
+
+impl ColumnType {
+    /// What its values look like, for a message.
+    pub fn form(self) -> &'static str {
+        match self {
+            Self::Text => "text",
+            Self::Number => "a number such as -12.5, with an exponent below 999",
+            Self::Boolean => "true or false",
+            Self::Json => "valid JSON",
+            Self::Blob => "hexadecimal bytes such as 0x00ff",
+            Self::Timeuuid => "a version 1 UUID",
+        }
+    }
+}
+
+/// How many backslashes cqlsh wrote for one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Backslashes {
+    #[value(name = "2")]
+    Two,
+    #[value(name = "4")]
+    Four,
 }
 
 /// What the user says about the input. The reader detects the rest.
@@ -43,49 +96,98 @@ pub struct InputOptions {
     #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
     pub encoding: Option<Encoding>,
     /// Do not decode backslash escapes in TSV, or protective apostrophes in CSV
+    ///
+    /// With DynamoDB, store each item with its type names, as in {"id":{"N":"7"}}.
     #[arg(long)]
     pub literal: bool,
     /// The CSV or TSV file has a header row; skip it
     #[arg(long)]
     pub header: bool,
     /// The CSV or TSV file has no header row; import every row
-    #[arg(long, conflicts_with_all = ["header", "key_column", "value_column"])]
+    #[arg(long, conflicts_with = "header")]
     pub no_header: bool,
-    /// Take keys from the column or JSON field with this name, instead of `key`
+    /// The names of all columns of a CSV or TSV file that has no header row
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = column_name)]
+    pub columns: Vec<String>,
+    /// Take keys from the column or JSON field with this name, instead of `key`; repeat to join
     #[arg(long, value_name = "NAME")]
-    pub key_column: Option<String>,
-    /// Import items: take groups from the column or JSON field with this name, instead of `group`
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["key_column", "no_header"])]
-    pub group_column: Option<String>,
-    /// Import items: take sort keys from the column or JSON field with this name, instead of `sort`
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["key_column", "no_header"])]
-    pub sort_column: Option<String>,
+    pub key_column: Vec<String>,
+    /// Import items: take groups from this column or JSON field, instead of `group`; repeat to join
+    #[arg(long, value_name = "NAME", conflicts_with = "key_column")]
+    pub group_column: Vec<String>,
+    /// Import items: take sort keys from this column or JSON field, instead of `sort`; repeat to join
+    #[arg(long, value_name = "NAME", conflicts_with = "key_column")]
+    pub sort_column: Vec<String>,
+    /// The text between joined columns; by default, a tab
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    pub separator: Option<String>,
     /// Take values from the column or JSON field with this name, instead of `value`
     #[arg(long, value_name = "NAME")]
     pub value_column: Option<String>,
+    /// Store each whole row as a JSON object
+    #[arg(long, conflicts_with = "value_column")]
+    pub value_json: bool,
+    /// The type of a column: text, number, timeuuid, blob, boolean or json
+    ///
+    /// A number or a timeuuid keeps its order in a sort key. A blob such as 0x00ff is stored as bytes.
+    /// With --value-json, a number, a boolean or json is written without quotes.
+    #[arg(long, value_name = "NAME=TYPE,...", value_delimiter = ',', value_parser = column_type)]
+    pub column_type: Vec<(String, ColumnType)>,
+    /// Take the time of expiry, in Unix seconds, from this column or JSON field
+    #[arg(long, value_name = "NAME")]
+    pub expires_column: Option<String>,
     /// The character between CSV fields, or `tab`; by default, detected
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub delimiter: Option<u8>,
     /// Remove spaces around CSV and TSV fields, except inside quotes
     #[arg(long)]
     pub trim: bool,
+    /// The backslashes that cqlsh wrote for one: 4 under Python 3.10 or later; by default, detected
+    #[arg(long, value_enum, value_name = "COUNT")]
+    pub cqlsh_backslashes: Option<Backslashes>,
+    /// Import etcd's keys even if the first ones all have empty values
+    #[arg(long)]
+    pub allow_empty_values: bool,
 }
 
 impl InputOptions {
     /// Whether the user named a column.
     pub fn names_columns(&self) -> bool {
-        self.key_column.is_some() || self.value_column.is_some() || self.names_items()
+        !self.key_column.is_empty() || self.value_column.is_some() || self.names_items()
     }
 
     /// Whether the user named the group column or the sort column.
     pub fn names_items(&self) -> bool {
-        self.group_column.is_some() || self.sort_column.is_some()
+        !self.group_column.is_empty() || !self.sort_column.is_empty()
+    }
+
+    /// Whether a record is more than a choice of single columns, each stored as it is.
+    pub fn needs_mapping(&self) -> bool {
+        self.joins_columns() || self.value_json || self.described_columns().next().is_some()
+    }
+
+    /// Whether a table is read by the names of all its columns.
+    pub fn maps_tables(&self) -> bool {
+        self.needs_mapping() || !self.columns.is_empty()
+    }
+
+    fn joins_columns(&self) -> bool {
+        [&self.key_column, &self.group_column, &self.sort_column].iter().any(|it| it.len() > 1)
+    }
+
+    /// The columns that have a type or hold the expiry.
+    pub fn described_columns(&self) -> impl Iterator<Item = &str> {
+        let typed = self.column_type.iter().map(|(name, _)| name.as_str());
+        typed.chain(self.expires_column.as_deref())
+    }
+
+    pub fn has_type(&self, column: &str) -> bool {
+        self.column_type.iter().any(|(name, _)| name.eq_ignore_ascii_case(column))
     }
 
     /// The headers of the group column and the sort column.
     pub fn item_column_names(&self) -> [&str; 2] {
-        let (group, sort) = (self.group_column.as_deref(), self.sort_column.as_deref());
-        [group.unwrap_or("group"), sort.unwrap_or("sort")]
+        [first_or(&self.group_column, "group"), first_or(&self.sort_column, "sort")]
     }
 
     /// Whether the user said that there is a header row.
@@ -95,22 +197,54 @@ impl InputOptions {
 
     /// The flags that were given but have no effect on `format`.
     pub fn unused_flags(&self, format: InputFormat) -> impl Iterator<Item = &'static str> {
-        let is_json = format == InputFormat::Ndjson;
+        use InputFormat::{Consul, Cqlsh, Csv, Dynamodb, Etcd, Ndjson, Tsv};
+        let is_json = matches!(format, Ndjson | Dynamodb | Etcd | Consul);
+        let has_no_columns = matches!(format, Etcd | Consul);
         let flags = [
-            ("--literal", self.literal && (is_json || format == InputFormat::TsvQuoted)),
+            ("--literal", self.literal && !matches!(format, Csv | Tsv | Dynamodb)),
             ("--header", self.header && is_json),
             ("--no-header", self.no_header && is_json),
-            ("--delimiter", self.delimiter.is_some() && format != InputFormat::Csv),
+            ("--columns", !self.columns.is_empty() && is_json),
+            ("--delimiter", self.delimiter.is_some() && !format.has_delimiter()),
             ("--trim", self.trim && is_json),
+            ("every column flag", (self.names_columns() || self.needs_mapping()) && has_no_columns),
+            ("--cqlsh-backslashes", self.cqlsh_backslashes.is_some() && format != Cqlsh),
+            ("--allow-empty-values", self.allow_empty_values && format != Etcd),
         ];
         flags.into_iter().filter_map(|(flag, is_unused)| is_unused.then_some(flag))
     }
 
     /// The headers of the key column and the value column.
     pub fn column_names(&self) -> [&str; 2] {
-        let (key, value) = (self.key_column.as_deref(), self.value_column.as_deref());
-        [key.unwrap_or("key"), value.unwrap_or("value")]
+        [first_or(&self.key_column, "key"), self.value_column.as_deref().unwrap_or("value")]
     }
+
+    /// The flags that contradict each other in a way that the parser cannot express.
+    pub fn conflict(&self) -> Option<&'static str> {
+        if self.delimiter.is_some() && self.format.is_some_and(|it| !it.has_delimiter()) {
+            return Some("--delimiter applies only to --format csv and --format cqlsh");
+        }
+        if self.no_header && self.names_columns() && self.columns.is_empty() {
+            return Some("with --no-header, columns have no names; list them with --columns");
+        }
+        (self.separator.is_some() && !self.joins_columns())
+            .then_some("--separator needs --key-column, --group-column or --sort-column twice")
+    }
+}
+
+fn first_or<'a>(names: &'a [String], default: &'a str) -> &'a str {
+    names.first().map_or(default, String::as_str)
+}
+
+/// cqlsh lists columns with a space after each comma.
+fn column_name(text: &str) -> Result<String, &'static str> {
+    Some(text.trim().to_owned()).filter(|name| !name.is_empty()).ok_or("a name is empty")
+}
+
+fn column_type(text: &str) -> Result<(String, ColumnType), &'static str> {
+    let form = "expected NAME=TYPE, with the type text, number, timeuuid, blob, boolean or json";
+    let (name, kind) = text.rsplit_once('=').ok_or(form)?;
+    Ok((column_name(name)?, ColumnType::from_str(kind.trim(), true).map_err(|_| form)?))
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {

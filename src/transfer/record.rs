@@ -25,6 +25,8 @@ pub struct Record {
     pub expires_ms: Option<u64>,
     /// `None` for an ordinary key.
     pub register: Option<Register>,
+    /// Whether the key is deleted instead. Only an incremental export has such records.
+    pub is_deletion: bool,
 }
 
 /// What a register has beyond an ordinary key.
@@ -37,7 +39,27 @@ pub struct Register {
 impl Record {
     /// An ordinary key that does not expire.
     pub fn new(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Self {
-        Self { key: key.into(), value: value.into(), expires_ms: None, register: None }
+        Self {
+            key: key.into(),
+            value: value.into(),
+            expires_ms: None,
+            register: None,
+            is_deletion: false,
+        }
+    }
+
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|at| at <= now_ms)
+    }
+
+    /// Names the record on one line of a message.
+    pub fn label(&self) -> String {
+        let name = item::printable(&self.key[..self.key.len().min(LABEL_BYTES_MAX)]);
+        let more = if self.key.len() > LABEL_BYTES_MAX { "…" } else { "" };
+        match self.register {
+            Some(_) => format!("register `{name}{more}`"),
+            None => item::item_label(&self.key).unwrap_or_else(|| format!("key `{name}{more}`")),
+        }
     }
 }
 
@@ -46,6 +68,8 @@ impl Record {
 pub struct Place {
     /// A key of a Redis server has only this.
     pub database: Option<u8>,
+    /// The file's name, if a directory is imported.
+    pub file: Option<&'static str>,
     /// Counted from 1.
     pub line: u64,
     /// The position in a JSON array, counted from 1. A whole array may be on one line.
@@ -63,6 +87,9 @@ impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(database) = self.database {
             return write!(f, "database {database}");
+        }
+        if let Some(file) = self.file {
+            write!(f, "{}, ", crate::term::shown(file.as_bytes()))?;
         }
         write!(f, "line {}", self.line)?;
         self.element.map_or(Ok(()), |element| write!(f, ", element {element}"))

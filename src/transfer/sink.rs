@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::encoding;
 use super::format::Format;
 use super::record::{Record, Register, key_label};
-use super::syntax::{csv, tsv};
+use super::syntax::{csv, spreadsheet, tsv};
 use crate::client::Entry;
 use crate::item::item_of;
 use crate::proto::RegisterEntry;
@@ -34,6 +34,12 @@ pub struct Summary {
     /// Registers that the format cannot hold.
     #[serde(skip_serializing_if = "is_zero")]
     pub registers_omitted: u64,
+    /// Records of TSV with a cell that a spreadsheet could run as a formula.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub with_formulas: u64,
+    /// Records of CSV or TSV with a cell that a spreadsheet would reformat as a number or a date.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub with_reformattable_text: u64,
 }
 
 impl Summary {
@@ -59,6 +65,20 @@ impl Summary {
                 "{} with concurrent values; only the latest value was exported (`coterie backup` \
                  keeps all siblings)",
                 term::count(self.with_siblings, "key")
+            ));
+        }
+        if self.with_formulas > 0 {
+            warnings.push(format!(
+                "{} with text that a spreadsheet could run as a formula or take for a quotation; \
+                 for a spreadsheet, use --format csv",
+                term::count(self.with_formulas, "record")
+            ));
+        }
+        if self.with_reformattable_text > 0 {
+            warnings.push(format!(
+                "{} with text that a spreadsheet would reformat as a number or a date, such as \
+                 007; in a spreadsheet, open the columns as text",
+                term::count(self.with_reformattable_text, "record")
             ));
         }
         warnings
@@ -118,6 +138,7 @@ impl<W: Write> Sink<W> {
     fn write(&mut self, record: Record, expires_ms: u64) -> io::Result<()> {
         let expires_ms = (expires_ms != 0).then_some(expires_ms);
         self.line.clear();
+        self.count_spreadsheet_risks(&record);
         self.format.encode(&Record { expires_ms, ..record }, &mut self.line);
         if self.summary.records == 0 {
             self.start()?;
@@ -128,6 +149,25 @@ impl<W: Write> Sink<W> {
         self.summary.expiry_dropped +=
             u64::from(expires_ms.is_some() && self.format != Format::Ndjson);
         Ok(())
+    }
+
+    /// Released importers would not undo a new protection, so these cells are only counted.
+    fn count_spreadsheet_risks(&mut self, record: &Record) {
+        let (is_tsv, item) = match self.format {
+            Format::Ndjson => return,
+            Format::Csv => (false, None),
+            Format::Tsv => (true, None),
+            Format::GroupedCsv => (false, item_of(&record.key)),
+            Format::GroupedTsv => (true, item_of(&record.key)),
+        };
+        let names = item.iter().flat_map(|item| [&item.group[..], &item.sort[..]]);
+        let mut cells = names.chain([&record.key[..], &record.value[..]]);
+        self.summary.with_formulas +=
+            u64::from(is_tsv && cells.clone().any(spreadsheet::is_active));
+        // CSV has an apostrophe before a sign.
+        let is_bare = |cell: &[u8]| is_tsv || !matches!(cell, [b'+' | b'-', ..]);
+        self.summary.with_reformattable_text +=
+            u64::from(cells.any(|cell| is_bare(cell) && spreadsheet::is_converted(cell)));
     }
 
     /// Flushes the output.

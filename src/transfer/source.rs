@@ -3,6 +3,7 @@
 use std::io;
 
 use super::record::{Parsed, Place};
+use super::repeats::Replaced;
 use super::skipped::Skipped;
 
 /// Where records come from. It is read on a thread of its own.
@@ -29,4 +30,5 @@ pub trait Source: Send + 'static {
 pub struct Remarks {
     pub warnings: Vec<String>,
     pub skipped: Option<Skipped>,
+    pub replaced: Replaced,
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::record::{LISTED_MAX, Place, list};
+use super::sort_order::SortColumns;
 use crate::term;
 
 /// A reason to doubt that a record was stored as its author meant it.
@@ -22,6 +23,14 @@ pub enum Doubt {
     NoValueColumn,
     NoGroup,
     KeyAndGroup,
+    CqlshEscapes,
+    Backslashes,
+    Blob,
+    NullOrEmpty,
+    EtcdBase64,
+    ConsulBase64,
+    Lease,
+    Flags,
 }
 
 impl Doubt {
@@ -73,6 +82,37 @@ impl Doubt {
                 "with concurrent values",
                 "the input holds only the latest value; `coterie backup` keeps all siblings",
             ),
+            Self::CqlshEscapes => (
+                "with backslashes that look like cqlsh's escapes",
+                "the backslashes were stored; use --format cqlsh to decode them, or --literal to \
+                 confirm",
+            ),
+            Self::Backslashes => (
+                "with backslashes that depend on cqlsh's version of Python",
+                "read as under Python 3.10 or later, where \\\\n is a line feed; use \
+                 --cqlsh-backslashes 4 to confirm, or 2 if \\\\ is one backslash",
+            ),
+            Self::Blob => (
+                "with hexadecimal text that may be a blob",
+                "stored as text; use --column-type NAME=blob for its bytes, or NAME=text to confirm",
+            ),
+            Self::NullOrEmpty => (
+                "with an empty field, which cqlsh also writes for null",
+                "stored as empty text; use --column-type NAME=text to confirm",
+            ),
+            Self::EtcdBase64 => (
+                "with etcd's fields",
+                "keys and values were stored in base64; use --format etcd to decode them",
+            ),
+            Self::ConsulBase64 => (
+                "with Consul's fields",
+                "values were stored in base64; use --format consul to decode them",
+            ),
+            Self::Lease => (
+                "with a lease or a session",
+                "stored without expiry, because the input does not say when it ends",
+            ),
+            Self::Flags => ("with Consul flags other than 0", "only the values were stored"),
         }
     }
 }
@@ -89,6 +129,7 @@ pub struct Warnings {
     other_columns: Vec<(Vec<u8>, bool)>,
     /// Whether a row had the key of an item. If not, columns named `group` and `sort` mean something else.
     has_items: bool,
+    sort_columns: SortColumns,
 }
 
 impl Warnings {
@@ -98,6 +139,25 @@ impl Warnings {
 
     pub fn count(&mut self, doubt: Doubt, place: Place) {
         self.records.entry(doubt).or_insert((place, 0)).1 += 1;
+    }
+
+    /// Counts one record, however many of its fields raise the same doubt.
+    pub fn count_each(&mut self, mut doubts: Vec<Doubt>, place: Place) {
+        doubts.sort_unstable();
+        doubts.dedup();
+        for doubt in doubts {
+            self.count(doubt, place);
+        }
+    }
+
+    /// Forgets a doubt that later input has settled.
+    pub fn dismiss(&mut self, doubt: Doubt) {
+        self.records.remove(&doubt);
+    }
+
+    /// Notes a value that is stored in a sort key as it is.
+    pub fn observe_sort_column(&mut self, name: &str, text: &[u8]) {
+        self.sort_columns.observe(name, text);
     }
 
     pub fn add_other_column(&mut self, header: &[u8], names_items: bool) {
@@ -143,6 +203,6 @@ impl Warnings {
             let sentence = format!("{records} {what} ({first}{place}): {done}");
             if doubt == Doubt::OtherFields { format!("{sentence} {fields}") } else { sentence }
         });
-        self.file.into_iter().chain(counted).collect()
+        self.file.into_iter().chain(counted).chain(self.sort_columns.into_warnings()).collect()
     }
 }

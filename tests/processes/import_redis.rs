@@ -259,7 +259,7 @@ async fn a_dry_run_reports_what_would_not_work_without_a_cluster() {
         let words = ["import", "--from-redis", &url, "--dry-run", "--value-bytes", limit];
         assert_says(&coterie(&words).await.exits(code).out, &[finding, "cannot know"]);
     }
-    coterie(&["import", "file", "--dry-run"]).await.exits(2);
+    coterie(&["import", "file", "--from-redis", "redis://127.0.0.1:1", "--dry-run"]).await.exits(2);
     assert_says(&coterie(&["import", "--dry-run"]).await.exits(2).err, &["--from-redis"]);
 }
 

@@ -1,13 +1,14 @@
 //! `coterie import`: its flags, summary and exit code.
 
 mod redis_options;
+mod report;
 
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use clap::Args;
 
 use self::redis_options::RedisOptions;
@@ -16,12 +17,10 @@ use crate::cli::exit::{self, Coded, Exit};
 use crate::client::{Client, Options};
 use crate::term::{self, Output};
 use crate::transfer::encoding::verify_gzip;
-use crate::transfer::import::{Summary, run};
-use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::import::run;
+use crate::transfer::options::InputOptions;
 use crate::transfer::read::Reader;
-use crate::transfer::redis;
-use crate::transfer::sink::including;
-use crate::transfer::skipped::Skipped;
+use crate::transfer::{dry_run, redis};
 
 /// Import records from a file, or from a Redis server
 #[derive(Args, Debug)]
@@ -33,13 +32,18 @@ The format is detected, as are gzip, UTF-16, a byte order mark and the line endi
   TSV      key, tab, value; escape tab, newline, carriage return and backslash as \\t \\n \\r \\\\
   CSV      the columns named key and value, or two columns without a header
 
+The output of DynamoDB (also the directory of an export) and of `etcdctl get -w json` is detected too.
+For cqlsh's COPY TO and `consul kv export`, give --format. DynamoDB's items are stored as plain JSON
+unless you give --value-column, and an incremental export also deletes items.
+
 A file with the fields or columns group and sort in place of key sets items of groups. If a record
 has a key as well, the key is used, unless you pass --group-column or --sort-column. An exported
 item fails if its group or sort no longer matches its key. In NDJSON, register_group and sort name an
 item of a register group. Each item is written by itself, not in a transaction.
 
 Records that have already expired are skipped.
-If a key appears more than once, its last line wins. It is safe to import a file again.
+If a key appears more than once, its last line wins, and a warning counts such lines.
+It is safe to import a file again.
 
 --from-redis copies strings, hashes, sets, sorted sets and lists with their TTLs, and reports the
 keys that it skips. Its URL is redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for
@@ -52,14 +56,27 @@ Examples:
   coterie import dump.ndjson.gz
   coterie import users.csv --key-column id --value-column email
   coterie import orders.csv --group-column customer --sort-column date --value-column total
+  coterie import chat.csv --format cqlsh --columns room,time,id,text --group-column room \\
+    --sort-column time --sort-column id --column-type id=number --value-json --dry-run
+  coterie import AWSDynamoDB/01234567890123-a1b2c3d4 --group-column PK --sort-column SK
+  coterie import kv.json --format consul
   coterie scan users/ -o json --context old | coterie import - --context new
   coterie import --from-redis redis://cache.example.com:6379")]
 pub struct ImportArgs {
-    /// Input file, or `-` for standard input
+    /// Input file, the directory of a DynamoDB export, or `-` for standard input
     #[arg(required_unless_present_any = ["from_redis", "dry_run"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     input: InputOptions,
+    /// Show the first records and count the problems; needs no cluster and writes nothing
+    ///
+    /// With --from-redis, report the commands, types and sizes that would not work.
+    #[arg(long)]
+    dry_run: bool,
+    /// The cluster's value limit that a dry run assumes
+    #[arg(long, value_name = "SIZE", default_value = "1MiB", requires = "dry_run")]
+    #[arg(value_parser = args::size_within::<1, { 16 << 20 }>)]
+    value_bytes: u32,
     /// Number of concurrent writes, sent in up to 8 batches
     #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(u16).range(1..=8192))]
     in_flight: u16,
@@ -86,15 +103,20 @@ pub struct ImportArgs {
 /// # Errors
 /// If the file cannot be read or standard output is closed. Failed records are an exit code.
 pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
-    let is_csv = matches!(args.input.format, None | Some(InputFormat::Csv));
-    if args.input.delimiter.is_some() && !is_csv {
-        return Err(Coded::error(Exit::Usage, "--delimiter applies only to --format csv"));
+    if let Some(conflict) = args.input.conflict() {
+        return Err(Coded::error(Exit::Usage, conflict));
     }
     let server = args.redis.server()?;
-    if let Some(server) = server.as_ref().filter(|_| args.redis.dry_run) {
-        return dry_run(server, &args);
+    if args.dry_run {
+        return match (&args.file, &server) {
+            (Some(path), _) => dry_run_file(path, &args),
+            (None, Some(server)) => dry_run_redis(server, &args),
+            (None, None) => {
+                Err(Coded::error(Exit::Usage, "--dry-run needs a file or --from-redis"))
+            }
+        };
     }
-    let file = args.file.as_ref().map(|path| open(path).map(|it| (it, path))).transpose()?;
+    let file = args.file.as_deref().map(Opened::open).transpose()?;
     let options = Options {
         timeout: args.timeout,
         attempts: 10,
@@ -104,9 +126,8 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
     };
     let client = args.target.client(options)?.throttled(args.timeout);
     let summary = match (file, server) {
-        (Some((source, path)), _) => {
-            let reader = Reader::open(source, path, &args.input)?;
-            run(client, reader, args.in_flight, args.failures_max).await?
+        (Some(file), _) => {
+            run(client, file.reader(&args.input)?, args.in_flight, args.failures_max).await?
         }
         (None, Some(server)) => {
             let value_bytes_max = value_bytes_max(&client, args.timeout).await?;
@@ -117,14 +138,24 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
     };
     exit::told(match args.output {
         Output::Json => term::json(&summary),
-        Output::Text => print(&summary),
+        Output::Text => report::print_import(&summary),
     })?;
     let is_complete = summary.failed == 0 && summary.skipped() == 0 && summary.stopped.is_none();
     Ok(if is_complete { Exit::Ok } else { Exit::Error })
 }
 
-fn dry_run(server: &redis::Server, args: &ImportArgs) -> anyhow::Result<Exit> {
-    let keys = redis::Keys::open(server, args.redis.value_bytes as usize, args.timeout)?;
+fn dry_run_file(path: &Path, args: &ImportArgs) -> anyhow::Result<Exit> {
+    let reader = Opened::open(path)?.reader(&args.input)?;
+    let report = dry_run::Report::of(reader, args.value_bytes as usize);
+    exit::told(match args.output {
+        Output::Json => term::json(&report),
+        Output::Text => report::print_dry_run(&report),
+    })?;
+    Ok(if report.failed == 0 && report.stopped.is_none() { Exit::Ok } else { Exit::Error })
+}
+
+fn dry_run_redis(server: &redis::Server, args: &ImportArgs) -> anyhow::Result<Exit> {
+    let keys = redis::Keys::open(server, args.value_bytes as usize, args.timeout)?;
     let report = redis::Report::of(keys);
     exit::told(match args.output {
         Output::Json => term::json(&report),
@@ -140,60 +171,37 @@ async fn value_bytes_max(client: &Client, patience: Duration) -> anyhow::Result<
     })
 }
 
-fn open(path: &Path) -> anyhow::Result<Box<dyn Read + Send>> {
-    if path == Path::new("-") {
-        return Ok(Box::new(std::io::stdin()));
-    }
-    if path.to_str().and_then(redis::split_scheme).is_some() {
-        return Err(Coded::error(
-            Exit::Usage,
-            "to import from a Redis server, use --from-redis URL",
-        ));
-    }
-    let name = path.display();
-    let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
-    ensure!(!path.is_dir(), "{name} is a directory; to load a backup, use `coterie restore`");
-    if path.is_file() {
-        verify_gzip(&mut file)
-            .with_context(|| format!("cannot read {name}; nothing was imported"))?;
-    }
-    Ok(Box::new(file))
+/// An input that exists. Nothing has been read from a pipe yet, so a bad address is reported at once.
+enum Opened<'a> {
+    Stream(Box<dyn Read + Send>, &'a Path),
+    Directory(&'a Path),
 }
 
-fn print(summary: &Summary) -> anyhow::Result<()> {
-    let rate = summary.written as f64 / summary.seconds.max(1e-3);
-    term::line(format_args!(
-        "imported {} ({} bytes) in {:.1} s, {rate:.0}/s{}",
-        term::count(summary.written, "record"),
-        term::grouped(summary.bytes),
-        summary.seconds,
-        including(summary.registers),
-    ))?;
-    if summary.expired > 0 {
-        let records = term::count(summary.expired, "record");
-        term::note(format_args!("skipped {records} that had already expired"));
-    }
-    summary.skipped.iter().for_each(Skipped::print);
-    for warning in &summary.warnings {
-        term::note(format_args!("warning: {warning}"));
-    }
-    if let Some(stopped) = &summary.stopped {
-        term::note(stopped);
-    }
-    if summary.failed > 0 {
-        term::note(format_args!("{} failed:", term::count(summary.failed, "record")));
-        for failure in &summary.failures {
-            term::note(format_args!("  {failure}"));
+impl<'a> Opened<'a> {
+    fn open(path: &'a Path) -> anyhow::Result<Self> {
+        if path == Path::new("-") {
+            return Ok(Self::Stream(Box::new(std::io::stdin()), path));
         }
-        let more = summary.failed - summary.failures.len() as u64;
-        if more > 0 {
-            term::note(format_args!("  and {} more", term::grouped(more)));
+        if path.to_str().and_then(redis::split_scheme).is_some() {
+            let advice = "to import from a Redis server, use --from-redis URL";
+            return Err(Coded::error(Exit::Usage, advice));
+        }
+        if path.is_dir() {
+            return Ok(Self::Directory(path));
+        }
+        let name = path.display();
+        let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
+        if path.is_file() {
+            verify_gzip(&mut file)
+                .with_context(|| format!("cannot read {name}; nothing was imported"))?;
+        }
+        Ok(Self::Stream(Box::new(file), path))
+    }
+
+    fn reader(self, options: &InputOptions) -> anyhow::Result<Reader> {
+        match self {
+            Self::Stream(source, path) => Reader::open(source, path, options),
+            Self::Directory(path) => Reader::open_directory(path, options),
         }
     }
-    // An empty Redis is no mistake. Only that source has `skipped`.
-    let counts = [summary.written, summary.failed, summary.expired];
-    if counts == [0; 3] && summary.skipped.is_none() && summary.stopped.is_none() {
-        return Err(Coded::error(Exit::Error, "the input contains no records"));
-    }
-    Ok(())
 }

@@ -7,7 +7,6 @@ use anyhow::Context as _;
 use clap::Args;
 use rustls::ClientConfig;
 
-use crate::cli::args;
 use crate::cli::exit::{Coded, Exit};
 use crate::security::{self, Identity, Roots};
 use crate::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
@@ -15,7 +14,7 @@ use crate::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
 const HEADING: &str = "Redis";
 
 /// Registers have no consistency level, and the rest describe a file.
-const ONLY_FOR_FILES: [&str; 13] = [
+const ONLY_FOR_FILES: [&str; 20] = [
     "file",
     "consistency",
     "format",
@@ -23,12 +22,19 @@ const ONLY_FOR_FILES: [&str; 13] = [
     "literal",
     "header",
     "no_header",
+    "columns",
     "key_column",
     "group_column",
     "sort_column",
+    "separator",
     "value_column",
+    "value_json",
+    "column_type",
+    "expires_column",
     "delimiter",
     "trim",
+    "cqlsh_backslashes",
+    "allow_empty_values",
 ];
 
 #[derive(Args, Debug)]
@@ -36,15 +42,6 @@ pub struct RedisOptions {
     /// Copy the keys of a running Redis or Valkey server into registers, instead of reading a file
     #[arg(long, value_name = "URL", conflicts_with_all = ONLY_FOR_FILES, help_heading = HEADING)]
     from_redis: Option<String>,
-    /// Report the commands, types and sizes that would not work; needs no cluster and writes nothing
-    #[arg(long, conflicts_with_all = ONLY_FOR_FILES, help_heading = HEADING)]
-    #[arg(requires = "from_redis")]
-    pub dry_run: bool,
-    /// The cluster's value limit that a dry run assumes
-    #[arg(long, value_name = "SIZE", default_value = "1MiB", help_heading = HEADING)]
-    #[arg(requires = "dry_run", conflicts_with = "file")]
-    #[arg(value_parser = args::size_within::<1, { 16 << 20 }>)]
-    pub value_bytes: u32,
     /// File with the Redis password (or `COTERIE_REDIS_PASSWORD`)
     #[arg(long, value_name = "FILE", conflicts_with = "file", help_heading = HEADING)]
     redis_password_file: Option<PathBuf>,

@@ -5,10 +5,12 @@ use std::io::{self, BufRead as _};
 use serde::de::IgnoredAny;
 
 use super::lines::{self, RECORD_BYTES_MAX};
+use super::records::Records;
 use crate::transfer::encoding::BOM;
 use crate::transfer::input::Input;
+use crate::transfer::mapping::Mapping;
 use crate::transfer::options::InputOptions;
-use crate::transfer::record::{Parsed, Place};
+use crate::transfer::record::{Parsed, Place, Record};
 use crate::transfer::syntax::ndjson::{self, Decoded};
 use crate::transfer::warnings::Warnings;
 
@@ -16,6 +18,7 @@ use crate::transfer::warnings::Warnings;
 pub struct Json {
     input: Input,
     options: InputOptions,
+    mapping: Option<Mapping>,
     /// Whether each line is a record. Only then can reading continue after a syntax error.
     by_line: bool,
     line_end: u8,
@@ -35,6 +38,7 @@ impl Json {
         let (place, options) = (Place::default(), options.clone());
         Self {
             input,
+            mapping: options.needs_mapping().then(|| Mapping::new(&options)),
             options,
             by_line,
             line_end,
@@ -45,36 +49,21 @@ impl Json {
         }
     }
 
-    /// Where the last record, or the last error, was found.
-    pub fn place(&self) -> Place {
-        self.place
-    }
-
-    /// The next record.
-    ///
-    /// # Errors
-    /// If reading cannot continue.
-    pub fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
-        if !(if self.by_line { self.read_line()? } else { self.read_value()? }) {
-            return Ok(None);
+    fn decode(&mut self, warnings: &mut Warnings) -> Parsed {
+        let text = without_bom(&self.text);
+        if let Some(mapping) = &mut self.mapping {
+            let row = ndjson::row(text, &self.options)?;
+            let record = mapping.record(row.columns, self.place, warnings)?;
+            warnings.count_each(Vec::from_iter(row.doubt), self.place);
+            return Ok(Record { expires_ms: record.expires_ms.or(row.expires_ms), ..record });
         }
-        // Concatenated files have a byte order mark each.
-        match ndjson::decode(self.text.strip_prefix(BOM).unwrap_or(&self.text), &self.options) {
-            Ok(Decoded { record, doubts, ignored }) => {
-                for doubt in doubts {
-                    warnings.count(doubt, self.place);
-                }
-                warnings.count_ignored_fields(ignored.iter().map(AsRef::as_ref), self.place);
-                Ok(Some(Ok(record)))
-            }
-            // The split may be wrong from here on, and take part of a value for a record.
-            Err(error)
-                if !self.by_line && serde_json::from_slice::<IgnoredAny>(&self.text).is_err() =>
-            {
-                Err(io::Error::other(error))
-            }
-            Err(error) => Ok(Some(Err(error))),
+        let Decoded { record, doubts, ignored, sort } = ndjson::decode(text, &self.options)?;
+        warnings.count_each(doubts, self.place);
+        warnings.count_ignored_fields(ignored.iter().map(AsRef::as_ref), self.place);
+        if let Some(sort) = sort {
+            warnings.observe_sort_column(self.options.item_column_names()[1], &sort);
         }
+        Ok(record)
     }
 
     fn read_line(&mut self) -> io::Result<bool> {
@@ -108,40 +97,84 @@ impl Json {
         self.elements = self.elements.map(|elements| elements + 1);
         self.place.element = self.elements;
         self.text.clear();
-        let mut extent = Extent::default();
-        loop {
-            let bytes = self.input.fill_buf()?;
-            if bytes.is_empty() {
-                return Err(truncated());
-            }
-            let end = extent.find_end(bytes);
-            let length = end.unwrap_or(bytes.len());
-            if self.text.len() + length > RECORD_BYTES_MAX {
-                return Err(lines::too_long("record"));
-            }
-            self.text.extend_from_slice(&bytes[..length]);
-            self.input.consume(length);
-            if end.is_some() {
-                self.lines += lines::count(&self.text, self.line_end);
-                return Ok(true);
-            }
+        read_extent(&mut self.input, Extent::default(), &mut self.text)?;
+        self.lines += lines::count(&self.text, self.line_end);
+        Ok(true)
+    }
+}
+
+impl Records for Json {
+    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+        if !(if self.by_line { self.read_line()? } else { self.read_value()? }) {
+            return Ok(None);
+        }
+        let parsed = self.decode(warnings);
+        if self.by_line { Ok(Some(parsed)) } else { stop_if_invalid(parsed, &self.text).map(Some) }
+    }
+
+    fn place(&self) -> Place {
+        self.place
+    }
+
+    fn finish(&self, warnings: &mut Warnings) {
+        self.mapping.iter().for_each(|mapping| mapping.finish(warnings));
+    }
+}
+
+/// Concatenated files have a byte order mark each.
+fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix(BOM).unwrap_or(text)
+}
+
+/// After invalid JSON, the split may be wrong, and take part of a value for a record.
+pub fn stop_if_invalid(parsed: Parsed, text: &[u8]) -> io::Result<Parsed> {
+    match parsed {
+        Err(error) if serde_json::from_slice::<IgnoredAny>(text).is_err() => {
+            Err(io::Error::other(error))
+        }
+        parsed => Ok(parsed),
+    }
+}
+
+/// Moves one JSON value from the input to the end of `text`.
+pub fn read_extent(input: &mut Input, mut extent: Extent, text: &mut Vec<u8>) -> io::Result<()> {
+    loop {
+        let bytes = input.fill_buf()?;
+        if bytes.is_empty() {
+            return Err(truncated());
+        }
+        let end = extent.find_end(bytes);
+        let length = end.unwrap_or(bytes.len());
+        if text.len() + length > RECORD_BYTES_MAX {
+            return Err(lines::too_long("record"));
+        }
+        text.extend_from_slice(&bytes[..length]);
+        input.consume(length);
+        if end.is_some() {
+            return Ok(());
         }
     }
 }
 
-fn truncated() -> io::Error {
+pub fn truncated() -> io::Error {
     io::Error::other("the JSON ends inside an array or a record; the input may be truncated")
 }
 
 /// Finds where a JSON value ends, without validating it.
 #[derive(Default)]
-struct Extent {
+pub struct Extent {
+    is_name: bool,
     depth: u64,
     in_string: bool,
     escaped: bool,
 }
 
 impl Extent {
+    /// For the name of a field, which ends at its colon.
+    pub fn of_name() -> Self {
+        Self { is_name: true, ..Self::default() }
+    }
+
     /// How many of these bytes complete the value.
     fn find_end(&mut self, bytes: &[u8]) -> Option<usize> {
         for (at, &byte) in bytes.iter().enumerate() {
@@ -152,6 +185,7 @@ impl Extent {
                 b'\n' if self.in_string => return Some(at),
                 b'"' => self.in_string = !self.in_string,
                 _ if self.in_string => {}
+                b':' if self.is_name => return Some(at),
                 b'{' | b'[' => self.depth += 1,
                 b',' | b']' | b'}' | b'\n' if self.depth == 0 => return Some(at),
                 b']' | b'}' if self.depth == 1 => return Some(at + 1),

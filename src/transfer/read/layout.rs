@@ -15,7 +15,9 @@ use crate::transfer::warnings::Warnings;
 /// Rows that are inspected. A title block is shorter than this.
 const ROWS_MAX: usize = 50;
 /// Delimiters that are recognized by a header row. The first three are also guessed without one.
-const DELIMITERS: [u8; 4] = *b",;\t|";
+pub const DELIMITERS: [u8; 4] = *b",;\t|";
+pub const NO_HEADER: &str = "found no header row with `key` and `value`, so every row was read as a \
+                             record; use --header to skip the first row, or --no-header to confirm";
 /// Common headers of a key column and of a value column.
 const USUAL_NAMES: [&[&str]; 2] = [
     &["key", "keys", "id", "name", "setting", "property", "parameter"],
@@ -283,10 +285,7 @@ fn headerless(
             list(row.cells())
         );
     }
-    warnings.add(
-        "found no header row with `key` and `value`, so every row was read as a record; use \
-         --header to skip the first row, or --no-header to confirm",
-    );
+    warnings.add(NO_HEADER);
     Ok(Layout::PAIRS)
 }
 
@@ -303,7 +302,7 @@ pub fn columns_of(row: &Row, options: &InputOptions) -> Option<([usize; 2], Nami
     let value = column(value)?;
     match (column(key), options.item_column_names().map(column)) {
         (Some(key), item) if !options.names_items() => Some(([key, value], Naming::Key { item })),
-        (key, [Some(group), Some(sort)]) if options.key_column.is_none() => {
+        (key, [Some(group), Some(sort)]) if options.key_column.is_empty() => {
             Some(([group, value], Naming::Item { sort, key }))
         }
         _ => None,
@@ -317,17 +316,22 @@ fn is_named(cell: &[u8], name: &[u8]) -> bool {
 
 fn missing_columns(row: &Row, options: &InputOptions) -> String {
     let ([key, value], [group, sort]) = (options.column_names(), options.item_column_names());
+    let hint = if [key, group, sort].iter().any(|name| name.contains(',')) {
+        "; repeat a flag for several columns"
+    } else {
+        "; without a header row, also list all columns with --columns"
+    };
     if options.names_items() {
         return format!(
             "found no header row with the columns `{group}`, `{sort}` and `{value}`; line {} has {}. \
-             Name three columns with --group-column, --sort-column and --value-column",
+             Name three columns with --group-column, --sort-column and --value-column{hint}",
             row.line,
             list(row.cells())
         );
     }
     format!(
         "found no header row with the columns `{key}` and `{value}`; line {} has {}. Name two \
-         columns with --key-column and --value-column",
+         columns with --key-column and --value-column{hint}",
         row.line,
         list(row.cells())
     )

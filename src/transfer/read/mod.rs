@@ -1,12 +1,25 @@
 //! Detects the layout of an input file, and splits it into records.
 
+mod cells;
+mod directory;
+mod envelope;
+mod header;
 mod json;
 mod layout;
 mod lines;
+mod manifest;
+mod mapped_table;
+#[cfg(test)]
+mod mapping_tests;
+mod objects;
 mod reader;
 #[cfg(test)]
 mod reader_tests;
+mod records;
 mod rows;
+#[cfg(test)]
+mod store_tests;
+mod stores;
 mod table;
 
 pub use self::reader::Reader;

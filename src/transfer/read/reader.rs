@@ -3,28 +3,34 @@
 use std::io::{self, Read};
 use std::path::Path;
 
+use anyhow::ensure;
+
+use super::directory::Directory;
 use super::json::Json;
+use super::mapped_table::MappedTable;
+use super::records::Records;
 use super::rows::Dialect;
+use super::stores::{Consul, DynamoDb, Etcd};
 use super::table::{self, Table};
-use super::{layout, lines};
+use super::{envelope, header, layout, lines, manifest};
+use crate::term;
 use crate::transfer::encoding;
 use crate::transfer::format::Format;
 use crate::transfer::input::Input;
 use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::{Parsed, Place};
+use crate::transfer::repeats::Repeats;
 use crate::transfer::source::{Remarks, Source};
 use crate::transfer::syntax::tsv;
 use crate::transfer::warnings::Warnings;
 
-enum Records {
-    Json(Box<Json>),
-    Table(Box<Table>),
-}
-
-/// The records of a file or a pipe.
+/// The records of a file, a pipe or a directory.
 pub struct Reader {
-    records: Records,
+    records: Box<dyn Records>,
+    total: Option<u64>,
     warnings: Warnings,
+    repeats: Repeats,
+    started_ms: u64,
 }
 
 impl Reader {
@@ -39,36 +45,86 @@ impl Reader {
     ) -> anyhow::Result<Self> {
         let mut warnings = Warnings::default();
         let mut input = encoding::decode(Input::new(source), options.encoding, &mut warnings)?;
-        let format = options.format.unwrap_or_else(|| detect(&mut input, name, options));
-        for flag in options.unused_flags(format) {
-            warnings.add(format!("ignored {flag}, which does not apply to {}", format.name()));
+        let format = options.format.unwrap_or_else(|| {
+            let format = detect(&mut input, name, options);
+            let is_json = format == InputFormat::Ndjson;
+            is_json.then(|| envelope::detect(&mut input, options)).flatten().unwrap_or(format)
+        });
+        if matches!(options.format, None | Some(InputFormat::Dynamodb)) {
+            ensure!(!is_ion(input.head().bytes), manifest::ION);
         }
-        let records = match format {
-            InputFormat::Ndjson => Records::Json(Json::open(input, options).into()),
-            format => Records::Table(Table::open(input, format, options, &mut warnings)?.into()),
+        note_unused_flags(format, options, &mut warnings);
+        let is_mapped = format == InputFormat::Cqlsh || options.maps_tables();
+        let records: Box<dyn Records> = match format {
+            InputFormat::Ndjson => Box::new(Json::open(input, options)),
+            InputFormat::Dynamodb => Box::new(DynamoDb::open(input, options)),
+            InputFormat::Etcd => Box::new(Etcd::open(input, options)?),
+            InputFormat::Consul => Box::new(Consul::open(input)),
+            _ if is_mapped => Box::new(MappedTable::open(input, format, options, &mut warnings)?),
+            _ => Box::new(Table::open(input, format, options, &mut warnings)?),
         };
-        Ok(Self { records, warnings })
+        Ok(Self::new(records, warnings))
+    }
+
+    /// Checks the files of a DynamoDB export.
+    ///
+    /// # Errors
+    /// If the directory holds no such export, or an incomplete or damaged one.
+    pub fn open_directory(path: &Path, options: &InputOptions) -> anyhow::Result<Self> {
+        ensure!(
+            matches!(options.format, None | Some(InputFormat::Dynamodb)),
+            "{} is a directory, which only --format dynamodb reads",
+            path.display()
+        );
+        let mut warnings = Warnings::default();
+        let files = manifest::data_files(path, &mut warnings)?;
+        note_unused_flags(InputFormat::Dynamodb, options, &mut warnings);
+        let total = files.iter().try_fold(0, |sum: u64, file| sum.checked_add(file.items?));
+        Ok(Self { total, ..Self::new(Box::new(Directory::open(files, options)), warnings) })
+    }
+
+    fn new(records: Box<dyn Records>, warnings: Warnings) -> Self {
+        let (repeats, started_ms) = (Repeats::default(), term::now_ms());
+        Self { records, total: None, warnings, repeats, started_ms }
     }
 }
 
 impl Source for Reader {
     fn next(&mut self) -> io::Result<Option<Parsed>> {
-        match &mut self.records {
-            Records::Json(json) => json.next(&mut self.warnings),
-            Records::Table(table) => table.next(&mut self.warnings),
+        let next = self.records.next(&mut self.warnings)?;
+        if let Some(Ok(record)) = &next
+            && !record.has_expired(self.started_ms)
+        {
+            self.repeats.observe(record, self.records.place());
         }
+        Ok(next)
     }
 
     fn place(&self) -> Place {
-        match &self.records {
-            Records::Json(json) => json.place(),
-            Records::Table(table) => table.place(),
-        }
+        self.records.place()
     }
 
-    fn finish(self) -> Remarks {
-        Remarks { warnings: self.warnings.into_sentences(), ..Remarks::default() }
+    fn total(&self) -> Option<u64> {
+        self.total
     }
+
+    fn finish(mut self) -> Remarks {
+        self.records.finish(&mut self.warnings);
+        let mut warnings = self.warnings.into_sentences();
+        warnings.extend(self.repeats.warning());
+        Remarks { warnings, replaced: self.repeats.replaced(), skipped: None }
+    }
+}
+
+fn note_unused_flags(format: InputFormat, options: &InputOptions, warnings: &mut Warnings) {
+    for flag in options.unused_flags(format) {
+        warnings.add(format!("ignored {flag}, which does not apply to {}", format.name()));
+    }
+}
+
+/// A TSV export can start with any key, but has a tab after it.
+fn is_ion(head: &[u8]) -> bool {
+    head.starts_with(b"$ion_1_0 {") && !head.contains(&b'\t')
 }
 
 fn detect(input: &mut Input, name: &Path, options: &InputOptions) -> InputFormat {
@@ -90,7 +146,7 @@ fn detect(input: &mut Input, name: &Path, options: &InputOptions) -> InputFormat
 
 fn detect_by_rows(input: &mut Input, options: &InputOptions) -> InputFormat {
     let line_end = lines::line_end(input);
-    let dialect = Dialect { delimiter: b'\t', quoted: true, trim: false, line_end };
+    let dialect = Dialect { delimiter: b'\t', quoted: true, escaped: false, trim: false, line_end };
     let sample = input.sample();
     if tsv::could_be_export(sample) {
         return InputFormat::Tsv;
@@ -103,7 +159,8 @@ fn detect_by_rows(input: &mut Input, options: &InputOptions) -> InputFormat {
         let wide = rows.iter().filter(|row| row.width() > 2).count();
         !rows.is_empty() && (pairs == rows.len() || wide == rows.len())
     };
-    match layout::header_delimiter(sample, dialect, options) {
+    let find = if options.maps_tables() { header::delimiter } else { layout::header_delimiter };
+    match find(sample, dialect, options) {
         Some(b'\t') => InputFormat::Tsv,
         Some(_) => InputFormat::Csv,
         None if table::sep_line(sample.bytes).is_some() => InputFormat::Csv,

@@ -25,10 +25,10 @@ struct Command {
 }
 
 #[derive(Debug, Default, PartialEq)]
-struct Outcome {
-    records: Vec<Record>,
-    errors: Vec<String>,
-    warnings: Vec<String>,
+pub(super) struct Outcome {
+    pub records: Vec<Record>,
+    pub errors: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// A pipe that delivers one byte at a time.
@@ -41,14 +41,23 @@ impl Read for Trickle {
 }
 
 /// `command` is the file's name and the flags.
-fn open(command: &str, source: impl Read + Send + 'static) -> anyhow::Result<Reader> {
+pub(super) fn parse(command: &str) -> (String, InputOptions) {
     let Command { name, options } = Command::parse_from(format!("import {command}").split(' '));
+    (name, options)
+}
+
+fn open(command: &str, source: impl Read + Send + 'static) -> anyhow::Result<Reader> {
+    let (name, options) = parse(command);
     Reader::open(source, Path::new(&name), &options)
 }
 
-fn read_from(command: &str, source: impl Read + Send + 'static) -> Outcome {
+pub(super) fn read_from(command: &str, source: impl Read + Send + 'static) -> Outcome {
+    read_all(open(command, source))
+}
+
+pub(super) fn read_all(reader: anyhow::Result<Reader>) -> Outcome {
     let mut outcome = Outcome::default();
-    let mut reader = match open(command, source) {
+    let mut reader = match reader {
         Ok(reader) => reader,
         Err(error) => return Outcome { errors: vec![format!("refused: {error}")], ..outcome },
     };
@@ -66,7 +75,7 @@ fn read_from(command: &str, source: impl Read + Send + 'static) -> Outcome {
     Outcome { warnings: reader.finish().warnings, ..outcome }
 }
 
-fn read(command: &str, bytes: impl AsRef<[u8]>) -> Outcome {
+pub(super) fn read(command: &str, bytes: impl AsRef<[u8]>) -> Outcome {
     let source = || Cursor::new(bytes.as_ref().to_vec());
     let outcome = read_from(command, source());
     assert_eq!(read_from(command, Trickle(source())), outcome, "a pipe reads differently");
@@ -79,15 +88,19 @@ fn records(pairs: &[(&str, &str)]) -> Vec<Record> {
 
 /// Checks the records, and that the only message contains `message`, or that there is none.
 #[track_caller]
-fn assert_reads(command: &str, text: &str, pairs: &[(&str, &str)], message: &str) {
-    let outcome = read(command, text);
-    assert_eq!(outcome.records, records(pairs), "{outcome:?}");
+pub(super) fn assert_reads(command: &str, text: &str, pairs: &[(&str, &str)], message: &str) {
+    assert_outcome(read(command, text), &records(pairs), message);
+}
+
+#[track_caller]
+pub(super) fn assert_outcome(outcome: Outcome, records: &[Record], message: &str) {
+    assert_eq!(outcome.records, records, "{outcome:?}");
     let messages = [outcome.errors, outcome.warnings].concat();
     assert_eq!(messages.len(), usize::from(!message.is_empty()), "{messages:?}");
     assert!(messages.iter().all(|said| said.contains(message)), "{messages:?}");
 }
 
-fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub(super) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(bytes).unwrap();
     gzip.finish().unwrap()
@@ -401,7 +414,8 @@ fn the_json_output_of_scan_is_read_with_its_expiry() {
 #[test]
 fn errors_in_json_name_their_place() {
     let (good, pair) = (r#"{"key":"k","value":"v"}"#, ("k", "v"));
-    assert_reads("-", &format!("[{good},7,{good}]"), &[pair, pair], "line 1, element 2: ");
+    let other = r#"{"key":"l","value":"w"}"#;
+    assert_reads("-", &format!("[{good},7,{other}]"), &[pair, ("l", "w")], "line 1, element 2: ");
     assert_reads("-", &format!("// a,b\n{good}\n"), &[pair], "line 1: expected a JSON object");
     assert_reads("-", &format!("[{good},\n{{\"key\" 1}},{good}]"), &[pair], "stopped at line 2");
     assert_reads("-", &format!("[{good}}}]"), &[pair], "stopped at line 1");

@@ -1,6 +1,6 @@
 //! Splits CSV and TSV into rows of cells.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Read as _};
 use std::ops::Range;
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
@@ -16,6 +16,8 @@ pub struct Dialect {
     pub delimiter: u8,
     /// Whether quotes enclose cells. Without them, a row is a line.
     pub quoted: bool,
+    /// Whether a backslash precedes each quote in a cell, as cqlsh writes it. Cells keep their escapes.
+    pub escaped: bool,
     /// Whether spaces around a cell are padding.
     pub trim: bool,
     /// The byte by which lines are counted.
@@ -82,6 +84,26 @@ impl Row {
         self.used_width() == 0 || (self.width() == 1 && self.cell(0).trim_ascii().is_empty())
     }
 
+    fn split_escaped(&mut self, delimiter: u8, trim: bool) {
+        let mut start = 0;
+        while start <= self.text.len() && self.fault.is_none() {
+            let quoted = self.text.get(start) == Some(&b'"');
+            let first = start + usize::from(quoted);
+            let rest = &self.text[first..];
+            let length = unescaped(rest, if quoted { b'"' } else { delimiter }).next();
+            let cell = &rest[..length.unwrap_or(rest.len())];
+            let (last, end) = (first + cell.len(), first + cell.len() + usize::from(quoted));
+            let is_valid = if quoted {
+                length.is_some() && self.text.get(end).is_none_or(|&byte| byte == delimiter)
+            } else {
+                unescaped(cell, b'"').next().is_none()
+            };
+            self.fault = (!is_valid).then_some(Fault::Quote);
+            self.push(first..last, quoted, trim);
+            start = end + 1;
+        }
+    }
+
     fn push(&mut self, mut range: Range<usize>, quoted: bool, trim: bool) {
         if trim && !quoted {
             let is_space = |byte: &&u8| **byte == b' ';
@@ -94,6 +116,16 @@ impl Row {
             self.fault.get_or_insert(Fault::TooManyCells);
         }
     }
+}
+
+/// The positions of `wanted` where no backslash escapes it.
+fn unescaped(text: &[u8], wanted: u8) -> impl Iterator<Item = usize> {
+    let mut is_escaped = false;
+    text.iter().enumerate().filter_map(move |(at, &byte)| {
+        let is_found = byte == wanted && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_found.then_some(at)
+    })
 }
 
 /// The rows of a stream.
@@ -123,7 +155,11 @@ impl<R: BufRead> Rows<R> {
         loop {
             row.cells.clear();
             (row.line, row.fault) = (self.lines + 1, None);
-            let found = if self.dialect.quoted { self.read_quoted(row) } else { self.split(row) };
+            let found = match self.dialect {
+                Dialect { escaped: true, .. } => self.read_escaped(row),
+                Dialect { quoted: true, .. } => self.read_quoted(row),
+                Dialect { .. } => self.split(row),
+            };
             if !found? {
                 return Ok(false);
             }
@@ -152,6 +188,32 @@ impl<R: BufRead> Rows<R> {
         }
         row.push(start..row.text.len(), false, trim);
         Ok(true)
+    }
+
+    fn read_escaped(&mut self, row: &mut Row) -> io::Result<bool> {
+        let Dialect { delimiter, trim, line_end, .. } = self.dialect;
+        row.text.clear();
+        let mut is_open = false;
+        loop {
+            let start = row.text.len();
+            let room = (RECORD_BYTES_MAX - start) as u64;
+            let read = self.input.by_ref().take(room).read_until(line_end, &mut row.text)?;
+            if row.text.len() == RECORD_BYTES_MAX {
+                return Err(lines::too_long("row"));
+            }
+            self.lines += u64::from(read > 0);
+            is_open ^= unescaped(&row.text[start..], b'"').count() % 2 == 1;
+            if read == 0 || !is_open {
+                break;
+            }
+        }
+        let found = !row.text.is_empty();
+        while row.text.pop_if(|byte| matches!(*byte, b'\r' | b'\n')).is_some() {}
+        row.split_escaped(delimiter, trim);
+        if row.fault == Some(Fault::Quote) && row.text.contains(&line_end) {
+            row.fault = Some(Fault::RunawayQuote);
+        }
+        Ok(found)
     }
 
     fn read_quoted(&mut self, row: &mut Row) -> io::Result<bool> {

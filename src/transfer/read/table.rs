@@ -2,19 +2,20 @@
 
 use std::io;
 
+use super::cells::{self, applying};
 use super::layout::{self, Layout, Naming};
 use super::lines;
+use super::records::Records;
 use super::rows::{Dialect, Fault, Row, Rows};
 use crate::item::item_of;
 use crate::transfer::encoding::{BOM, Encoding};
 use crate::transfer::input::Input;
 use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::{LineError, Parsed, Place, Record, check_item, item_key};
-use crate::transfer::syntax::{csv, tsv};
 use crate::transfer::warnings::{Doubt, Warnings};
 
-const BAD_QUOTE: &str =
-    "a quoted field does not end with a quote; write a quote inside a field as \"\"";
+pub const BAD_QUOTE: &str = "a quoted field does not end with a quote; write a quote inside a field \
+                             as \"\", or use --format cqlsh if it is written as \\\"";
 
 /// The records of a table.
 pub struct Table {
@@ -38,7 +39,8 @@ impl Table {
         warnings: &mut Warnings,
     ) -> anyhow::Result<Self> {
         let (quoted, line_end) = (format != InputFormat::Tsv, lines::line_end(&mut input));
-        let mut dialect = Dialect { delimiter: b'\t', quoted, trim: options.trim, line_end };
+        let mut dialect =
+            Dialect { delimiter: b'\t', quoted, escaped: false, trim: options.trim, line_end };
         let hint = sep_line(input.head().bytes).filter(|_| format == InputFormat::Csv);
         if format == InputFormat::Csv {
             let sample = input.sample();
@@ -70,29 +72,6 @@ impl Table {
         Ok(Self { rows, row, format, layout, options: options.clone(), first: true })
     }
 
-    /// Where the last record, or the last error, was found.
-    pub fn place(&self) -> Place {
-        Place::line(self.row.line)
-    }
-
-    /// The next row's record.
-    ///
-    /// # Errors
-    /// If reading cannot continue.
-    pub fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
-        while self.rows.read(&mut self.row)? {
-            if self.row.fault == Some(Fault::RunawayQuote) {
-                return Err(io::Error::other(BAD_QUOTE));
-            }
-            if self.row.line > self.layout.header_line {
-                let parsed = self.check().and_then(|()| self.record(warnings));
-                self.first &= parsed.is_err();
-                return Ok(Some(parsed));
-            }
-        }
-        Ok(None)
-    }
-
     fn check(&self) -> Result<(), LineError> {
         let (row, Layout { header_line, columns: [key, value], naming, width }) =
             (&self.row, self.layout);
@@ -112,7 +91,9 @@ impl Table {
             None if found > last && row.used_width() <= width => return Ok(()),
             None if self.format != InputFormat::Tsv => format!(
                 "expected {width} fields, but found {found}; {}",
-                if found > width {
+                if row.cells().any(|cell| cell.ends_with(b"\\")) {
+                    "if a backslash escapes each quote, use --format cqlsh"
+                } else if found > width {
                     "put quotes around a field that contains the delimiter"
                 } else {
                     "if the delimiter was not detected, use --delimiter"
@@ -144,15 +125,14 @@ impl Table {
             }
             Naming::Item { sort, .. } => {
                 doubts.extend(layout::columns_of(row, &self.options).map(|_| Doubt::Header));
-                item_key(&self.field(first, &mut doubts)?, &self.field(sort, &mut doubts)?)?
+                let (group, sort) =
+                    (self.field(first, &mut doubts)?, self.field(sort, &mut doubts)?);
+                warnings.observe_sort_column(self.options.item_column_names()[1], &sort);
+                item_key(&group, &sort)?
             }
         };
         let record = Record::new(key, self.field(value, &mut doubts)?);
-        doubts.sort_unstable();
-        doubts.dedup();
-        for doubt in doubts {
-            warnings.count(doubt, self.place());
-        }
+        warnings.count_each(doubts, self.place());
         Ok(record)
     }
 
@@ -195,32 +175,28 @@ impl Table {
 
     /// The bytes in a column.
     fn field(&self, column: usize, doubts: &mut Vec<Doubt>) -> Result<Vec<u8>, LineError> {
-        let (cell, is_tsv) = (self.row.cell(column), self.format == InputFormat::Tsv);
-        let decoded = self.decode(cell)?;
-        let detects = self.options.encoding != Some(Encoding::Bytes);
-        let is_padded = cell.starts_with(b" ") || cell.ends_with(b" ");
-        doubts.extend(applying([
-            (if is_tsv { Doubt::Escapes } else { Doubt::Apostrophe }, decoded.is_some()),
-            (Doubt::Quotes, is_tsv && cell.starts_with(b"\"")),
-            (Doubt::Spaces, !is_tsv && is_padded && !self.row.is_quoted(column)),
-            (Doubt::NotUtf8, detects && str::from_utf8(cell).is_err()),
-        ]));
-        Ok(decoded.unwrap_or_else(|| cell.to_vec()))
-    }
-
-    /// The bytes that a cell stands for, if they differ from it.
-    fn decode(&self, cell: &[u8]) -> Result<Option<Vec<u8>>, LineError> {
-        match self.format {
-            _ if self.options.literal => Ok(None),
-            InputFormat::Tsv if cell.contains(&b'\\') => tsv::unescape(cell).map(Some),
-            InputFormat::Csv => Ok(csv::unprotect(cell)),
-            InputFormat::Tsv | InputFormat::TsvQuoted | InputFormat::Ndjson => Ok(None),
-        }
+        cells::field(&self.row, column, self.format, &self.options, doubts)
     }
 }
 
-fn applying(doubts: [(Doubt, bool); 4]) -> impl Iterator<Item = Doubt> {
-    doubts.into_iter().filter_map(|(doubt, applies)| applies.then_some(doubt))
+impl Records for Table {
+    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+        while self.rows.read(&mut self.row)? {
+            if self.row.fault == Some(Fault::RunawayQuote) {
+                return Err(io::Error::other(BAD_QUOTE));
+            }
+            if self.row.line > self.layout.header_line {
+                let parsed = self.check().and_then(|()| self.record(warnings));
+                self.first &= parsed.is_err();
+                return Ok(Some(parsed));
+            }
+        }
+        Ok(None)
+    }
+
+    fn place(&self) -> Place {
+        Place::line(self.row.line)
+    }
 }
 
 /// The delimiter that a first line such as `sep=;` announces to Excel.

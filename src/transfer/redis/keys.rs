@@ -170,6 +170,6 @@ impl Source for Keys {
     }
 
     fn finish(self) -> Remarks {
-        Remarks { warnings: self.warnings, skipped: Some(self.skipped) }
+        Remarks { warnings: self.warnings, skipped: Some(self.skipped), ..Remarks::default() }
     }
 }

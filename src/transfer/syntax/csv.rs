@@ -14,14 +14,14 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use super::spreadsheet::FORMULA_STARTS;
+
 pub const HEADER: &[u8] = b"key,value\n";
 pub const GROUPED_HEADER: &[u8] = b"key,value,group,sort\n";
 
 const BASE64: &str = "'base64:";
 /// Where a spreadsheet that expects another delimiter starts a new cell, regardless of our quotes.
 const BREAKS: [char; 4] = [';', '\t', '\r', '\n'];
-/// The second four are the full-width forms, which East Asian locales accept.
-const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
 /// Appends a row, line feed included.
 pub fn row(fields: &[&[u8]], out: &mut Vec<u8>) {

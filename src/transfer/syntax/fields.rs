@@ -9,6 +9,9 @@ use serde_json::value::RawValue;
 
 use crate::transfer::record::{LineError, excerpt};
 
+/// A parser's message can quote a whole value.
+const MESSAGE_CHARS_MAX: usize = 200;
+
 /// The fields that have not been taken yet, in the order of the input.
 pub struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);
 
@@ -17,6 +20,21 @@ pub struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'a> Fields<'a> {
+    /// # Errors
+    /// If the text is not one JSON object.
+    pub fn parse(text: &'a [u8]) -> Result<Self, LineError> {
+        let text = str::from_utf8(text).map_err(|_| {
+            LineError::new("the JSON is not UTF-8; use --encoding, such as --encoding windows-1252")
+        })?;
+        serde_json::from_str(text).map_err(|error| invalid(&error))
+    }
+
+    /// The JSON text of the first field with this name, in any case, unless it is missing or null.
+    pub fn get(&self, name: &str) -> Option<&'a str> {
+        let (_, json) = self.0.iter().find(|(it, _)| it.0.eq_ignore_ascii_case(name))?;
+        Some(json.get()).filter(|&json| json != "null")
+    }
+
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(name, _)| &*name.0)
     }
@@ -92,4 +110,13 @@ pub(super) fn text_of(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
         in_string || !byte.is_ascii_whitespace()
     };
     Ok(json.bytes().filter(is_kept).collect())
+}
+
+fn invalid(error: &serde_json::Error) -> LineError {
+    // The parser counts lines from the start of the record, not of the file.
+    let message = error.to_string();
+    let message = message.rsplit_once(" at line ").map_or(&*message, |(message, _)| message);
+    let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
+    let column = (error.line() == 1).then(|| format!(" (byte {} of the record)", error.column()));
+    LineError(format!("invalid record: {message}{}", column.unwrap_or_default()))
 }

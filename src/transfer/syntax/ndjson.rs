@@ -20,12 +20,15 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
 
+use super::base64_pairs::undecoded;
 use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
 use crate::item::item_of;
 use crate::protocol::register::Kind;
 use crate::register_item;
 use crate::text::text_or_base64;
+use crate::transfer::mapping::is_expiry;
+use crate::transfer::mapping::value::{Column, Value};
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Record, Register, check_item, excerpt, item_key, list};
 use crate::transfer::warnings::Doubt;
@@ -52,8 +55,6 @@ const REGISTER_ITEM_FIELDS: [&str; 4] = [REGISTER_GROUP, "register_group_b64", "
 const KEY: (&str, Doubt) = ("key", Doubt::NoKeyColumn);
 const VALUE: (&str, Doubt) = ("value", Doubt::NoValueColumn);
 const ITEM_FLAGS: &str = "--group-column and --sort-column";
-/// A parser's message can quote a whole value.
-const MESSAGE_CHARS_MAX: usize = 200;
 /// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
 const EXPIRES_MS_MIN: u64 = 100_000_000_000;
 /// How to turn a JSON map, or the default output of pandas, into records.
@@ -102,6 +103,15 @@ pub struct Decoded<'a> {
     pub doubts: Vec<Doubt>,
     /// The fields that were not imported, and that the user has not chosen to leave out.
     pub ignored: Vec<Cow<'a, str>>,
+    /// The sort key, if the record is an item that has no encoded key.
+    pub sort: Option<Vec<u8>>,
+}
+
+/// The fields of an object, for a mapping.
+pub struct Row<'a> {
+    pub columns: Vec<Column<'a>>,
+    pub expires_ms: Option<u64>,
+    pub doubt: Option<Doubt>,
 }
 
 impl Line {
@@ -124,40 +134,40 @@ impl Line {
         }
         line
     }
+
+    pub(in crate::transfer) fn of_record(record: &Record) -> Self {
+        let kind = record.register.map(|it| it.kind).filter(|kind| *kind != Kind::String);
+        let text = (kind.is_none() && !record.is_deletion).then_some(&record.value[..]);
+        let line_of = if record.register.is_some() { Self::of } else { Self::of_key_or_item };
+        let mut line = Self { expires_ms: record.expires_ms, ..line_of(&record.key, text) };
+        if let Some(register) = record.register {
+            (line.register, line.register_b64) = (line.key.take(), line.key_b64.take());
+            line.database = (register.database != 0).then_some(register.database);
+            // Most names have no brace, and are not copied.
+            if register.database == 0
+                && record.key.contains(&b'{')
+                && let Some(item) = register_item::decode(&Bytes::copy_from_slice(&record.key))
+            {
+                (line.register_group, line.register_group_b64) = text_or_base64(&item.group);
+                (line.sort, line.sort_b64) = text_or_base64(&item.sort);
+            }
+        }
+        if let Some(kind) = kind {
+            line.kind = Some(kind.name());
+            (line.value, line.value_b64) = collection::encode(kind, &record.value);
+        }
+        line
+    }
 }
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
-    let kind = record.register.map(|it| it.kind).filter(|kind| *kind != Kind::String);
-    let text = kind.is_none().then_some(&record.value[..]);
-    let line_of = if record.register.is_some() { Line::of } else { Line::of_key_or_item };
-    let mut line = Line { expires_ms: record.expires_ms, ..line_of(&record.key, text) };
-    if let Some(register) = record.register {
-        (line.register, line.register_b64) = (line.key.take(), line.key_b64.take());
-        line.database = (register.database != 0).then_some(register.database);
-        // Most names have no brace, and are not copied.
-        if register.database == 0
-            && record.key.contains(&b'{')
-            && let Some(item) = register_item::decode(&Bytes::copy_from_slice(&record.key))
-        {
-            (line.register_group, line.register_group_b64) = text_or_base64(&item.group);
-            (line.sort, line.sort_b64) = text_or_base64(&item.sort);
-        }
-    }
-    if let Some(kind) = kind {
-        line.kind = Some(kind.name());
-        (line.value, line.value_b64) = collection::encode(kind, &record.value);
-    }
     // Strings under fixed names always serialise, and a Vec takes every write.
-    let _ = serde_json::to_writer(&mut *out, &line);
+    let _ = serde_json::to_writer(&mut *out, &Line::of_record(record));
     out.push(b'\n');
 }
 
-/// Reads one JSON object.
-///
-/// # Errors
-/// [`LineError`] if it is not an object with one key and one value.
-pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>, LineError> {
+fn object(text: &[u8]) -> Result<Fields<'_>, LineError> {
     if !text.trim_ascii_start().starts_with(b"{") {
         return Err(LineError(format!(
             "expected a JSON object with `key` and `value`, but found {}; for CSV or TSV, use \
@@ -165,11 +175,45 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
             excerpt(text)
         )));
     }
-    let text = str::from_utf8(text).map_err(|_| {
-        LineError::new("the JSON is not UTF-8; use --encoding, such as --encoding windows-1252")
-    })?;
-    let mut fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
-    let mut doubts = Vec::new();
+    Fields::parse(text)
+}
+
+/// Reads one JSON object as columns. `expires_ms` is one of them only if the whole row is stored.
+///
+/// # Errors
+/// [`LineError`] if it is not an object.
+pub fn row<'a>(text: &'a [u8], options: &InputOptions) -> Result<Row<'a>, LineError> {
+    let mut fields = object(text)?;
+    let expires_ms = expiry(fields.get("expires_ms"))?;
+    if !options.value_json {
+        fields.take("expires_ms")?;
+    }
+    let doubt = undecoded(&fields);
+    let mut columns = Vec::new();
+    for (name, json) in fields.into_pairs() {
+        let plain = name.strip_suffix("_b64").filter(|plain| base64_name(plain).is_some());
+        if let Some(plain) = plain.filter(|_| !options.value_json) {
+            let value = Value::Binary(from_base64(plain, json)?);
+            columns.push(Column { name: plain.to_owned().into(), value });
+            continue;
+        }
+        let value = match json {
+            "null" => Value::Null,
+            _ if json.starts_with('"') => Value::Text(text_of(&name, json)?),
+            _ => Value::Json(text_of(&name, json)?),
+        };
+        columns.push(Column { name, value });
+    }
+    Ok(Row { columns, expires_ms, doubt })
+}
+
+/// Reads one JSON object.
+///
+/// # Errors
+/// [`LineError`] if it is not an object with one key and one value.
+pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>, LineError> {
+    let mut fields = object(text)?;
+    let mut doubts = Vec::from_iter(undecoded(&fields));
     let is_item = is_item(&fields, options);
     let is_register = !is_item && is_register(&fields, options);
     let register = is_register.then(|| collection::take_register(&mut fields)).transpose()?;
@@ -186,13 +230,15 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         doubts.push(Doubt::NoGroup);
     }
     let item = register.filter(|_| names_register_item(&fields));
+    let mut sort_key = None;
     let (key, value) = if let Some(register) = item {
         let name = take_register_item(&mut fields, register)?;
         (name, field_name(&fields, value, VALUE, &mut doubts)?)
     } else {
         let key = field_name(&fields, key, KEY, &mut doubts)?;
         let value = field_name(&fields, value, VALUE, &mut doubts)?;
-        (take_key(&mut fields, key, is_item.then_some(sort))?, value)
+        sort_key = is_item.then(|| take_sort(&mut fields, sort)).transpose()?;
+        (take_key(&mut fields, key, sort_key.as_deref())?, value)
     };
     let value = match register.filter(|it| it.kind != Kind::String) {
         Some(register) => {
@@ -208,30 +254,32 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         let mut take = |name| has(&fields, name).then(|| take_bytes(&mut fields, name, true));
         check_item(&item, &[take("group").transpose()?, take("sort").transpose()?])?;
     }
-    let record = Record { key, value, expires_ms: take_expiry(&mut fields)?, register };
+    let expires_ms = expiry(fields.take("expires_ms")?)?;
+    let record = Record { expires_ms, register, ..Record::new(key, value) };
     // A context is only valid in the cluster that issued it.
     let is_from_scan = fields.names().all(|name| ["siblings", "context"].contains(&name));
     if is_from_scan {
         let siblings = fields.take("siblings")?.and_then(|json| json.parse::<u64>().ok());
         doubts.extend((siblings > Some(0)).then_some(Doubt::Siblings));
-        return Ok(Decoded { record, doubts, ignored: Vec::new() });
+        return Ok(Decoded { record, doubts, ignored: Vec::new(), sort: sort_key });
     }
     if !options.names_columns()
         && let Some(name) = fields.names().find(|name| is_expiry(name))
     {
         return Err(LineError(format!(
             "unknown field `{name}` looks like an expiry; give it as `expires_ms`, in Unix \
-             milliseconds, or drop it with --key-column key --value-column value"
+             milliseconds, name it with --expires-column if it holds Unix seconds, or drop it with \
+             --key-column key --value-column value"
         )));
     }
     let ignored = fields.into_names().filter(|name| !options.names_columns() || is_expiry(name));
-    Ok(Decoded { record, doubts, ignored: ignored.collect() })
+    Ok(Decoded { record, doubts, ignored: ignored.collect(), sort: sort_key })
 }
 
 /// Whether the group and the sort key name the record. Unless the user says so, they do only if it has no
 /// key, because other programs' records can have such fields too.
 fn is_item(fields: &Fields, options: &InputOptions) -> bool {
-    let has_key = || options.key_column.is_some() || has(fields, "key") || has(fields, REGISTER);
+    let has_key = || !options.key_column.is_empty() || has(fields, "key") || has(fields, REGISTER);
     has(fields, options.item_column_names()[0]) && (options.names_items() || !has_key())
 }
 
@@ -246,21 +294,27 @@ fn is_register(fields: &Fields, options: &InputOptions) -> bool {
     let is_foreign = |column| has(fields, column) || !fields.names().all(is_known);
     (has(fields, REGISTER) || is_item)
         && !has(fields, "key")
-        && !options.key_column.as_deref().is_some_and(is_foreign)
+        && !options.key_column.iter().map(String::as_str).any(is_foreign)
 }
 
 fn names_register_item(fields: &Fields) -> bool {
     has(fields, REGISTER_GROUP) && has(fields, "sort")
 }
 
-/// Takes a key, or a group and its `sort` key.
-fn take_key(fields: &mut Fields, name: &str, sort: Option<&str>) -> Result<Vec<u8>, LineError> {
-    let Some(sort) = sort else { return take_bytes(fields, name, true) };
-    if !has(fields, sort) {
-        return Err(no_field(fields, sort, ITEM_FLAGS));
+fn take_sort(fields: &mut Fields, name: &str) -> Result<Vec<u8>, LineError> {
+    if !has(fields, name) {
+        return Err(no_field(fields, name, ITEM_FLAGS));
     }
-    let sort = take_bytes(fields, sort, true)?;
-    item_key(&take_bytes(fields, name, true)?, &sort)
+    take_bytes(fields, name, true)
+}
+
+/// Takes a key, or the group of this `sort` key.
+fn take_key(fields: &mut Fields, name: &str, sort: Option<&[u8]>) -> Result<Vec<u8>, LineError> {
+    let key = take_bytes(fields, name, true)?;
+    match sort {
+        Some(sort) => item_key(&key, sort),
+        None => Ok(key),
+    }
 }
 
 /// Takes the name of the register that holds an item. If the record gives that too, both must agree.
@@ -315,9 +369,18 @@ fn field_name<'n>(
 
 fn no_field(fields: &Fields, name: &str, flags: &str) -> LineError {
     let found = list(fields.names().map(str::as_bytes));
-    LineError(format!(
-        "the object has no field `{name}` (found: {found}); choose fields with {flags}"
-    ))
+    let advice = if fields.has("dataFileS3Key") || fields.has("manifestFilesS3Key") {
+        "this is a manifest of a DynamoDB export, so import its directory".to_owned()
+    } else if fields.names().eq(["Item"]) {
+        "for DynamoDB's items, use --format dynamodb".to_owned()
+    } else if fields.has("mod_revision") {
+        "for etcd's records, use --format etcd".to_owned()
+    } else if name.contains(',') {
+        "repeat the flag for each of several columns".to_owned()
+    } else {
+        format!("choose fields with {flags}")
+    };
+    LineError(format!("the object has no field `{name}` (found: {found}); {advice}"))
 }
 
 /// The field that export writes in place of `name` for bytes that are not UTF-8.
@@ -349,25 +412,25 @@ fn take_json<'a>(fields: &mut Fields<'a>, name: &str) -> Result<(&'a str, bool),
 
 fn take_bytes(fields: &mut Fields, name: &str, is_key: bool) -> Result<Vec<u8>, LineError> {
     match take_json(fields, name)? {
-        (json, false) if is_key && json.starts_with(['{', '[']) => {
-            Err(LineError(format!("`{name}` must be a string or a number; {RESHAPE}")))
-        }
+        (json, false) if is_key && json.starts_with(['{', '[']) => Err(LineError(format!(
+            "`{name}` must be a string or a number; for DynamoDB's typed attributes, use \
+                 --format dynamodb; {RESHAPE}"
+        ))),
         (json, false) => text_of(name, json),
-        (json, true) if json.starts_with('"') => STANDARD
-            .decode(text_of(name, json)?)
-            .map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}"))),
-        (_, true) => Err(LineError(format!("`{name}_b64` must be a string"))),
+        (json, true) => from_base64(name, json),
     }
 }
 
-/// Whether another program may keep an expiry in this field. Ignoring it makes the value permanent.
-fn is_expiry(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    name.contains("expir") || name.starts_with("ttl") || name.ends_with("ttl")
+fn from_base64(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
+    if !json.starts_with('"') {
+        return Err(LineError(format!("`{name}_b64` must be a string")));
+    }
+    let bytes = STANDARD.decode(text_of(name, json)?);
+    bytes.map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}")))
 }
 
-fn take_expiry(fields: &mut Fields) -> Result<Option<u64>, LineError> {
-    let expires_ms = fields.take("expires_ms")?.map(str::parse::<u64>).transpose();
+fn expiry(json: Option<&str>) -> Result<Option<u64>, LineError> {
+    let expires_ms = json.map(str::parse::<u64>).transpose();
     let expires_ms = expires_ms
         .map_err(|_| LineError::new("`expires_ms` must be a whole number of Unix milliseconds"))?;
     // As in the API, 0 means no expiry.
@@ -379,15 +442,6 @@ fn take_expiry(fields: &mut Fields) -> Result<Option<u64>, LineError> {
         )));
     }
     Ok(expires_ms)
-}
-
-fn invalid(error: &serde_json::Error) -> LineError {
-    // The parser counts lines from the start of the record, not of the file.
-    let message = error.to_string();
-    let message = message.rsplit_once(" at line ").map_or(&*message, |(message, _)| message);
-    let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
-    let column = (error.line() == 1).then(|| format!(" (byte {} of the record)", error.column()));
-    LineError(format!("invalid record: {message}{}", column.unwrap_or_default()))
 }
 
 #[cfg(test)]

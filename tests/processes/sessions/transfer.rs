@@ -51,6 +51,38 @@ async fn files_from_other_programs_are_imported_and_losses_are_counted() {
     cluster.assert_running();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_exports_of_other_stores_are_previewed_and_imported() {
+    let mut cluster = Cluster::start(1).await;
+    let mut session = Session::of(&cluster);
+    let chat = "coterie import chat.csv --format cqlsh --columns room,time,id,text \
+                --group-column room --sort-column time";
+    for line in [
+        r#"printf '%s\r\n' 'chat,9,1,say \"hi\"' 'chat,10,2,b' 'chat,10,10,c' > chat.csv"#,
+        &format!("{chat} --value-json --dry-run --addr 127.0.0.1:1"),
+        &format!("{chat} --value-json --dry-run --value-bytes 50B -o json"),
+        "coterie export | wc -l",
+        &format!("{chat} --sort-column id --column-type time=number,id=number --value-column text"),
+        "coterie query chat",
+        r#"mkdir -p full/data && echo '{"itemCount":2,"dataFileS3Key":"a.json.gz"}' > full/manifest-files.json"#,
+        r#"printf '{"Item":{"id":{"S":"user/%s"},"age":{"N":"36"}}}\n' 1 2 | gzip > full/data/a.json.gz"#,
+        "coterie import full",
+        "coterie import full --key-column id",
+        r#"echo '{"Keys":{"id":{"S":"user/2"}}}' | coterie import - --key-column id"#,
+        "coterie scan user/",
+        r#"echo '[{"key":"app/sum","flags":0,"value":"PTErMQ=="}]' > consul.json"#,
+        "coterie import consul.json",
+        "coterie import consul.json --format consul",
+        r#"echo '{"header":{"revision":2},"kvs":[{"key":"YXBwL3ppcA==","value":"MDA3"}]}' | coterie import -"#,
+        "coterie export --prefix app/ --format tsv | LC_ALL=C sort",
+        "coterie import chat.csv --no-header --key-column room",
+    ] {
+        session.run(line).await;
+    }
+    session.is("transfer-stores");
+    cluster.assert_running();
+}
+
 /// Two writers who read nothing, over one context: both values stay.
 const SIBLINGS: &str = "coterie set cart '' && \
     context=$(coterie get cart -o json | sed -n 's/.*\"context\": \"\\(.*\\)\",/\\1/p') && \

@@ -43,8 +43,10 @@ fn lines_without_exactly_one_key_and_value_are_refused() {
 #[test]
 fn a_line_is_a_register_only_if_nothing_else_is_its_key() {
     let read = |line: &str, key_column: Option<&str>| {
-        let options =
-            InputOptions { key_column: key_column.map(String::from), ..Default::default() };
+        let options = InputOptions {
+            key_column: key_column.map(String::from).into_iter().collect(),
+            ..Default::default()
+        };
         let record = super::decode(line.as_bytes(), &options).ok()?.record;
         Some((String::from_utf8(record.key).unwrap(), record.register.is_some()))
     };
@@ -74,7 +76,7 @@ fn an_item_of_a_register_group_is_written_and_read_by_its_group_and_sort_key() {
 
     // A script can pass the same column flags for CSV files and for exports.
     let columns = InputOptions {
-        key_column: Some("id".into()),
+        key_column: vec!["id".into()],
         value_column: Some("email".into()),
         ..InputOptions::default()
     };
@@ -153,7 +155,7 @@ proptest! {
             } else {
                 value
             };
-            let record = Record { key: key.clone(), value, expires_ms, register };
+            let record = Record { expires_ms, register, ..Record::new(key.clone(), value) };
             let mut line = Vec::new();
             encode(&record, &mut line);
             prop_assert_eq!(line.pop(), Some(b'\n'));

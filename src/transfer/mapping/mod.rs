@@ -1,0 +1,7 @@
+//! Builds a record from the named columns of a row, as the flags describe it.
+
+mod join;
+mod record_of;
+pub mod value;
+
+pub use self::record_of::{Mapping, is_expiry, position};

@@ -1,0 +1,223 @@
+//! Chooses the key, the value and the expiry among the columns of a row.
+
+use super::join::Join;
+use super::value::{Column, Value, json_object};
+use crate::transfer::number::Decimal;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{LineError, Parsed, Place, Record, excerpt, item_key, list};
+use crate::transfer::warnings::Warnings;
+
+/// It sorts before all printable text, and every output format shows it as `\t`.
+const SEPARATOR: &str = "\t";
+/// The years 2001 to 5138. A number outside is a duration, or is in another unit.
+const EXPIRES_MS: std::ops::Range<u64> = 1_000_000_000_000..100_000_000_000_000;
+
+pub struct Mapping {
+    options: InputOptions,
+    key: Join,
+    group: Join,
+    sort: Join,
+    /// The columns that flags describe, but that no row has had. `None` before the first row.
+    unseen: Option<Vec<String>>,
+    /// The first column that looks like an expiry, but that no flag names.
+    ignored_expiry: Option<String>,
+}
+
+impl Mapping {
+    pub fn new(options: &InputOptions) -> Self {
+        let separator = options.separator.as_deref().unwrap_or(SEPARATOR);
+        Self {
+            key: Join::new(&options.key_column, "key", separator, false),
+            group: Join::new(&options.group_column, "group", separator, false),
+            sort: Join::new(&options.sort_column, "sort", separator, true),
+            unseen: None,
+            ignored_expiry: None,
+            options: options.clone(),
+        }
+    }
+
+    /// The columns that name the record of a row, and that of its value.
+    pub fn required<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> Vec<&str> {
+        let mut required: Vec<&str> = if self.is_item(names) {
+            self.group.columns().chain(self.sort.columns()).collect()
+        } else {
+            self.key.columns().collect()
+        };
+        required.extend(self.value_column());
+        required
+    }
+
+    /// The record that a row sets.
+    ///
+    /// # Errors
+    /// If a column is missing, null, or not of its type.
+    pub fn record(
+        &mut self,
+        mut row: Vec<Column>,
+        place: Place,
+        warnings: &mut Warnings,
+    ) -> Parsed {
+        let described = || self.options.described_columns().map(str::to_owned).collect();
+        let unseen = self.unseen.get_or_insert_with(described);
+        unseen.retain(|name| position(names(&row), name).is_none());
+        self.convert(&mut row)?;
+        let key = self.key(&row, warnings)?;
+        let value = match self.value_column() {
+            Some(name) => {
+                bytes(name, find(&row, name, "--value-column, or use --value-json")?)?.into()
+            }
+            None => json_object(&row).map_err(|name| {
+                LineError(format!(
+                    "{} is not UTF-8; use --encoding, such as --encoding windows-1252",
+                    excerpt(name.as_bytes())
+                ))
+            })?,
+        };
+        if !self.options.names_columns() && !self.options.value_json {
+            let mut used = self.required(names(&row));
+            used.extend(self.options.expires_column.as_deref());
+            let is_ignored = |name: &&str| position(used.iter().copied(), name).is_none();
+            let ignored: Vec<&str> = names(&row).filter(is_ignored).collect();
+            warnings.count_ignored_fields(ignored.into_iter(), place);
+        }
+        Ok(Record { expires_ms: self.expiry(&row)?, ..Record::new(key, value) })
+    }
+
+    /// The record that deletes a row, of which only the key is known.
+    ///
+    /// # Errors
+    /// As for [`Self::record`].
+    pub fn deletion(&mut self, mut row: Vec<Column>, warnings: &mut Warnings) -> Parsed {
+        self.convert(&mut row)?;
+        Ok(Record { is_deletion: true, ..Record::new(self.key(&row, warnings)?, "") })
+    }
+
+    pub fn finish(&self, warnings: &mut Warnings) {
+        for warning in [&self.key, &self.group, &self.sort].into_iter().flat_map(Join::warnings) {
+            warnings.add(warning);
+        }
+        if let Some(unseen) = self.unseen.as_ref().filter(|unseen| !unseen.is_empty()) {
+            let names = list(unseen.iter().map(String::as_bytes));
+            warnings
+                .add(format!("no record has {names}; check --column-type and --expires-column"));
+        }
+        if let Some(name) = &self.ignored_expiry {
+            warnings.add(format!(
+                "{} looks like an expiry, but the records will not expire; if it holds Unix \
+                 seconds, name it with --expires-column",
+                excerpt(name.as_bytes())
+            ));
+        }
+    }
+
+    fn value_column(&self) -> Option<&str> {
+        (!self.options.value_json).then(|| self.options.column_names()[1])
+    }
+
+    /// Without flags, `group` and `sort` name a record only if it has no key.
+    fn is_item<'a>(&self, names: impl Iterator<Item = &'a str> + Clone) -> bool {
+        let has = |name| position(names.clone(), name).is_some();
+        self.options.names_items()
+            || (self.options.key_column.is_empty() && !has("key") && has("group"))
+    }
+
+    fn convert(&self, row: &mut [Column]) -> Result<(), LineError> {
+        for (name, kind) in &self.options.column_type {
+            let Some(at) = position(names(row), name) else { continue };
+            let value = &mut row[at].value;
+            *value = value.convert(*kind).ok_or_else(|| {
+                let text = excerpt(value.bytes().unwrap_or_default());
+                LineError(format!("`{name}` is {text}, but --column-type expects {}", kind.form()))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn key(&mut self, row: &[Column], warnings: &mut Warnings) -> Result<Vec<u8>, LineError> {
+        if !self.is_item(names(row)) {
+            return join(&mut self.key, row, "--key-column, or --group-column and --sort-column");
+        }
+        let group = join(&mut self.group, row, "--group-column")?;
+        let mut parts = Vec::new();
+        for name in self.sort.columns() {
+            let value = find(row, name, "--sort-column, or use --key-column if there is none")?;
+            parts.push(match value {
+                Value::Ordered { sort_key, .. } => sort_key.as_bytes(),
+                _ => scalar(name, value)?,
+            });
+            if matches!(value, Value::Text(_) | Value::Json(_)) && !self.options.has_type(name) {
+                warnings.observe_sort_column(name, scalar(name, value)?);
+            }
+        }
+        item_key(&group, &self.sort.join(&parts))
+    }
+
+    fn expiry(&mut self, row: &[Column]) -> Result<Option<u64>, LineError> {
+        let Some(name) = &self.options.expires_column else {
+            if self.ignored_expiry.is_none() {
+                self.ignored_expiry = names(row).find(|name| is_expiry(name)).map(str::to_owned);
+            }
+            return Ok(None);
+        };
+        let text = position(names(row), name).and_then(|at| row[at].value.bytes());
+        let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
+        match Decimal::parse(text).and_then(|seconds| seconds.thousandths()) {
+            Some(0) => Ok(None),
+            Some(expires_ms) if EXPIRES_MS.contains(&expires_ms) => Ok(Some(expires_ms)),
+            _ => Err(LineError(format!(
+                "`{name}` is {}, but --expires-column expects a time in Unix seconds",
+                excerpt(text)
+            ))),
+        }
+    }
+}
+
+/// Whether another program may keep an expiry in this column. Ignoring it makes the value permanent.
+pub fn is_expiry(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.contains("expir") || name.starts_with("ttl") || name.ends_with("ttl")
+}
+
+/// Where a name is, or else the same name in another case.
+pub fn position<'a>(mut names: impl Iterator<Item = &'a str> + Clone, name: &str) -> Option<usize> {
+    let exact = names.clone().position(|it| it == name);
+    exact.or_else(|| names.position(|it| it.eq_ignore_ascii_case(name)))
+}
+
+fn names<'a>(row: &'a [Column]) -> impl Iterator<Item = &'a str> + Clone {
+    row.iter().map(|column| &*column.name)
+}
+
+fn find<'a>(row: &'a [Column], name: &str, flags: &str) -> Result<&'a Value, LineError> {
+    let Some(at) = position(names(row), name) else {
+        let found = list(names(row).map(str::as_bytes));
+        let several = if name.contains(',') { "; repeat a flag for several columns" } else { "" };
+        return Err(LineError(format!(
+            "the record has no `{name}` (found: {found}); choose with {flags}{several}"
+        )));
+    };
+    if names(&row[at + 1..]).any(|other| other == row[at].name) {
+        return Err(LineError(format!("several columns are named `{name}`")));
+    }
+    Ok(&row[at].value)
+}
+
+fn join(join: &mut Join, row: &[Column], flags: &str) -> Result<Vec<u8>, LineError> {
+    let parts = join.columns().map(|name| scalar(name, find(row, name, flags)?));
+    let parts = parts.collect::<Result<Vec<_>, _>>()?;
+    Ok(join.join(&parts))
+}
+
+fn bytes<'a>(name: &str, value: &'a Value) -> Result<&'a [u8], LineError> {
+    value.bytes().ok_or_else(|| LineError(format!("`{name}` is null, which cannot be stored")))
+}
+
+fn scalar<'a>(name: &str, value: &'a Value) -> Result<&'a [u8], LineError> {
+    if matches!(value, Value::Json(json) if matches!(json[..], [b'{' | b'[', ..])) {
+        return Err(LineError(format!(
+            "`{name}` must be a string or a number; for DynamoDB's typed attributes, use --format \
+             dynamodb"
+        )));
+    }
+    bytes(name, value)
+}

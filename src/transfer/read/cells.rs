@@ -1,0 +1,49 @@
+//! Decodes the cells of CSV and TSV, and notes what may have been meant differently.
+
+use super::rows::Row;
+use crate::transfer::encoding::Encoding;
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::record::LineError;
+use crate::transfer::syntax::{cqlsh, csv, tsv};
+use crate::transfer::warnings::Doubt;
+
+/// The bytes in a column.
+///
+/// # Errors
+/// If TSV has an unknown escape.
+pub fn field(
+    row: &Row,
+    column: usize,
+    format: InputFormat,
+    options: &InputOptions,
+    doubts: &mut Vec<Doubt>,
+) -> Result<Vec<u8>, LineError> {
+    let (cell, is_tsv) = (row.cell(column), format == InputFormat::Tsv);
+    let decodes_csv = format == InputFormat::Csv && !options.literal;
+    let decoded = if is_tsv && !options.literal && cell.contains(&b'\\') {
+        Some(tsv::unescape(cell)?)
+    } else {
+        decodes_csv.then(|| csv::unprotect(cell)).flatten()
+    };
+    let is_padded = cell.starts_with(b" ") || cell.ends_with(b" ");
+    doubts.extend(applying([
+        (if is_tsv { Doubt::Escapes } else { Doubt::Apostrophe }, decoded.is_some()),
+        (Doubt::Quotes, is_tsv && cell.starts_with(b"\"")),
+        (Doubt::Spaces, !is_tsv && is_padded && !row.is_quoted(column)),
+        (Doubt::NotUtf8, is_not_utf8(cell, options)),
+        (Doubt::CqlshEscapes, decodes_csv && cqlsh::looks_escaped(written(row, column))),
+    ]));
+    Ok(decoded.unwrap_or_else(|| cell.to_vec()))
+}
+
+pub fn is_not_utf8(cell: &[u8], options: &InputOptions) -> bool {
+    options.encoding != Some(Encoding::Bytes) && str::from_utf8(cell).is_err()
+}
+
+pub fn written(row: &Row, column: usize) -> cqlsh::Cell<'_> {
+    cqlsh::Cell { text: row.cell(column), is_quoted: row.is_quoted(column) }
+}
+
+pub fn applying<const N: usize>(doubts: [(Doubt, bool); N]) -> impl Iterator<Item = Doubt> {
+    doubts.into_iter().filter_map(|(doubt, applies)| applies.then_some(doubt))
+}

@@ -1,0 +1,157 @@
+//! Finds the names of all columns of a table, for a [`Mapping`].
+
+use anyhow::bail;
+
+use super::layout::{self, DELIMITERS};
+use super::rows::{Dialect, Row};
+use super::table::sep_line;
+use crate::term;
+use crate::transfer::input::Sample;
+use crate::transfer::mapping::{Mapping, position};
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::record::list;
+use crate::transfer::warnings::Warnings;
+
+pub struct Header {
+    pub dialect: Dialect,
+    pub names: Vec<String>,
+    /// Rows that start on or before this line are not records.
+    pub line: u64,
+}
+
+impl Header {
+    /// Tries each delimiter that the format allows.
+    ///
+    /// # Errors
+    /// If no row has the columns that the flags need.
+    pub fn find(
+        sample: Sample,
+        dialect: Dialect,
+        format: InputFormat,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Self> {
+        let hint = sep_line(sample.bytes);
+        let delimiters = match options.delimiter.or(hint) {
+            _ if !format.has_delimiter() => vec![b'\t'],
+            Some(delimiter) => vec![delimiter],
+            None => DELIMITERS.to_vec(),
+        };
+        let table = |delimiter| {
+            let dialect = Dialect { delimiter, ..dialect };
+            let mut rows = layout::first_rows(sample, dialect);
+            rows.retain(|row| hint.is_none() || row.line > 1);
+            (dialect, rows)
+        };
+        let mut tables: Vec<_> = delimiters.into_iter().map(table).collect();
+        if options.columns.is_empty()
+            && let Some(header) = tables.iter().find_map(|it| Self::named(it, options, warnings))
+        {
+            return Ok(header);
+        }
+        let width = |rows: &[Row]| rows.first().map_or(0, Row::width);
+        let expected = if options.columns.is_empty() { 2 } else { options.columns.len() };
+        // The first delimiter that gives the expected width, or else the one that splits the most.
+        tables.sort_by_key(|(_, rows)| (width(rows) != expected, std::cmp::Reverse(width(rows))));
+        let (dialect, rows) = &tables[0];
+        let Some(first) = rows.first() else {
+            return Ok(Self {
+                dialect: *dialect,
+                names: options.columns.clone(),
+                line: hint.is_some().into(),
+            });
+        };
+        let names = given_names(first, options, warnings)?;
+        let repeats_names = first.width() == names.len()
+            && cell_names(first).iter().zip(&names).all(|(a, b)| a.eq_ignore_ascii_case(b));
+        let is_header = options.header || (repeats_names && !options.no_header);
+        Ok(Self { dialect: *dialect, names, line: first.line - u64::from(!is_header) })
+    }
+
+    /// The first row that has every column that the flags name.
+    fn named(
+        (dialect, rows): &(Dialect, Vec<Row>),
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> Option<Self> {
+        let is_header =
+            |row: &Row| !options.no_header && missing(&cell_names(row), options).is_empty();
+        let index = rows.iter().position(is_header)?;
+        let row = &rows[index];
+        if index > 0 {
+            let skipped = term::count(index as u64, "row");
+            warnings.add(format!(
+                "skipped {skipped} above the header row in line {}; if there is no header row, use \
+                 --columns",
+                row.line
+            ));
+        }
+        let width = row.used_width();
+        let is_padded = width > 1 && (1..width).all(|at| row.cell(at).starts_with(b" "));
+        let dialect = Dialect { trim: dialect.trim || is_padded, ..*dialect };
+        Some(Self { dialect, names: cell_names(row), line: row.line })
+    }
+}
+
+/// The delimiter with which a row of the sample has the columns that the flags describe.
+pub fn delimiter(sample: Sample, dialect: Dialect, options: &InputOptions) -> Option<u8> {
+    let fits = |row: &Row| match options.columns.len() {
+        0 => missing(&cell_names(row), options).is_empty(),
+        width => row.width() == width,
+    };
+    DELIMITERS.into_iter().find(|&delimiter| {
+        layout::first_rows(sample, Dialect { delimiter, ..dialect }).iter().any(fits)
+    })
+}
+
+/// The names of a table whose rows do not give them: those of `--columns`, or `key` and `value`.
+fn given_names(
+    first: &Row,
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> anyhow::Result<Vec<String>> {
+    let (line, cells) = (first.line, list(first.cells()));
+    if !options.columns.is_empty() {
+        let missing = missing(&options.columns, options);
+        if !missing.is_empty() {
+            bail!("--columns lacks {missing}; {ADVICE}");
+        }
+        return Ok(options.columns.clone());
+    }
+    let pair = vec!["key".to_owned(), "value".to_owned()];
+    if first.width() != 2 || !missing(&pair, options).is_empty() {
+        bail!(
+            "found no header row with {}; line {line} has {cells}. Without a header row, as cqlsh \
+             writes by default, list all columns with --columns. Then {ADVICE}",
+            missing(&cell_names(first), options)
+        );
+    }
+    if !options.header && !options.no_header {
+        if layout::looks_like_header(first.cell(0), first.cell(1), true) {
+            bail!(
+                "line {line} looks like a header row ({cells}); use --header to skip it, or \
+                 --no-header to import it"
+            );
+        }
+        warnings.add(layout::NO_HEADER);
+    }
+    Ok(pair)
+}
+
+const ADVICE: &str = "name the key with --key-column, or --group-column and --sort-column, once for \
+                      each column, and the value with --value-column or --value-json";
+
+fn cell_names(row: &Row) -> Vec<String> {
+    let cells = row.cells().take(row.used_width());
+    cells.map(|cell| String::from_utf8_lossy(cell.trim_ascii()).into_owned()).collect()
+}
+
+/// The list of columns that the flags need, and that are not among these names.
+fn missing(names: &[String], options: &InputOptions) -> String {
+    let mapping = Mapping::new(options);
+    let names = names.iter().map(String::as_str);
+    let mut needed = mapping.required(names.clone());
+    needed.extend(options.described_columns());
+    needed.retain(|name| position(names.clone(), name).is_none());
+    list(needed.into_iter().map(str::as_bytes))
+}

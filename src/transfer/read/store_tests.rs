@@ -1,0 +1,269 @@
+//! What DynamoDB, cqlsh, etcd and Consul write.
+
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use super::reader::Reader;
+use super::reader_tests::{
+    Outcome, assert_outcome, assert_reads, gzip, parse, read, read_all, read_from,
+};
+use crate::transfer::record::{Record, item_key};
+
+const ETCD_HEADER: &str = r#""header":{"cluster_id":7,"member_id":8,"revision":6,"raft_term":2}"#;
+const ETCD_HOST: &str =
+    r#"{"key":"aG9zdA==","create_revision":2,"mod_revision":2,"version":1,"value":"ZGI="}"#;
+const ETCD_EMPTY: &str = r#"{"key":"ZW1wdHk=","create_revision":3,"mod_revision":3,"version":1}"#;
+
+pub(super) fn item(group: &str, sort: &str, value: &str) -> Record {
+    Record::new(item_key(group.as_bytes(), sort.as_bytes()).unwrap(), value)
+}
+
+fn etcd(records: &[&str], rest: &str) -> String {
+    format!("{{{ETCD_HEADER},\"kvs\":[{}]{rest}}}\n", records.join(","))
+}
+
+#[test]
+fn etcds_response_is_detected_and_decoded() {
+    let text = etcd(&[ETCD_HOST, ETCD_EMPTY], r#","count":2"#);
+    let pairs = [("host", "db"), ("empty", "")];
+    let indented = format!("{:#}", text.parse::<serde_json::Value>().unwrap());
+    for text in [&text, &indented, &indented.replace('\n', "\r\n")] {
+        assert_reads("-", text, &pairs, "");
+    }
+    assert_reads("- --format etcd", &format!("[{ETCD_HOST},{ETCD_EMPTY}]"), &pairs, "");
+    assert_reads("-", &format!("{{{ETCD_HEADER}}}"), &[], "");
+    let binary = read("-", etcd(&[r#"{"key":"AP8=","value":"/wA="}"#], ""));
+    assert_outcome(binary, &[Record::new(b"\0\xff", b"\xff\0")], "");
+}
+
+#[test]
+fn what_etcds_output_lacks_is_reported() {
+    let (host, cut) = ([("host", "db")], etcd(&[ETCD_HOST], r#","more":true,"count":2"#));
+    assert_reads("-", &cut, &host, "without --limit");
+    assert_reads("-", &(cut.clone() + &etcd(&[ETCD_EMPTY], "")), &[host[0], ("empty", "")], "");
+    assert_reads("-", &cut[..cut.find(']').unwrap()], &host, "truncated");
+    assert_reads("-", &etcd(&[&ETCD_HOST.replace('}', ",\"lease\":7}")], ""), &host, "lease");
+    assert_reads("-", &etcd(&[ETCD_EMPTY], ""), &[], "refused: the first keys have no values");
+    assert_reads("- --allow-empty-values", &etcd(&[ETCD_EMPTY], ""), &[("empty", "")], "");
+    assert_reads("- --format etcd", "host\ndb\n", &[], "JSON output");
+}
+
+#[test]
+fn a_response_on_one_line_is_not_held_in_memory() {
+    // White space makes the line longer than any record may be.
+    let start = format!("{{{ETCD_HEADER},\"kvs\":[{ETCD_HOST},");
+    let padding = io::repeat(b' ').take(65 << 20);
+    let end = io::Cursor::new(format!("{ETCD_EMPTY}]}}"));
+    let outcome = read_from("-", io::Cursor::new(start).chain(padding).chain(end));
+    assert_outcome(outcome, &[Record::new("host", "db"), Record::new("empty", "")], "");
+}
+
+#[test]
+fn consuls_export_is_decoded_on_request() {
+    let text = "[\n\t{\n\t\t\"key\": \"app/\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"\"\n\t},\n\t\
+                {\"Key\":\"app/none\",\"Flags\":0,\"Value\":null,\"ModifyIndex\":3},\n\t\
+                {\"key\":\"app/host\",\"flags\":42,\"value\":\"ZGI=\"}\n]\n";
+    let pairs = [("app/", ""), ("app/none", ""), ("app/host", "db")];
+    assert_reads("- --format consul", text, &pairs, "1 record with Consul flags");
+    let decoded = r#"[{"key":"a","flags":0,"value":"db.internal"}]"#;
+    assert_reads("- --format consul", decoded, &[], "is not base64");
+    assert_reads("- --format consul", &format!("[{ETCD_HOST}]"), &[], "--format etcd");
+}
+
+#[test]
+fn json_that_earlier_releases_import_is_stored_unchanged() {
+    let columns = "- --key-column key --value-column value";
+    let consul = r#"[{"key":"host","flags":0,"value":"ZGI="}]"#;
+    assert_reads(columns, consul, &[("host", "ZGI=")], "--format consul");
+    assert_reads(columns, ETCD_HOST, &[("aG9zdA==", "ZGI=")], "--format etcd");
+    assert_reads(columns, r#"{"Item":{"a":{"S":"x"}},"key":1,"value":2}"#, &[("1", "2")], "");
+    let page = r#"{"Items":[{"a":{"S":"x"}}],"Count":1}"#;
+    let command = "- --key-column Count --value-column Items";
+    assert_reads(command, page, &[("1", r#"[{"a":{"S":"x"}}]"#)], "");
+}
+
+#[test]
+fn every_type_of_dynamodb_becomes_plain_json() {
+    let digits = "-12345678901234567890123456789012345678";
+    let item = format!(
+        r#"{{"id":{{"S":"a\"ü"}},"n":{{"N":"{digits}"}},"b":{{"B":"AP8="}},"t":{{"BOOL":true}},
+        "z":{{"NULL":true}},"m":{{"M":{{"S":{{"L":[{{"N":".5"}},{{"M":{{}}}}]}}}}}},
+        "ss":{{"SS":["x"]}},"ns":{{"NS":["1E+30","2"]}},"bs":{{"BS":["AA=="]}}}}"#
+    );
+    let plain = format!(
+        r#"{{"id":"a\"ü","n":{digits},"b":"AP8=","t":true,"z":null,"m":{{"S":[0.5,{{}}]}},"ss":["x"],"ns":[1E+30,2],"bs":["AA=="]}}"#
+    );
+    let export = format!("{{\"Item\":{item}}}\n");
+    let scan = format!("{{\n\"Items\": [\n{item}\n],\n\"Count\": 1,\"ConsumedCapacity\": null\n}}");
+    for text in [&export, &scan] {
+        assert_reads("- --key-column id", text, &[("a\"ü", &plain)], "");
+    }
+    assert_reads("- --key-column id --format dynamodb", &item, &[("a\"ü", &plain)], "");
+    let typed = item.replace([' ', '\n'], "");
+    assert_reads("- --key-column id --literal", &export, &[("a\"ü", &typed)], "");
+    let binary = read("- --key-column n --value-column b", &export);
+    assert_outcome(binary, &[Record::new(digits, b"\0\xff")], "");
+}
+
+#[test]
+fn dynamodbs_number_keys_keep_their_order() {
+    let line = r#"{"Item":{"PK":{"N":"7"},"SK":{"N":"42"},"v":{"S":"x"}}}"#;
+    let command = "- --group-column PK --sort-column SK --value-column v";
+    assert_outcome(read(command, line), &[item("7", "00000000000000000042", "x")], "");
+    let as_text = read(&format!("{command} --column-type SK=text"), line);
+    assert_outcome(as_text, &[item("7", "42", "x")], "");
+}
+
+#[test]
+fn what_dynamodbs_output_lacks_is_reported() {
+    let (line, command) = (r#"{"Item":{"id":{"S":"a"}}}"#, "- --key-column id");
+    assert_reads("-", line, &[], "--key-column");
+    assert_reads("- --key-column pk", line, &[], "(found: `id`)");
+    assert_reads(command, r#"{"Item":{"id":{"N":"x"}}}"#, &[], "not a valid DynamoDB attribute");
+    assert_reads(command, "$ion_1_0 {Item:{id:\"a\",n:1.}}\n", &[], "DYNAMODB_JSON");
+    assert_reads(
+        "- --key-column a --value-column a",
+        r#"{"a":{"S":"a"}}"#,
+        &[],
+        "--format dynamodb",
+    );
+    let cut = r#"{"Items":[{"id":{"S":"a"}}],"Count":1,"LastEvaluatedKey":{"id":{"S":"a"}}}"#;
+    assert_reads(command, cut, &[("a", r#"{"id":"a"}"#)], "incomplete");
+    assert_reads(command, &format!("[{line}]"), &[], "--format dynamodb");
+    assert_reads("- --key-column id --format dynamodb", &format!("[{cut}]"), &[], "not a valid");
+    assert_reads("a.tsv", "$ion_1_0 {\tv\n", &[("$ion_1_0 {", "v")], "");
+    let deep = format!("{}{{\"S\":\"\"}}{}", r#"{"L":["#.repeat(500), "]}".repeat(500));
+    assert_reads(command, &format!(r#"{{"Item":{{"id":{deep}}}}}"#), &[], "not a valid");
+}
+
+#[test]
+fn an_incremental_export_sets_and_deletes() {
+    let start = r#"{"Metadata":{"WriteTimestampMicros":{"N":"1"}},"Keys":{"id":{"S":"#;
+    let text = format!(
+        r#"{start}"a"}}}},"OldImage":{{"id":{{"S":"a"}}}},"NewImage":{{"id":{{"S":"a"}},"n":{{"N":"2"}}}}}}
+        {start}"b"}}}},"OldImage":{{"id":{{"S":"b"}}}}}}"#
+    );
+    let deletion = Record { is_deletion: true, ..Record::new("b", "") };
+    let expected = [Record::new("a", r#"{"id":"a","n":2}"#), deletion];
+    assert_outcome(read("- --key-column id", text), &expected, "");
+}
+
+/// Writes an export with one item in each of the files `a` and `b`, and an empty file.
+fn write_export(export: &Path, data: &Path) {
+    fs::create_dir_all(export).unwrap();
+    fs::create_dir_all(data).unwrap();
+    let mut manifest = Vec::new();
+    for (name, items) in [("a", 1), ("b", 1), ("empty", 0)] {
+        let line = format!("{{\"Item\":{{\"id\":{{\"S\":\"{name}\"}}}}}}\n").repeat(items);
+        fs::write(data.join(format!("{name}.json.gz")), gzip(line.as_bytes())).unwrap();
+        manifest
+            .push(format!(r#"{{"itemCount":{items},"dataFileS3Key":"p/data/{name}.json.gz"}}"#));
+    }
+    fs::write(export.join("manifest-files.json"), manifest.join("\n")).unwrap();
+}
+
+fn read_directory(path: &Path) -> Outcome {
+    let (_, options) = parse("- --key-column id --value-column id");
+    read_all(Reader::open_directory(path, &options))
+}
+
+#[test]
+fn the_directory_of_an_export_is_checked_against_its_manifest() {
+    let root = tempfile::tempdir().unwrap();
+    let export = root.path().join("AWSDynamoDB/01");
+    let (data, both) = (export.join("data"), [Record::new("a", "a"), Record::new("b", "b")]);
+    write_export(&export, &data);
+    for path in [root.path(), &root.path().join("AWSDynamoDB"), &export, &data] {
+        assert_outcome(read_directory(path), &both, "");
+    }
+    let second = data.join("b.json.gz");
+    fs::write(&second, gzip(b"")).unwrap();
+    assert_outcome(read_directory(&export), &both[..1], "b.json.gz, line 1: the manifest counts 1");
+    fs::write(&second, &gzip(b"{}")[..12]).unwrap();
+    assert_outcome(read_directory(&export), &[], "nothing was imported");
+    fs::remove_file(&second).unwrap();
+    assert_outcome(read_directory(&export), &[], "the export is incomplete");
+
+    let incremental = root.path().join("AWSDynamoDB/02");
+    write_export(&incremental, &root.path().join("AWSDynamoDB/data"));
+    assert_outcome(read_directory(&incremental), &both, "");
+    assert_outcome(read_directory(root.path()), &[], "several DynamoDB exports");
+    assert_outcome(
+        read_directory(&root.path().join("AWSDynamoDB/data")),
+        &both,
+        "found no manifest",
+    );
+}
+
+/// Each text, and its cell under Python 3.10 and under Python 3.9.
+const CQLSH_CELLS: [[&str; 3]; 7] = [
+    [r#"{"a":"b"}"#, r#"{\"a\":\"b\"}"#, r#"{\"a\":\"b\"}"#],
+    [r#""a","b""#, r#""\"a\",\"b\"""#, r#""\"a\",\"b\"""#],
+    [r"a,\n", r#""a,\\\\n""#, r#""a,\\n""#],
+    [r"C:\temp\", r"C:\\\\temp\\\\", r#""C:\\temp\\""#],
+    ["a\r\n\tb", r"a\\r\\n\\tb", r#""a\r\n\tb""#],
+    ["\0\u{a0}é", r"\\x00\\xa0é", r#""\x00\xa0é""#],
+    [" '=1", " '=1", " '=1"],
+];
+
+#[test]
+fn cqlshs_escapes_are_decoded_under_every_python() {
+    for version in [1, 2] {
+        let rows = CQLSH_CELLS.iter().enumerate();
+        let lines: Vec<_> =
+            rows.clone().map(|(at, it)| format!("{at},{}\r\n", it[version])).collect();
+        let expected: Vec<_> = rows.map(|(at, it)| Record::new(at.to_string(), it[0])).collect();
+        let text = lines.concat();
+        assert_outcome(read("- --format cqlsh", format!("key,value\r\n{text}")), &expected, "");
+        assert_outcome(read("- --format cqlsh --no-header", &text), &expected, "");
+        assert_outcome(read("- --format cqlsh", &text), &expected, "--no-header");
+    }
+}
+
+#[test]
+fn cqlshs_ambiguous_cells_are_reported_with_the_flag_that_settles_them() {
+    let check = |flags: &str, cell: &str, value: &str, message| {
+        let command = format!("- --format cqlsh{flags}");
+        assert_reads(&command, &format!("key,value\r\nk,{cell}\r\n"), &[("k", value)], message);
+    };
+    check("", r#""a,\\n""#, "a,\n", "--cqlsh-backslashes");
+    check(" --cqlsh-backslashes 4", r#""a,\\n""#, "a,\n", "");
+    check(" --cqlsh-backslashes 2", r#""a,\\n""#, r"a,\n", "");
+    check("", "0x6869", "0x6869", "NAME=blob");
+    check(" --column-type value=blob", "0x6869", "hi", "");
+    check("", "", "", "null");
+    check(" --column-type value=text", "", "", "");
+    check("", "\"a\r\nb\"", "a\r\nb", "");
+    let requoted = "\"key\",\"value\"\n\"k\",\"a\\\\nb\"\n";
+    assert_reads("- --format cqlsh", requoted, &[("k", "a\nb")], "--cqlsh-backslashes");
+    assert_reads("- --format cqlsh", "key, value\nk, v\n", &[("k", "v")], "");
+    for cell in [r#""a""b""#, r"C:\Users", "a\"b\""] {
+        assert_reads("- --format cqlsh", &format!("key,value\nk,{cell}\n"), &[], "--format csv");
+    }
+}
+
+#[test]
+fn cqlshs_csv_that_is_read_as_ordinary_csv_names_the_format() {
+    for cell in [r#"27\" screen"#, r"a\\nb", r"C:\\\\temp"] {
+        let text = format!("key,value\r\nk,{cell}\r\n");
+        assert_reads("a.csv", &text, &[("k", cell)], "--format cqlsh");
+        assert_reads("a.csv --literal", &text, &[("k", cell)], "");
+    }
+    for cell in [r#""{\"a\":1,\"b\":2}""#, r#""\",b""#] {
+        assert_reads("a.csv", &format!("key,value\r\nk,{cell}\r\n"), &[], "--format cqlsh");
+    }
+    assert_reads("a.csv", "key,value\nk,C:\\temp\n", &[("k", r"C:\temp")], "");
+}
+
+#[test]
+fn cqlshs_rows_without_a_header_need_their_column_names() {
+    let text = "7|Ada||True\r\n";
+    assert_reads("- --format cqlsh --key-column id --value-json", text, &[], "--columns");
+    let command = "- --format cqlsh --columns id,name,mail,admin --key-column id --value-json \
+                   --column-type id=number,admin=boolean";
+    let row = [("7", r#"{"id":7,"name":"Ada","mail":null,"admin":true}"#)];
+    assert_reads(command, text, &row, "");
+    assert_reads(command, &format!("id|name|mail|admin\r\n{text}"), &row, "");
+    assert_reads(command, "7,Ada\r\n", &[], "expected 4 fields, but found 2");
+}

@@ -1,0 +1,132 @@
+//! The cells that cqlsh's `COPY TO` writes.
+//!
+//! cqlsh first formats text as for a terminal: it doubles backslashes, and writes control characters as
+//! `\n`, `\r`, `\t` or `\xNN`. Python's CSV writer then puts a backslash before each quote. From
+//! Python 3.10, it also doubles every backslash again. Before, it quoted such a cell instead.
+//!
+//! ```text
+//! text          Python 3.10 and later     earlier
+//! say "hi"      say \"hi\"                say \"hi\"
+//! C:\temp       C:\\\\temp                "C:\\temp"
+//! a LF b        a\\nb                     "a\nb"
+//! ```
+//!
+//! A file does not say which one wrote it, so [`Unescaper`] goes by the cells that only one could write.
+
+use crate::transfer::mapping::value::hex_byte;
+use crate::transfer::options::Backslashes;
+use crate::transfer::record::{LineError, excerpt};
+
+/// A cell as it is written, without the quotes around it.
+#[derive(Clone, Copy)]
+pub struct Cell<'a> {
+    pub text: &'a [u8],
+    pub is_quoted: bool,
+}
+
+/// Decodes the cells of one file.
+pub struct Unescaper {
+    delimiter: u8,
+    given: Option<Backslashes>,
+    proven: Option<Backslashes>,
+    /// Whether another program has quoted cells that cqlsh would not. Quotes then prove nothing.
+    is_requoted: bool,
+}
+
+impl Unescaper {
+    pub fn new(delimiter: u8, given: Option<Backslashes>) -> Self {
+        Self { delimiter, given, proven: None, is_requoted: false }
+    }
+
+    /// The number of backslashes that stand for one, if it is known.
+    pub fn known(&self) -> Option<Backslashes> {
+        self.given.or(self.proven)
+    }
+
+    /// Takes note if only one version writes this cell.
+    pub fn learn(&mut self, Cell { text, is_quoted }: Cell) {
+        let needs_quotes = |byte: &u8| [self.delimiter, b'\n', b'\r'].contains(byte);
+        let has_spare_quotes = is_quoted && !text.iter().any(needs_quotes);
+        if !text.contains(&b'\\') {
+            self.is_requoted |= has_spare_quotes;
+            return;
+        }
+        if self.known() == Some(Backslashes::Two) {
+            return;
+        }
+        if unescape(text, Backslashes::Four).is_none() {
+            self.proven =
+                unescape(text, Backslashes::Two).map(|_| Backslashes::Two).or(self.proven);
+        } else if has_spare_quotes && !self.is_requoted && contains(text, br"\\") {
+            self.proven = Some(Backslashes::Two);
+        } else if !is_quoted && contains(text, br"\\\\") {
+            self.proven = Some(Backslashes::Four);
+        }
+    }
+
+    /// The text of a cell, and whether the other version could have meant another.
+    ///
+    /// # Errors
+    /// If cqlsh does not write such a cell.
+    pub fn decode(&mut self, cell: Cell) -> Result<(Vec<u8>, bool), LineError> {
+        self.learn(cell);
+        let Some(text) = unescape(cell.text, self.known().unwrap_or(Backslashes::Four)) else {
+            return Err(LineError(format!(
+                "{} has an escape that cqlsh does not write; check --cqlsh-backslashes, or use \
+                 --format csv",
+                excerpt(cell.text)
+            )));
+        };
+        Ok((text, self.known().is_none() && contains(cell.text, br"\\")))
+    }
+}
+
+/// Whether a cell that was read as ordinary CSV has cqlsh's escapes.
+pub fn looks_escaped(Cell { text, is_quoted }: Cell) -> bool {
+    if !text.contains(&b'\\') {
+        return false;
+    }
+    // A quote inside a quoted cell was doubled, which cqlsh does not do.
+    let fits_quoting = if is_quoted {
+        !text.contains(&b'"')
+    } else {
+        contains(text, br#"\""#) || contains(text, br"\\")
+    };
+    fits_quoting && unescape(text, Backslashes::Two).is_some()
+}
+
+fn unescape(text: &[u8], backslashes: Backslashes) -> Option<Vec<u8>> {
+    match backslashes {
+        Backslashes::Two => remove_layer(text, true),
+        Backslashes::Four => remove_layer(&remove_layer(text, false)?, true),
+    }
+}
+
+fn remove_layer(text: &[u8], has_controls: bool) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(text.len());
+    let mut bytes = text.iter().copied();
+    while let Some(byte) = bytes.next() {
+        if byte != b'\\' {
+            out.push(byte);
+            continue;
+        }
+        match bytes.next()? {
+            escaped @ (b'\\' | b'"') => out.push(escaped),
+            _ if !has_controls => return None,
+            b'n' => out.push(b'\n'),
+            b'r' => out.push(b'\r'),
+            b't' => out.push(b'\t'),
+            // A code point, such as the no-break space, and not a byte.
+            b'x' => {
+                let character = char::from(hex_byte([bytes.next()?, bytes.next()?])?);
+                out.extend_from_slice(character.encode_utf8(&mut [0; 2]).as_bytes());
+            }
+            _ => return None,
+        }
+    }
+    Some(out)
+}
+
+fn contains(text: &[u8], part: &[u8]) -> bool {
+    text.windows(part.len()).any(|window| window == part)
+}
