@@ -1,11 +1,19 @@
-//! Whose turn it is: tests share one machine.
+//! Limits the clusters that run at a time to what the machine can carry.
+
+use std::num::NonZero;
+use std::sync::LazyLock;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Clusters that run at a time: more would only wait for the same processors and disk.
-const PLACES: usize = 3;
+/// Clusters mostly wait, so even two cores carry this many.
+const CLUSTERS_MIN: usize = 3;
+/// Three nodes with the tests' memory budget, and their test.
+const CLUSTER_BYTES: usize = 2 << 30;
 
-static TURNS: Semaphore = Semaphore::const_new(PLACES);
+static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    Semaphore::new(clusters(cores, memory_bytes()))
+});
 
 /// A place on this machine, until it is dropped.
 pub type Turn = SemaphorePermit<'static>;
@@ -13,4 +21,27 @@ pub type Turn = SemaphorePermit<'static>;
 /// Waits for a place beside others.
 pub async fn shared() -> Turn {
     TURNS.acquire().await.expect("the semaphore is never closed")
+}
+
+fn clusters(cores: usize, memory_bytes: Option<usize>) -> usize {
+    let fitting = memory_bytes.map_or(usize::MAX, |bytes| bytes / CLUSTER_BYTES);
+    cores.min(fitting).max(CLUSTERS_MIN)
+}
+
+/// The machine's memory, or its container's limit. Only Linux reports them in files.
+fn memory_bytes() -> Option<usize> {
+    let first_number = |path: &str| {
+        let text = std::fs::read_to_string(path).ok()?;
+        text.split_whitespace().find_map(|word| word.parse::<usize>().ok())
+    };
+    let machine = first_number("/proc/meminfo")? * 1024;
+    Some(first_number("/sys/fs/cgroup/memory.max").map_or(machine, |limit| limit.min(machine)))
+}
+
+#[test]
+fn clusters_scale_with_cores_and_memory() {
+    assert_eq!(clusters(2, Some(24 << 30)), 3);
+    assert_eq!(clusters(16, Some(64 << 30)), 16);
+    assert_eq!(clusters(64, Some(16 << 30)), 8);
+    assert_eq!(clusters(8, None), 8);
 }
