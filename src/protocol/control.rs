@@ -61,6 +61,8 @@ pub use self::command::{Agreed, Order, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
 pub use self::env::Traffic;
+#[cfg(test)]
+pub(crate) use self::failure_detection::swim::DATAGRAM_BYTES_MAX;
 pub use self::failure_detection::views::{Difference, Says};
 pub(crate) use self::healing::policy::{PolicyChange, PolicyRefused};
 pub(crate) use self::healing::status::{Activity, HealingState, HealingStatus};

@@ -295,6 +295,17 @@ mod tests {
     }
 
     #[test]
+    fn the_largest_datagram_fits_the_smallest_mtu_of_ipv6() {
+        const IPV6_AND_UDP_BYTES: usize = 40 + 8;
+        let fixture = Fixture::new(&["node-0"]);
+        let [a, b] = [(); 2].map(|()| node(&fixture, Mode::Enforced));
+        connect(&a, &b);
+        let largest = vec![0; crate::protocol::control::DATAGRAM_BYTES_MAX];
+        let sealed = a.seal(address(2), largest.into()).unwrap();
+        assert_eq!(IPV6_AND_UDP_BYTES + sealed.len(), 1280);
+    }
+
+    #[test]
     fn a_datagram_is_accepted_once_and_only_by_the_process_that_it_was_sent_to() {
         let fixture = Fixture::new(&["node-0"]);
         let [a, b, other, new_a, new_b] = [(); 5].map(|()| node(&fixture, Mode::Enforced));

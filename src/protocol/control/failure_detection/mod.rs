@@ -2,5 +2,6 @@
 
 pub(super) mod detector;
 mod link_check;
+mod oversized;
 pub(super) mod swim;
 pub(super) mod views;

@@ -27,6 +27,7 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::oversized;
 use crate::protocol::codec::{DecodeError, Reader};
 use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
 use crate::protocol::control::wire::messages::MemberState;
@@ -38,8 +39,12 @@ const MAGIC: [u8; 4] = *b"cotg";
 const FORMAT: u8 = 1;
 /// Bytes before foca's own.
 const HEADER_BYTES: usize = 4 + 1 + 8 + 16 + 16 + 8 + 8;
-/// Below the MTU of common networks, so that datagrams are not fragmented.
-pub(crate) const DATAGRAM_BYTES_MAX: usize = 1400;
+/// No network fragments a datagram that fits the smallest MTU of IPv6, which is 1,280 bytes. The IPv6
+/// and UDP headers take 48 of them, and encryption 60.
+pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 48 - 60;
+/// What older builds send.
+const RECEIVED_BYTES_MAX: usize = 1400;
+const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES;
 /// A member is told of a change at least so often; foca's own figure is 2 for three nodes.
 const TRANSMISSIONS_MIN: u8 = 5;
 /// Changes are gossiped this often while there are any: a death reaches all within a second.
@@ -181,6 +186,16 @@ impl Swim {
     /// end. So such a message is not answered by another; the next probe or announcement is.
     pub(crate) fn datagram(&mut self, payload: &[u8]) {
         self.told_dead_by = told_dead(payload);
+        if payload.len() > PAYLOAD_BYTES_MAX
+            && let Some(parts) = oversized::split(payload, PAYLOAD_BYTES_MAX)
+        {
+            parts.iter().for_each(|part| self.handle(part));
+        } else {
+            self.handle(payload);
+        }
+    }
+
+    fn handle(&mut self, payload: &[u8]) {
         let result = self.foca.handle_data(payload, &mut self.runtime);
         self.refused += u64::from(result.is_err());
     }
@@ -321,8 +336,7 @@ fn tuning(members: u32) -> Config {
     // The same shape as foca's own (4 s up to ten members, then by the logarithm), a little less.
     config.suspect_to_down_after =
         config.suspect_to_down_after.mul_f64(SUSPICION.as_secs_f64() / 4.0);
-    config.max_packet_size =
-        NonZeroUsize::new(DATAGRAM_BYTES_MAX - HEADER_BYTES).unwrap_or(NonZeroUsize::MIN);
+    config.max_packet_size = NonZeroUsize::new(PAYLOAD_BYTES_MAX).unwrap_or(NonZeroUsize::MIN);
     config.notify_down_members = true;
     // A node that is down is remembered: it comes back with a higher epoch.
     config.remove_down_after = None;
@@ -366,7 +380,7 @@ impl DatagramHeader {
 
     /// The header and foca's part, whose checksum holds.
     pub(crate) fn unwrap(datagram: Bytes) -> Result<(Self, Bytes), DecodeError> {
-        if datagram.len() > DATAGRAM_BYTES_MAX {
+        if datagram.len() > RECEIVED_BYTES_MAX {
             return Err(DecodeError::Malformed("datagram"));
         }
         let mut r = Reader::new(datagram);
@@ -442,6 +456,58 @@ mod tests {
             assert!(datagrams < 10, "they go on and on");
         }
         assert!(told > 0, "who announced itself is told that it is held for dead");
+    }
+
+    /// An identity with the longest encoding.
+    fn longest(number: u128) -> GossipId {
+        let addr = SocketAddr::from(([0xffff; 8], u16::MAX));
+        GossipId { id: NodeId(u128::MAX - number), epoch: 1 << 63, boot: Boot(u64::MAX), addr }
+    }
+
+    fn sent(swim: &mut Swim) -> Vec<Bytes> {
+        let payload = |wish| if let Wish::Send(_, payload) = wish { Some(payload) } else { None };
+        swim.wishes().into_iter().filter_map(payload).collect()
+    }
+
+    #[test]
+    fn news_of_a_thousand_members_spread_in_datagrams_that_fit_the_smallest_mtu() {
+        let (mut teller, mut listener) = (Swim::new(longest(0), 1), Swim::new(longest(1), 2));
+        (2..1000).for_each(|number| teller.tell(longest(number), u16::MAX, MemberState::Down));
+        teller.tell(listener.me(), 0, MemberState::Alive);
+        let header = DatagramHeader::new(&"n".repeat(1000), None, teller.me().id, Boot(1));
+        let mut largest = 0;
+        while teller.backlog() > 0 {
+            teller.foca.gossip(&mut teller.runtime).unwrap();
+            for payload in sent(&mut teller) {
+                largest = largest.max(header.wrap(&payload).len());
+                listener.datagram(&payload);
+            }
+        }
+        assert!((1100..=1172).contains(&largest), "{largest}");
+        assert_eq!((listener.members().len(), listener.refused), (999, 0));
+    }
+
+    #[test]
+    fn the_largest_datagram_of_an_older_build_is_used_whole_and_answered_once() {
+        let mut swim = Swim::new(longest(0), 1);
+        let message = foca::Message::Ping(7);
+        let ping = foca::Header { src: longest(1), src_incarnation: 0, dst: swim.me(), message };
+        let mut payload = Vec::new();
+        PostcardCodec.encode_header(&ping, &mut payload).unwrap();
+        payload.put_u16(19);
+        for number in 2..21 {
+            PostcardCodec.encode_member(&Member::alive(longest(number)), &mut payload).unwrap();
+        }
+        let datagram = DatagramHeader::new("name", None, ping.src.id, Boot(1)).wrap(&payload);
+        assert!((1340..=1400).contains(&datagram.len()), "{}", datagram.len());
+
+        swim.datagram(&DatagramHeader::unwrap(datagram).unwrap().1);
+        assert_eq!((swim.members().len(), swim.refused), (20, 0));
+        let answers: Vec<_> =
+            sent(&mut swim).iter().map(|it| header(it).unwrap().message).collect();
+        assert_eq!(answers, [foca::Message::Ack(7)]);
+        swim.datagram(&payload[..payload.len() - 1]);
+        assert_eq!(swim.refused, 1);
     }
 
     #[test]

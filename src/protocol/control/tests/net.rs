@@ -707,7 +707,7 @@ impl World {
     }
 
     fn send_datagram(&mut self, from: Index, to: SocketAddr, bytes: &Bytes) {
-        assert!(bytes.len() <= 1400, "{} bytes in a datagram", bytes.len());
+        assert!(bytes.len() <= 1172, "{} bytes in a datagram", bytes.len());
         let target = self.nodes.iter().position(|node| node.config.internal == to);
         let Some(target) = target.filter(|&target| !self.is_cut(from, target)) else { return };
         let copies = 1 + usize::from(self.rng.random_bool(self.duplication));
