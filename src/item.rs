@@ -150,11 +150,6 @@ pub(crate) fn group_prefix_len(key: &[u8]) -> Option<usize> {
     Some(steering.starts_with(&(first ^ 1).to_le_bytes()).then(end)?? + TERMINATOR.len())
 }
 
-/// The group of a position that starts with a [`group_prefix`].
-pub(crate) fn group_of(position: &Bytes) -> Option<Bytes> {
-    take_part(&mut position.clone())
-}
-
 /// The keys of a group's items whose sort keys start with `prefix`.
 pub(crate) fn keys_with_prefix(group: &[u8], prefix: &[u8]) -> Range<Bytes> {
     let mut start = group_prefix(group);

@@ -74,6 +74,8 @@ mod health;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod http;
 #[cfg(feature = "server")]
+mod keepalive;
+#[cfg(feature = "server")]
 mod linearizability;
 #[cfg(feature = "server")]
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
@@ -144,6 +146,8 @@ pub mod proto {
     pub(crate) const ZONES: &str = "coterie-zones-bin";
     /// Request metadata of `Health` that asks for Redis refusals, and the response metadata with them.
     pub(crate) const REFUSALS: &str = "coterie-redis-refusals-bin";
+    /// Request metadata of `Top` that asks for more about slow requests, and the response metadata with it.
+    pub(crate) const SLOW_DETAILS: &str = "coterie-slow-details-bin";
     /// The request metadata of `CanRestart` that names a zone, and the response metadata for one.
     pub(crate) const ZONE: &str = "coterie-zone-bin";
     pub(crate) const KEEPS_MAJORITY: &str = "coterie-keeps-majority";

@@ -46,6 +46,13 @@ pub(crate) fn put_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]
     }
 }
 
+/// The start of a name that a client has chosen, with `?` for each byte that is not printable ASCII.
+#[cfg(feature = "server")]
+pub(crate) fn printable(text: &[u8], bytes_max: usize) -> String {
+    let shown = |byte: &u8| if matches!(byte, b' '..=b'~') { char::from(*byte) } else { '?' };
+    text.iter().take(bytes_max).map(shown).collect()
+}
+
 /// `1 record`, `2 records`.
 #[cfg(feature = "server")]
 #[must_use]

@@ -25,6 +25,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::error;
+use super::transport::capacity::ClientPorts;
 use crate::health::vitals::Requests;
 use crate::metrics::{
     CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
@@ -81,6 +82,7 @@ pub struct Calls {
     keys_written: ResultCounts,
     /// Set if the Redis port is open.
     redis: OnceLock<Arc<CommandMeters>>,
+    ports: ClientPorts,
 }
 
 #[derive(Debug)]
@@ -115,7 +117,13 @@ impl Default for Calls {
         let method =
             |(name, streams)| Method { name, durations: durations(), results: results(), streams };
         let methods = names.into_iter().map(method).collect();
-        Self { methods, keys_read: results(), keys_written: results(), redis: OnceLock::new() }
+        Self {
+            methods,
+            keys_read: results(),
+            keys_written: results(),
+            redis: OnceLock::new(),
+            ports: ClientPorts::default(),
+        }
     }
 }
 
@@ -150,6 +158,10 @@ impl Calls {
 
     pub(crate) fn add_redis(&self, meters: Arc<CommandMeters>) {
         self.redis.get_or_init(|| meters);
+    }
+
+    pub(crate) fn ports(&self) -> &ClientPorts {
+        &self.ports
     }
 
     /// The calls that read keys, for the console.
@@ -231,6 +243,7 @@ impl Calls {
         }
         self.write_results(page);
         self.redis.get().inspect(|redis| redis.write(page));
+        self.ports.write(page);
         Limit::write_all(page);
         audit::write_metrics(page);
     }
@@ -403,6 +416,7 @@ mod tests {
             (error::too_large(1), "client_error"),
             (error::not_whole(second), "client_error"),
             (error::not_read(second), "client_error"),
+            (error::expired(), "cancelled"),
             (error::out_of_time("scan"), "client_error"),
             (Status::internal("the message is truncated"), "client_error"),
             (Status::unimplemented("unknown compression"), "client_error"),

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use axum::http::request::Parts;
 use axum::http::{Request, Response};
-use hyper::body::Incoming;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::service::Routes;
-use tonic::{Code, Status, TimeoutExpired};
+use tonic::{Code, Status};
 
 use super::admission::arriving::{Arriving, Room};
 use super::admission::guard;
@@ -35,8 +34,10 @@ use super::operator::register_admin::RegisterAdminService;
 use super::operator::upgrade::UpgradeService;
 use super::settings::Settings;
 use super::transport::gzip::{self, Decompressed};
+use super::transport::request_body::RequestBody;
 use super::transport::unary;
 use super::{error, request};
+use crate::health::top::origin::Origin;
 use crate::metrics::Limit;
 use crate::proto;
 use crate::proto::admin_server::AdminServer;
@@ -128,7 +129,7 @@ impl<B: NodeApi> Dispatch<B> {
     /// is cancelled.
     pub(super) async fn call(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         usage: Arc<Usage>,
         hold: Option<CancellationToken>,
     ) -> Response<Body> {
@@ -149,7 +150,7 @@ impl<B: NodeApi> Dispatch<B> {
         if self.is_tracing || !is_for_keys {
             head.extensions.insert(usage.clone());
         }
-        let caller = usage.caller.clone();
+        let (caller, origin) = (usage.caller.clone(), Origin::new(usage.address()));
         let (_stream, limit) = (usage.wait(), request::client_timeout(&head.headers));
         let answer = pin!(async {
             let routed = pin!(async {
@@ -158,7 +159,7 @@ impl<B: NodeApi> Dispatch<B> {
                 }
                 self.route(head, body).await
             });
-            let routed = pin!(caller.serve(routed));
+            let routed = pin!(caller.serve(origin.scope(routed)));
             let response = match limit {
                 Some(limit) => within(limit, routed).await,
                 None => routed.await,
@@ -172,7 +173,7 @@ impl<B: NodeApi> Dispatch<B> {
         audit.end(response)
     }
 
-    async fn route(&self, head: Parts, body: Incoming) -> Response<Body> {
+    async fn route(&self, head: Parts, body: RequestBody) -> Response<Body> {
         let mut body = Arriving::new(body, self.room_for(head.uri.path()));
         if is_for_keys(head.uri.path()) && !head.headers.contains_key(&gzip::ENCODING) {
             let message = match unary::whole_message(&mut body).await {
@@ -214,7 +215,7 @@ impl<B: NodeApi> Dispatch<B> {
         self.route_through_tonic(head, body).await
     }
 
-    fn route_through_tonic(&self, mut head: Parts, body: Arriving<Incoming>) -> Pending {
+    fn route_through_tonic(&self, mut head: Parts, body: Arriving<RequestBody>) -> Pending {
         let is_gzip = gzip::take_header(&mut head.headers);
         let path = head.uri.path();
         // The decompressed request stays in memory until the call ends.
@@ -277,7 +278,7 @@ impl<B: NodeApi> Dispatch<B> {
 }
 
 /// Whether a call takes little CPU time, so that it may delay the other calls of its connection.
-pub(super) fn is_small(request: &Request<Incoming>) -> bool {
+pub(super) fn is_small(request: &Request<RequestBody>) -> bool {
     let path = request.uri().path();
     is_for_keys(path)
         && ["/Get", "/Set", "/Delete", "/Increment"].iter().any(|it| path.ends_with(it))
@@ -299,8 +300,7 @@ fn is_for_keys(path: &str) -> bool {
 
 /// Abandons a call at its client's deadline.
 async fn within(limit: Duration, call: impl Future<Output = Response<Body>>) -> Response<Body> {
-    let expired = |_| Status::cancelled(TimeoutExpired(()).to_string()).into_http();
-    tokio::time::timeout(limit, call).await.unwrap_or_else(expired)
+    tokio::time::timeout(limit, call).await.unwrap_or_else(|_| error::expired().into_http())
 }
 
 /// Both versions of the reflection service: tools still ask for the older one first.

@@ -14,7 +14,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use tonic::{Code, Status};
+use tonic::{Code, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
 use crate::metrics::RequestResult;
@@ -132,6 +132,12 @@ pub(super) fn not_whole(within: Duration) -> Status {
          started"
     );
     not_begun("REQUEST_NOT_WHOLE", Code::DeadlineExceeded, message)
+}
+
+/// The status of a call that was abandoned at its client's deadline. It has no details, so that released
+/// clients treat it like their own timer: the outcome is unknown, and another node may do better.
+pub(super) fn expired() -> Status {
+    Status::deadline_exceeded(TimeoutExpired(()).to_string())
 }
 
 /// The status of a read that has used up the time that its client gave it.
@@ -265,6 +271,8 @@ pub(super) fn result_of_call(code: Code, headers: &HeaderMap) -> RequestResult {
     match result_of_code(code) {
         // tonic reports a malformed or broken request as INTERNAL or UNKNOWN, without a reason.
         RequestResult::Internal if reason().is_empty() => RequestResult::ClientError,
+        // The client's own timer ends the call at the same moment, which would count as cancelled.
+        _ if code == Code::DeadlineExceeded && reason().is_empty() => RequestResult::Cancelled,
         _ if code == Code::DeadlineExceeded && CLIENT_TIMEOUTS.contains(&reason().as_str()) => {
             RequestResult::ClientError
         }

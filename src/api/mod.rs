@@ -30,6 +30,7 @@ mod request;
 pub(crate) mod scan;
 mod server;
 mod settings;
+pub(crate) mod timer;
 pub(crate) mod trace;
 pub(crate) mod transport;
 
@@ -42,6 +43,7 @@ use self::dispatch::Dispatch;
 use self::node::NodeApi;
 pub use self::settings::Settings;
 use self::transport::connection::{Incoming, Patience};
+use crate::health::ports::ClientPort;
 use crate::security::Port;
 
 /// A connection whose client has not introduced itself within this is closed; later, keepalive looks after it.
@@ -56,8 +58,9 @@ pub(crate) async fn serve_node<B: NodeApi>(
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let patience = Patience::FirstWord(FIRST_WORD_WITHIN);
-    let incoming = Incoming::new(listener, settings.connections_max, patience)
-        .secured(backend.security(), Port::Client);
+    let capacity = backend.calls().ports().open(ClientPort::Grpc, settings.connections_max);
+    let incoming =
+        Incoming::new(listener, capacity, patience).secured(backend.security(), Port::Client);
     let (grace, disconnect) = (settings.grace, backend.disconnect_signal());
     server::serve(incoming, Dispatch::new(backend, settings), disconnect, shutdown, grace).await;
 }

@@ -12,6 +12,7 @@ use super::backend::{HintsHeld, NodeStatus};
 use super::calls::Calls;
 use super::full_reply::FullReply;
 use crate::health::top::merge::Reports;
+use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
@@ -124,6 +125,10 @@ pub(crate) trait DataPath: ClusterState {
     /// Where requests are counted by key. The methods above count the reads and writes of ordinary keys.
     /// Their callers count queries and registers, of which one request can take several calls, or share one.
     fn traffic(&self) -> Option<&Traffic> {
+        None
+    }
+    /// Where the ports record their slow requests.
+    fn slow_log(&self) -> Option<&Arc<SlowLog>> {
         None
     }
 }

@@ -24,7 +24,9 @@ use super::node::NodeApi;
 use super::transport::backlog::Backlog;
 use super::transport::closing::Closing;
 use super::transport::connection::{Connection, Incoming};
+use super::transport::empty_frames::WithoutEmptyFrames;
 use super::transport::inline::{Executor, SmallCalls};
+use super::transport::request_body::RequestBody;
 
 /// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
 /// connection. A connection reads about 128 KiB before it starts its calls, and that cannot hold so
@@ -36,9 +38,11 @@ const STREAM_WINDOW_BYTES: u32 = (1 << 20) + (64 << 10);
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// Headers of a call: names, a deadline, a trace.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// A connection whose other end has vanished is noticed within the sum of these.
+/// An idle connection gets a ping this often. If its client has vanished, the kernel fails to deliver that.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// This finds a client that hangs, or is dead behind a proxy. On a slow link, a ping can queue behind
+/// megabytes of responses.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(100);
 /// Resets that this node may send on one connection: one a second for six months. The count never
 /// falls, and it includes data that was in flight when a call was refused. The default of 1,024 would
 /// therefore close a long-lived channel.
@@ -79,14 +83,16 @@ async fn serve_connection<B: NodeApi>(
     let (usage, backlog) = (stream.connect_info(), &Backlog::default());
     let mut calls = SmallCalls::default();
     let executor = calls.executor();
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
+        let request = request.map(RequestBody::new);
         executor.expect(is_small(&request));
         let (dispatch, usage, hold) = (dispatch.clone(), usage.clone(), backlog.hold());
         // The future takes kilobytes, and spawning it would copy it several times.
         Box::pin(async move { Ok::<_, Infallible>(dispatch.call(request, usage, hold).await) })
     });
     let builder = builder(calls.executor());
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let stream = TokioIo::new(WithoutEmptyFrames::new(stream));
+    let mut connection = pin!(builder.serve_connection(stream, service));
     let mut ended =
         stop.run_until_cancelled(calls.drive(pin!(backlog.drive(connection.as_mut())))).await;
     if ended.is_none() {

@@ -174,7 +174,10 @@ fn advice(call: &CallError) -> Option<String> {
             port - behind
         ),
         _ => about_credentials.unwrap_or_else(|| {
-            "Check that the cluster is running and that this is a node's client port.".to_owned()
+            let check = "Check that the cluster is running and that this is a node's client port.";
+            let full = " A node at its connection limit also hangs up: see /cluster/status on its \
+                        admin port.";
+            [check, if call.was_hung_up_on() { full } else { "" }].concat()
         }),
     })
 }

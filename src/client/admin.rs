@@ -241,11 +241,17 @@ impl Client {
     }
 
     /// Asks the node at `address` for the cluster's busiest and largest keys and its slow requests.
-    pub(crate) async fn top(&self, address: &str, limit: u32) -> Result<proto::TopResponse, Error> {
+    pub(crate) async fn top(
+        &self,
+        address: &str,
+        limit: u32,
+    ) -> Result<Response<proto::TopResponse>, Error> {
         let channel = self.channel_to(address)?;
         let mut stub = proto::diagnostics_client::DiagnosticsClient::new(channel.clone());
-        let rpc = |_, request| async move {
-            stub.top(request).await.map_err(|status| {
+        let rpc = |_, mut request: Request<_>| async move {
+            let yes = tonic::metadata::MetadataValue::from_bytes(b"1");
+            request.metadata_mut().insert_bin(proto::SLOW_DETAILS, yes);
+            stub.top(request).await.map(Response::new).map_err(|status| {
                 let old = "the node runs an older build, which records no keys; upgrade it";
                 if is_first_release(&status) { Status::unimplemented(old) } else { status }
             })

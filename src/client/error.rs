@@ -393,7 +393,7 @@ fn kind(code: Code, cause: Option<&(dyn std::error::Error + 'static)>) -> ErrorK
         _ if cause.is_some_and(|cause| cause.downcast_ref::<Silent>().is_some()) => {
             ErrorKind::Timeout
         }
-        // tonic's own timer, at either end, says so by `Cancelled`.
+        // tonic's own timer and older nodes say so by `Cancelled`.
         Code::Cancelled | Code::DeadlineExceeded => ErrorKind::Timeout,
         // An answer that is too large, for one, is no fault of the connection.
         Code::OutOfRange | Code::InvalidArgument => ErrorKind::Invalid,

@@ -97,7 +97,9 @@ where
 
 /// Whether the transport of either end has ended a call whose time was up, in words of its own.
 pub(super) fn is_cut_off(status: &Status) -> bool {
-    status.code() == Code::Cancelled && status.message() == "Timeout expired"
+    // tonic's timer and older nodes use the first code.
+    matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded)
+        && status.message() == "Timeout expired"
 }
 
 /// The status of an attempt that brought nothing in time. Its source tells it from a status that

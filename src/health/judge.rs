@@ -4,6 +4,7 @@ use super::availability::{Availability, Counts};
 use super::capacity::WAYS_OUT;
 use super::causes::Causes;
 use super::headline::NO_CLUSTER;
+use super::ports::FullPort;
 use super::replicas::{Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
@@ -159,7 +160,8 @@ fn replica_troubles(replica: &Node) -> impl Iterator<Item = String> {
     let unconfirmed = (!replica.is_confirmed)
         .then_some("serves no strict requests until a majority has confirmed it");
     let others = unconfirmed.into_iter().chain(replica.clock_fault.map(skew::refusal));
-    full.into_iter().chain(others.map(str::to_owned))
+    let ports = replica.full_ports.iter().map(FullPort::warning);
+    full.into_iter().chain(others.map(str::to_owned)).chain(ports)
 }
 
 fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes) -> Vec<String> {

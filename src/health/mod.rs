@@ -28,6 +28,7 @@ mod judge_tests;
 mod lag;
 pub(crate) mod lost_hints;
 mod only_copy;
+pub(crate) mod ports;
 pub(crate) mod refusals;
 mod replicas;
 mod restart;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::ports::FullPort;
 use super::refusals::{self, Refusal};
 use crate::proto::ClusterView;
 use crate::protocol::capacity::DiskUse;
@@ -59,6 +60,8 @@ pub struct Vitals {
     pub(crate) is_redis_closed: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) refusals: Vec<Refusal>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) full_ports: Vec<FullPort>,
     /// `None` if its build does not know its commit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) commit: Option<String>,

@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until};
 
 use crate::api::admission::remote::Remote;
+use crate::api::transport::capacity::Capacity;
 use crate::api::transport::connection::{Connection, Incoming, Patience};
 use crate::metrics::Limit;
 use crate::security::{Port, Security};
@@ -50,7 +51,7 @@ impl Evicting {
         security: Option<Security>,
     ) -> Self {
         // Eviction enforces the limit, so the inner one must never apply.
-        let incoming = Incoming::new(listener, 2 * connections_max + 1, patience)
+        let incoming = Incoming::new(listener, Capacity::new(2 * connections_max + 1), patience)
             .secured(security, Port::Admin);
         Self { incoming, connections_max, open: Vec::new() }
     }

@@ -38,6 +38,7 @@ use crate::api::operator::admin;
 use crate::config::{Config, Seed};
 use crate::gossip::{ControlCore, Outlet};
 use crate::health::top::merge;
+use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Page, process};
@@ -440,6 +441,10 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
 
     fn traffic(&self) -> Option<&Traffic> {
         Some(&self.host().recorder().traffic)
+    }
+
+    fn slow_log(&self) -> Option<&Arc<SlowLog>> {
+        Some(&self.host().recorder().slow)
     }
 
     fn scan_pool(&self) -> Option<Arc<Semaphore>> {

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::link::{Ended, Reader, Writer};
+use crate::keepalive;
 use crate::security::gossip::TlsPeer;
 use crate::security::{self, Port, Security, Snapshot};
 
@@ -58,7 +59,7 @@ pub(super) async fn dial(
 /// Takes a connection that a peer has opened. Plaintext is let through in every mode, so that its
 /// hello can be answered with the reason for refusing it.
 pub(super) async fn accept(tcp: TcpStream, security: Option<&Security>) -> Result<Socket, Ended> {
-    tcp.set_nodelay(true)?;
+    configure(&tcp)?;
     let Some(security) = security else { return Ok(Socket::plain(tcp)) };
     let handshake = async {
         if !security::is_tls(&tcp).await? {
@@ -110,8 +111,15 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, Ended> {
     let Ok(Ok(tcp)) = timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await else {
         return Err(Ended::Unreachable);
     };
-    tcp.set_nodelay(true)?;
+    configure(&tcp)?;
     Ok(tcp)
+}
+
+/// Nothing else ends an idle stream from a process that this node no longer talks to.
+fn configure(tcp: &TcpStream) -> io::Result<()> {
+    tcp.set_nodelay(true)?;
+    keepalive::probe_when_idle(tcp)?;
+    keepalive::limit_delivery(tcp, keepalive::SILENCE_MAX)
 }
 
 fn buffered(tcp: TcpStream) -> BufReader<TcpStream> {

@@ -195,13 +195,6 @@ pub(super) fn encode_plain(limits: Limits, level: FeatureLevel, blocks: &[Block]
     encode(limits, level, Position::default(), blocks.iter().map(|it| (it, Messages::Deferred)))
 }
 
-/// The name of a program's first command, as the command table spells it.
-pub(crate) fn first_command(code: &Bytes) -> Option<&'static str> {
-    let (block, _) = Decoder::new(code.clone()).ok()?.next_block().ok()?;
-    let Block::Commands { commands, .. } = block else { return None };
-    Some(Command::named(commands.first()?.first()?)?.name)
-}
-
 /// Appends the result of a block to the output of a program of this level.
 pub(super) fn encode_result(
     result: &Result<Replies, Error>,

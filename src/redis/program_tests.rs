@@ -77,11 +77,3 @@ fn the_port_advises_an_upgrade_only_for_a_command_that_a_higher_level_has() {
     assert_eq!(kind("redis.call('wait', 1, 0)"), ErrorKind::Refused);
     assert_eq!(kind("redis.call('xlen', 'k')"), ErrorKind::Refused);
 }
-
-#[test]
-fn the_first_command_is_found_at_every_level() {
-    for level in [RELEASED, FeatureLevel::NEWEST] {
-        let code = encode_plain(LIMITS, level, &[block(&[1], &["GeT", "k"], None)]);
-        assert_eq!(first_command(&code), Some("get"));
-    }
-}

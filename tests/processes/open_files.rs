@@ -12,7 +12,7 @@ use crate::common::assert_says;
 use crate::process::PROGRAM;
 
 /// Makes the node start with these soft and hard limits.
-fn limit_files(place: &mut Place, soft: usize, hard: usize) {
+pub fn limit_files(place: &mut Place, soft: usize, hard: usize) {
     place.program = place.config.with_extension("sh");
     let script =
         format!("#!/bin/sh\nulimit -Sn {soft}\nulimit -Hn {hard}\nexec '{PROGRAM}' \"$@\"\n");

@@ -8,6 +8,7 @@ mod batches;
 mod client;
 #[path = "../common/mod.rs"]
 mod common;
+mod connections;
 mod fake;
 mod follow;
 mod framing;

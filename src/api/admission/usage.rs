@@ -1,5 +1,6 @@
 //! What one client connection is using. A request that needs it carries it as an extension.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -39,6 +40,10 @@ impl Usage {
 
     pub(crate) fn remote(&self) -> Arc<Remote> {
         self.remote.clone()
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.remote.address()
     }
 
     /// Clients queue calls beyond the stream limit without telling the server, so the limit is

@@ -9,6 +9,7 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
 
+use super::asked::Described;
 use super::batch::{self, Batch};
 use super::batch_reads::read_until_full;
 use super::convert::{Answering, PutParts, get, put, shown, written};
@@ -20,6 +21,7 @@ use crate::api::node::NodeApi;
 use crate::api::request::{self, Fields};
 use crate::api::scan::walk::{Scope, Walk};
 use crate::api::settings::Settings;
+use crate::api::timer::Timer;
 use crate::api::trace::{Sampling, Traced};
 use crate::metrics::Limit;
 use crate::proto::kv_server::Kv;
@@ -53,6 +55,7 @@ pub(crate) struct Call {
     /// How long it may take.
     pub(crate) timeout: Duration,
     pub(crate) traced: Traced,
+    timer: Timer,
     /// The value of [`UNCHECKED`] in the response, if it has one.
     unchecked: Option<MetadataValue<tonic::metadata::Ascii>>,
 }
@@ -111,7 +114,11 @@ impl<B: NodeApi> KvService<B> {
     }
 
     /// Begins a call: before anything can refuse it.
-    pub(crate) fn begin<M: Leveled>(&self, method: &'static str, request: Request<M>) -> (Call, M) {
+    pub(crate) fn begin<M: Leveled + Described>(
+        &self,
+        method: &'static str,
+        request: Request<M>,
+    ) -> (Call, M) {
         let grant = Grant::of(&request);
         let (metadata, mut extensions, message) = request.into_parts();
         let timeout = request::timeout(&metadata, self.settings.request_timeout);
@@ -120,7 +127,11 @@ impl<B: NodeApi> KvService<B> {
             traced.details.connection = extensions.remove::<Arc<Usage>>();
             (traced.details.consistency, traced.details.strict) = message.level();
         }
-        (Call { metadata, grant, timeout, traced, unchecked: None }, message)
+        let timer = match self.backend.slow_log().zip(message.asked()) {
+            Some((log, asked)) => Timer::start(log, asked, &grant, timeout),
+            None => Timer::default(),
+        };
+        (Call { metadata, grant, timeout, traced, timer, unchecked: None }, message)
     }
 
     pub(super) async fn read(
@@ -223,7 +234,7 @@ impl<B: NodeApi> KvService<B> {
                 let is_partial = walk.is_partial();
                 let (grant, backend) = (call.grant, self.backend.clone());
                 // Checked as a page leaves, because it may have been read long before.
-                let pages = walk.start(backend, place, call.traced).map(move |page| {
+                let pages = walk.start(backend, place, call.traced, call.timer).map(move |page| {
                     grant.renew()?.scan(&prefix)?;
                     page
                 });
@@ -328,7 +339,8 @@ impl<B: NodeApi> Kv for KvService<B> {
 }
 
 impl Call {
-    pub(crate) fn end<T>(self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
+    pub(crate) fn end<T>(mut self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
+        self.timer.note(answer.as_ref().err());
         self.traced.end(&answer);
         let mut response = Response::new(answer?);
         if let Some(unchecked) = self.unchecked {
@@ -346,6 +358,7 @@ impl Call {
             Outcome::Read(_) | Outcome::Written(_) => None,
         });
         if let Some(status) = failures.find(|status| error::is_of_server(status.code())) {
+            self.timer.note(Some(&status));
             self.traced.note_failed(status);
         }
     }

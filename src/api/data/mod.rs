@@ -1,5 +1,6 @@
 //! The services for applications: `Kv`, `Groups`, `Lookups`, `Registers` and `RegisterGroups`.
 
+mod asked;
 pub(super) mod batch;
 mod batch_reads;
 mod convert;

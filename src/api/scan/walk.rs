@@ -21,6 +21,7 @@ use crate::api::error;
 use crate::api::node::DataPath;
 use crate::api::request::{self, Fields};
 use crate::api::settings::Settings;
+use crate::api::timer::Timer;
 use crate::api::trace::Traced;
 use crate::proto;
 use crate::protocol::context::Context;
@@ -60,6 +61,7 @@ pub(crate) struct Walk {
     until: Option<Instant>,
     /// In a partial scan, the gaps since the last message.
     gaps: Option<proto::PartialScanPage>,
+    timer: Timer,
 }
 
 /// What is shown of each key, beside its name.
@@ -147,6 +149,7 @@ impl Walk {
             patience: settings.scan_patience,
             until,
             gaps: is_partial.then(proto::PartialScanPage::default),
+            timer: Timer::default(),
         })
     }
 
@@ -160,7 +163,10 @@ impl Walk {
         backend: B,
         place: Place<Arc<Gate>>,
         traced: Traced,
+        timer: Timer,
     ) -> ReceiverStream<Result<proto::ScanResponse, Status>> {
+        self.timer = timer;
+        count(&backend);
         // Room for a message, and for the status at the end: it never waits for the client.
         let (sender, receiver) = mpsc::channel(2);
         let task = async move {
@@ -177,6 +183,7 @@ impl Walk {
                 // Nobody needs to know; the span is told as cancelled.
                 Err(End::Gone) => return,
             };
+            self.timer.note(answer.as_ref().err());
             traced.end(&answer);
             if let Err(status) = answer {
                 last.send(Err(status));
@@ -202,6 +209,7 @@ impl Walk {
             }
             if !self.has_ended() && self.is_due(&gathered) {
                 self.send(&mut gathered, sender).await?;
+                count(backend);
             }
         };
         // Before an error, a message that says nothing new would pass for progress.
@@ -257,7 +265,9 @@ impl Walk {
         };
         *gathered = Gathered::new();
         self.sent = self.position.clone();
-        match sender.send_timeout(Ok(message), self.patience).await {
+        // A client may stop reading once it has what it needs.
+        self.timer.note(None);
+        match self.timer.excluding(sender.send_timeout(Ok(message), self.patience)).await {
             Ok(()) => Ok(()),
             Err(SendTimeoutError::Timeout(_)) => Err(End::Failed(error::not_read(self.patience))),
             Err(SendTimeoutError::Closed(_)) => Err(End::Gone),
@@ -301,6 +311,13 @@ impl Show {
             expires_ms: winner.expiry.map_or(0, |expiry| expiry.0),
             all: all.iter().rev().map(sibling).collect(),
         })
+    }
+}
+
+/// Counts the start of a message for `coterie top`, so that a long scan shows while it runs.
+fn count(backend: &impl DataPath) {
+    if let Some(traffic) = backend.traffic() {
+        traffic.count_keyless(std::time::Instant::now());
     }
 }
 

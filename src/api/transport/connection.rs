@@ -1,4 +1,4 @@
-//! Connections of clients: counted, and closed if they say nothing.
+//! Connections of clients: counted, and closed if they say nothing or their client has vanished.
 
 use std::future::Future;
 use std::io::{self, Write as _};
@@ -10,16 +10,20 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::coop;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
+use super::capacity::Capacity;
+use super::empty_frames::PREFACE_BYTES;
 use super::stream::Transport;
+use super::vanished::{Lookout, Watched};
 use crate::api::admission::remote::Remote;
 use crate::api::admission::strangers::Strangers;
 use crate::api::admission::usage::Usage;
+use crate::keepalive;
 use crate::metrics::Limit;
 use crate::metrics::quiet::Quiet;
 use crate::security::{Port, Security};
@@ -32,8 +36,8 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 /// How often a new connection looks for room while others are being evicted.
 const PAUSE_FOR_ROOM: Duration = Duration::from_millis(1);
 
-/// The preface that a client of HTTP/2 begins with: nothing looks after a connection before it is whole.
-const FIRST_WORD_BYTES: usize = 24;
+/// A gRPC or HTTP client that takes no byte for this long is given up.
+const DELIVERY_WITHIN: Duration = Duration::from_secs(30);
 
 /// A read costs one unit of tokio's cooperative budget for this many bytes. A task has 128 units, so
 /// a connection reads about 128 KiB before the calls that it has received get to run.
@@ -46,9 +50,10 @@ const BYTES_PER_BUDGET_UNIT: usize = 1 << 10;
 /// another node.
 pub(crate) struct Incoming {
     listener: TcpListener,
-    room: Arc<Semaphore>,
-    connections_max: usize,
+    capacity: Arc<Capacity>,
     patience: Patience,
+    /// Only with [`Patience::Endless`].
+    lookout: Option<Arc<Lookout>>,
     pause: Option<Pin<Box<Sleep>>>,
     quiet: Quiet,
     security: Option<(Security, Port)>,
@@ -67,6 +72,7 @@ pub(crate) enum Patience {
     FirstWord(Duration),
     /// This long before every word.
     EveryWord(Duration),
+    /// A live client may also leave its replies unread for any time.
     Endless,
 }
 
@@ -80,16 +86,17 @@ pub(crate) struct Connection {
     silence: Option<Pin<Box<Sleep>>>,
     usage: Arc<Usage>,
     _room: OwnedSemaphorePermit,
+    _watched: Option<Watched>,
 }
 
 impl Incoming {
-    pub(crate) fn new(listener: TcpListener, connections_max: usize, patience: Patience) -> Self {
-        let room = Arc::new(Semaphore::new(connections_max));
+    /// Must be called within a tokio runtime.
+    pub(crate) fn new(listener: TcpListener, capacity: Arc<Capacity>, patience: Patience) -> Self {
         Self {
             listener,
-            room,
-            connections_max,
+            capacity,
             patience,
+            lookout: matches!(patience, Patience::Endless).then(Lookout::start),
             pause: None,
             quiet: Quiet::new(),
             security: None,
@@ -99,11 +106,6 @@ impl Incoming {
         }
     }
 
-    /// Counts its connections against the limit of another port.
-    pub(crate) fn sharing_limit(self, other: Option<&Self>) -> Self {
-        Self { room: other.map_or(self.room, |it| it.room.clone()), ..self }
-    }
-
     pub(crate) fn refusing_with(self, refusal: &'static [u8]) -> Self {
         Self { refusal, ..self }
     }
@@ -111,22 +113,55 @@ impl Incoming {
     /// Accepts TLS, if `security` is given.
     pub(crate) fn secured(mut self, security: Option<Security>, port: Port) -> Self {
         if security.is_some() && matches!(port, Port::Client | Port::Redis) {
-            self.strangers = Some(Strangers::new(self.connections_max));
+            self.strangers = Some(Strangers::new(self.capacity.connections_max()));
         }
         self.security = security.map(|security| (security, port));
         self
     }
 
-    fn transport(&mut self, stream: TcpStream, from: SocketAddr) -> Transport {
+    fn connection(
+        &mut self,
+        stream: TcpStream,
+        from: SocketAddr,
+        room: OwnedSemaphorePermit,
+    ) -> Connection {
         // Without it, small answers wait for the acknowledgement of earlier ones; where it cannot
         // be set, they do.
         let _ = stream.set_nodelay(true);
-        let Some((security, port)) = self.security.clone() else { return Transport::plain(stream) };
         let remote = Remote::new(from);
+        let watched = self.detect_vanishing(&stream, &remote);
         if let Some(strangers) = &mut self.strangers {
             strangers.add(&remote);
         }
-        Transport::secured(stream, security, port, remote)
+        let transport = match self.security.clone() {
+            Some((security, port)) => Transport::secured(stream, security, port, remote.clone()),
+            None => Transport::plain(stream, watched.is_some().then(|| remote.clone())),
+        };
+        let silence = match self.patience {
+            Patience::FirstWord(within) | Patience::EveryWord(within) => {
+                Some(Box::pin(sleep(within)))
+            }
+            Patience::Endless => None,
+        };
+        Connection {
+            transport,
+            patience: self.patience,
+            said: 0,
+            silence,
+            usage: Usage::new(remote),
+            _room: room,
+            _watched: watched,
+        }
+    }
+
+    /// The options fail to be set only on a connection that has already ended.
+    fn detect_vanishing(&self, stream: &TcpStream, remote: &Arc<Remote>) -> Option<Watched> {
+        let _ = keepalive::probe_when_idle(stream);
+        let Some(lookout) = &self.lookout else {
+            let _ = keepalive::limit_delivery(stream, DELIVERY_WITHIN);
+            return None;
+        };
+        lookout.watch(stream, remote.clone())
     }
 
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<(Connection, SocketAddr)> {
@@ -141,19 +176,16 @@ impl Incoming {
             };
             match accepted {
                 Ok((stream, from)) => {
-                    let is_full = self.room.available_permits() == 0;
+                    let is_full = self.capacity.is_full();
                     if self.strangers.as_mut().is_some_and(|it| it.make_room(is_full)) {
                         self.waiting = Some((stream, from));
                         self.pause = Some(Box::pin(sleep(PAUSE_FOR_ROOM)));
                         continue;
                     }
-                    if let Ok(room) = self.room.clone().try_acquire_owned() {
-                        let transport = self.transport(stream, from);
-                        let connection = Connection::new(transport, from, self.patience, room);
-                        return Poll::Ready((connection, from));
+                    if let Some(room) = self.capacity.admit() {
+                        return Poll::Ready((self.connection(stream, from, room), from));
                     }
                     let _ = stream.into_std().and_then(|mut it| it.write_all(self.refusal));
-                    Limit::ClientConnections.reached(self.connections_max);
                     tracing::debug!(target: LOG_TARGET, %from, "closed a connection: too many connections");
                 }
                 Err(error) => {
@@ -191,24 +223,7 @@ impl axum::serve::Listener for Incoming {
 }
 
 impl Connection {
-    fn new(
-        transport: Transport,
-        from: SocketAddr,
-        patience: Patience,
-        room: OwnedSemaphorePermit,
-    ) -> Self {
-        let silence = match patience {
-            Patience::FirstWord(within) | Patience::EveryWord(within) => {
-                Some(Box::pin(sleep(within)))
-            }
-            Patience::Endless => None,
-        };
-        // Spans name the client, so a plaintext port records its address too.
-        let usage = Usage::new(transport.remote().unwrap_or_else(|| Remote::new(from)));
-        Self { transport, patience, said: 0, silence, usage, _room: room }
-    }
-
-    /// `None` unless the port is secured.
+    /// `None` unless the listener may close it, as on a secured port.
     pub(crate) fn remote(&self) -> Option<Arc<Remote>> {
         self.transport.remote()
     }
@@ -244,7 +259,7 @@ impl AsyncRead for Connection {
         match (&read, this.patience) {
             (Poll::Ready(_), Patience::FirstWord(_)) => {
                 this.said += buf.filled().len() - before;
-                if this.said >= FIRST_WORD_BYTES {
+                if this.said >= PREFACE_BYTES {
                     this.silence = None;
                 }
             }
@@ -315,7 +330,7 @@ mod tests {
     async fn pair(patience: Patience) -> (TcpStream, Connection) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut incoming = Incoming::new(listener, 1, patience);
+        let mut incoming = Incoming::new(listener, Capacity::new(1), patience);
         let ours = TcpStream::connect(address).await.unwrap();
         (ours, axum::serve::Listener::accept(&mut incoming).await.0)
     }
@@ -333,7 +348,7 @@ mod tests {
         let within = Duration::from_millis(30);
         let (mut ours, mut theirs) = pair(Patience::FirstWord(within)).await;
         ours.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
-        assert_eq!(theirs.read(&mut [0; 32]).await.unwrap(), FIRST_WORD_BYTES);
+        assert_eq!(theirs.read(&mut [0; 32]).await.unwrap(), PREFACE_BYTES);
         let more = tokio::time::timeout(within * 4, theirs.read(&mut [0; 8])).await;
         assert!(more.is_err(), "the connection may be silent now");
 

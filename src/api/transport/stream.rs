@@ -34,8 +34,9 @@ enum State {
 }
 
 impl Transport {
-    pub(super) fn plain(tcp: TcpStream) -> Self {
-        Self { state: State::Open(Stream::Plain(tcp)), remote: None }
+    /// It fails once `remote` is closed.
+    pub(super) fn plain(tcp: TcpStream, remote: Option<Arc<Remote>>) -> Self {
+        Self { state: State::Open(Stream::Plain(tcp)), remote }
     }
 
     pub(super) fn secured(

@@ -11,12 +11,12 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
 use bytes::{BufMut as _, Bytes};
 use http_body::{Body as _, Frame};
-use hyper::body::Incoming;
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 
+use super::request_body::RequestBody;
 use crate::api::admission::arriving::Arriving;
 
 /// A gRPC message starts with a compression flag and a 32-bit length.
@@ -31,7 +31,9 @@ enum Reply {
 
 /// The request's message, if its first frame holds exactly that. The frame stays in the body. Its size
 /// needs no check, because HTTP/2 limits it to 16 KiB, and every limit on requests is higher.
-pub(crate) async fn whole_message(body: &mut Arriving<Incoming>) -> Result<Option<Bytes>, Status> {
+pub(crate) async fn whole_message(
+    body: &mut Arriving<RequestBody>,
+) -> Result<Option<Bytes>, Status> {
     let is_whole = |frame: &&Bytes| match frame.split_first_chunk::<PREFIX_BYTES>() {
         Some((&[0, length @ ..], message)) => u32::from_be_bytes(length) as usize == message.len(),
         Some(_) | None => false,
@@ -44,7 +46,7 @@ pub(crate) fn decode<M: Message + Default>(message: Option<Bytes>) -> Option<M> 
 }
 
 /// Waits for the end of the request.
-pub(crate) async fn skip_rest(body: &mut Arriving<Incoming>) -> Result<(), Status> {
+pub(crate) async fn skip_rest(body: &mut Arriving<RequestBody>) -> Result<(), Status> {
     while poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await.transpose()?.is_some() {}
     Ok(())
 }

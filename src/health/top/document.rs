@@ -2,12 +2,14 @@
 
 use serde_json::{Value, json};
 
+use super::details::{Details, Top};
 use super::traffic::WINDOW_SECONDS;
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
 use crate::text::{count, put_bytes, some_of};
 
-pub(crate) fn document(top: &TopResponse) -> Value {
+pub(crate) fn document(whole: &Top) -> Value {
+    let top = &whole.response;
     let missing = top.missing.iter().map(|it| json!({"name": it.name, "reason": it.reason}));
     json!({
         "summary": summary(top),
@@ -20,7 +22,7 @@ pub(crate) fn document(top: &TopResponse) -> Value {
         "busiest": top.busiest.iter().map(busy).collect::<Value>(),
         "largest": top.largest.iter().map(large).collect::<Value>(),
         "slow_threshold_micros": top.slow_threshold_micros,
-        "slow": top.slow.iter().map(slow).collect::<Value>(),
+        "slow": whole.slow().map(slow).collect::<Value>(),
     })
 }
 
@@ -77,15 +79,22 @@ fn busy(row: &BusyKey) -> Value {
     with_key(row.key.as_ref(), fields)
 }
 
-fn slow(row: &SlowRequest) -> Value {
+fn slow((row, details): (&SlowRequest, Details)) -> Value {
+    let known = |text: &String| Some(text.clone()).filter(|it| !it.is_empty());
     let fields = json!({
         "operation": row.operation,
         "duration_micros": row.duration_micros,
         "age_ms": row.age_ms,
         "outcome": row.outcome,
         "coordinator": row.coordinator,
-        "forwarded_to": Some(&row.forwarded_to).filter(|it| !it.is_empty()),
+        "forwarded_to": known(&row.forwarded_to),
         "waited_for": row.waited_for,
+        "scope": details.scope().label(),
+        "batch_size": details.batch_size.max(1),
+        "client": known(&details.client),
+        "client_name": known(&details.client_name),
+        "library": known(&details.library),
+        "user": known(&details.user),
     });
     with_key(row.key.as_ref(), fields)
 }

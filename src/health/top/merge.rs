@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
+use super::details::{Details, Scope, Top};
 use super::report::{NodeTop, Sampled};
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, MissingNode, SlowRequest, TopKey, TopResponse};
@@ -23,7 +24,7 @@ pub(crate) fn merge(
     limit: usize,
     view: Option<&View>,
     may_read: impl Fn(&[u8]) -> bool,
-) -> TopResponse {
+) -> Top {
     let shown = |key: &TopKey| may_read(&key.guarded_name()).then(|| with_replicas(key, view));
     let mut top =
         TopResponse { nodes: all.len().try_into().unwrap_or(u32::MAX), ..TopResponse::default() };
@@ -41,6 +42,8 @@ pub(crate) fn merge(
         }
     }
     top.busiest = busiest(&reports, top.requests_per_second, limit, shown);
+    // Shares leave these out, so that a flood of pings hides no busy key.
+    top.requests_per_second += reports.iter().map(|it| it.keyless_per_second).sum::<f64>();
     // Keys that the caller may not read must not crowd out those that it may.
     let is_readable =
         |key: &Option<TopKey>| key.as_ref().is_some_and(|it| may_read(&it.guarded_name()));
@@ -48,12 +51,19 @@ pub(crate) fn merge(
     let (own, hidden) = all_large.partition(|it| is_readable(&it.key));
     top.largest = [largest(own, limit), largest(hidden, 1)].concat();
     top.largest.sort_by_key(|it| Reverse(it.bytes));
-    top.slow = slow(&reports, limit, is_readable);
-    let keys = top.largest.iter_mut().map(|it| &mut it.key);
-    for key in keys.chain(top.slow.iter_mut().map(|it| &mut it.key)) {
-        *key = key.as_ref().and_then(shown);
+    for row in &mut top.largest {
+        row.key = row.key.as_ref().and_then(shown);
     }
-    top
+    let mut all_details = Vec::new();
+    for (mut request, details) in slow(&reports, limit, is_readable) {
+        request.key = match details.scope() {
+            Scope::Key => request.key.as_ref().and_then(shown),
+            _ => request.key.filter(|key| may_read(&key.guarded_name())),
+        };
+        top.slow.push(request);
+        all_details.push(details);
+    }
+    Top { response: top, details: all_details }
 }
 
 /// The largest `limit` keys and as many groups. Of several copies, the largest counts.
@@ -104,7 +114,7 @@ fn slow(
     reports: &[&NodeTop],
     limit: usize,
     is_readable: impl Fn(&Option<TopKey>) -> bool,
-) -> Vec<SlowRequest> {
+) -> Vec<(SlowRequest, Details)> {
     let served = reports.iter().flat_map(|it| &it.served);
     let served: HashMap<u64, _> = served.filter_map(|it| Some((it.call?, &it.request))).collect();
     let mut all: Vec<_> = reports.iter().flat_map(|it| &it.slow).collect();
@@ -114,7 +124,8 @@ fn slow(
     let newest = all.into_iter().map(|slow| {
         let there = slow.call.and_then(|call| served.get(&call).copied());
         let best = there.filter(|it| !it.waited_for.is_empty()).unwrap_or(&slow.request);
-        SlowRequest { waited_for: best.waited_for.clone(), ..slow.request.clone() }
+        let request = SlowRequest { waited_for: best.waited_for.clone(), ..slow.request.clone() };
+        (request, slow.details.clone().unwrap_or_default())
     });
     newest.collect()
 }
@@ -145,7 +156,7 @@ mod tests {
         }
         let report = |it: &Traffic| it.report(time(rate * seconds)).cut(nodes as usize);
         let reports = traffic.iter().map(|it| (String::new(), Ok(report(it)))).collect();
-        let top = merge(&reports, 10, None, |_| true);
+        let top = merge(&reports, 10, None, |_| true).response;
         assert!((top.requests_per_second - f64::from(rate)).abs() < 0.01);
         let name = |key: TopKey| u32::from_le_bytes(key.name[..].try_into().unwrap());
         top.busiest.into_iter().map(|it| (name(it.key.unwrap()), it.share)).collect()
@@ -157,6 +168,18 @@ mod tests {
             let found = busy(nodes, rate, 10, |at| if at % 20 == 0 { 0 } else { at });
             assert!(matches!(found[..], [(0, 0.035..0.065)]), "{nodes} {rate}: {found:?}");
         }
+    }
+
+    #[test]
+    fn requests_without_a_key_count_in_the_rate_and_hide_no_busy_key() {
+        let now = Instant::now();
+        let (traffic, key) = (Traffic::new(now), RegisterKey::new(b"hot").unwrap());
+        (0..10).for_each(|_| traffic.count_register(now, &key, false));
+        (0..990).for_each(|_| traffic.count_keyless(now));
+        let reports = vec![(String::new(), Ok(traffic.report(now)))];
+        let top = merge(&reports, 10, None, |_| true).response;
+        assert!((top.requests_per_second - 1000.0).abs() < 0.01);
+        assert!((top.busiest[0].share - 1.0).abs() < 0.01);
     }
 
     #[test]

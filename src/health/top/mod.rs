@@ -1,14 +1,18 @@
 //! The busiest and largest keys of the cluster, and its slow requests.
 //!
 //! ```text
-//!   each node:        traffic ──▶ NodeTop ◀── node::top (sizes, slow requests)
-//!   the asked node:   NodeTop of all nodes ──▶ merge ──▶ TopResponse ──▶ document (CLI and console)
+//!   each node:        traffic, slow_log ──▶ NodeTop ◀── node::top (sizes)
+//!   the asked node:   NodeTop of all nodes ──▶ merge ──▶ Top ──▶ document (CLI and console)
 //! ```
 //!
 //! Keys can be secrets, so nothing here is logged, and `merge` removes those that the caller may not read.
 
+pub(crate) mod details;
 pub(crate) mod document;
 mod key;
 pub(crate) mod merge;
+pub(crate) mod origin;
 pub(crate) mod report;
+pub(crate) mod slow_log;
+pub(crate) mod subject;
 pub(crate) mod traffic;

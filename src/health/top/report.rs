@@ -1,5 +1,6 @@
 //! What one node tells the node that was asked. It travels only between nodes.
 
+use super::details::Details;
 use crate::proto::{LargeKey, SlowRequest, TopKey};
 
 /// The rows of a list, unless the caller asks for another number.
@@ -16,6 +17,7 @@ const PART_BYTES_MAX: usize = 256 << 10;
 /// Each list has its most important entries first.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct NodeTop {
+    /// Of the requests that name a key.
     #[prost(double, tag = "1")]
     pub(crate) requests_per_second: f64,
     #[prost(message, repeated, tag = "2")]
@@ -32,6 +34,8 @@ pub(crate) struct NodeTop {
     pub(crate) served: Vec<Slow>,
     #[prost(uint64, tag = "7")]
     pub(crate) slow_threshold_micros: u64,
+    #[prost(double, tag = "8")]
+    pub(crate) keyless_per_second: f64,
 }
 
 /// The estimated traffic of one key.
@@ -55,6 +59,8 @@ pub(crate) struct Slow {
     /// The call that forwarded it, by which both ends know it.
     #[prost(fixed64, optional, tag = "2")]
     pub(crate) call: Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub(crate) details: Option<Details>,
 }
 
 impl NodeTop {

@@ -32,6 +32,8 @@ struct Second {
     /// Counts from the start. It changes only while `samples` is locked.
     number: AtomicU64,
     requests: AtomicU64,
+    /// Requests that name no key. They are not among the others.
+    keyless: AtomicU64,
     samples: Mutex<Samples>,
 }
 
@@ -63,16 +65,23 @@ impl Traffic {
         self.count(self.number(now), key.stored().bytes(), true, is_write);
     }
 
+    /// Counts a scan, or a command without a key.
+    pub(crate) fn count_keyless(&self, now: Instant) {
+        self.second(self.number(now)).keyless.fetch_add(1, Relaxed);
+    }
+
     /// A report that has only the traffic.
     pub(crate) fn report(&self, now: Instant) -> NodeTop {
         let first = self.number(now).saturating_sub(WINDOW_SECONDS);
         let span = (now.duration_since(self.start).as_secs_f64() - first as f64).max(1.0);
         let (mut requests_per_second, mut all) = (0.0, Vec::new());
+        let mut keyless_per_second = 0.0;
         for second in &self.seconds {
             let samples = lock(&second.samples);
             if second.number.load(Relaxed) < first {
                 continue;
             }
+            keyless_per_second += second.keyless.load(Relaxed) as f64 / span;
             let rate = second.requests.load(Relaxed) as f64 / span;
             requests_per_second += rate;
             let samples = &samples.all[..samples.count];
@@ -84,19 +93,25 @@ impl Traffic {
             writes_per_second: if sample.is_write { rate } else { 0.0 },
             samples: 1,
         }));
-        NodeTop { requests_per_second, sampled, ..NodeTop::default() }
+        NodeTop { requests_per_second, sampled, keyless_per_second, ..NodeTop::default() }
     }
 
     fn number(&self, now: Instant) -> u64 {
         now.duration_since(self.start).as_secs()
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "each is a small index")]
-    fn count(&self, number: u64, stored: &[u8], is_register: bool, is_write: bool) {
+    #[expect(clippy::cast_possible_truncation, reason = "it is a small index")]
+    fn second(&self, number: u64) -> &Second {
         let second = &self.seconds[(number % self.seconds.len() as u64) as usize];
         if second.number.load(Relaxed) < number {
             second.begin(number);
         }
+        second
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "it is a small index")]
+    fn count(&self, number: u64, stored: &[u8], is_register: bool, is_write: bool) {
+        let second = self.second(number);
         let earlier = second.requests.fetch_add(1, Relaxed);
         let place = if earlier < SAMPLES_PER_SECOND {
             earlier
@@ -119,6 +134,7 @@ impl Second {
         if self.number.load(Relaxed) < number {
             samples.count = 0;
             self.requests.store(0, Relaxed);
+            self.keyless.store(0, Relaxed);
             self.number.store(number, Relaxed);
         }
     }

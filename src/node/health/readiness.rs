@@ -9,6 +9,7 @@ use crate::config::Seed;
 use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;
 use crate::node::host::hosted::HostedWorker;
+use crate::node::top::collect::follow_distance;
 
 const LOG_TARGET: &str = "coterie::node::readiness";
 /// How often readiness is checked until the node is ready.
@@ -38,7 +39,12 @@ pub(crate) async fn watch<W: HostedWorker, K: ControlCore + Reports>(handle: Nod
             tokio::time::sleep(CUT_OFF_CHECK_EVERY).await;
         }
     };
-    tokio::join!(track_majority, log_progress(&handle), log_isolation(&handle));
+    tokio::join!(
+        track_majority,
+        log_progress(&handle),
+        log_isolation(&handle),
+        follow_distance(&handle)
+    );
 }
 
 /// Runs until the node is ready and has reached every member once.

@@ -54,6 +54,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
         slow: node.host.slow_nodes().ids().iter().map(ToString::to_string).collect(),
         redis: settings.redis_address(),
         refusals: node.collector.refusals.list(),
+        full_ports: calls.ports().refusing(Instant::now()),
         commit: own_commit().map(str::to_owned),
         needs_two_zones: settings.min_zones.count() > 1,
         events: node.collector.timeline.events(),

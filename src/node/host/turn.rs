@@ -289,9 +289,9 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
 
     /// Shows an effect to what `coterie top` records.
     fn record(&mut self, effect: &WorkerEffect) {
-        let (host, State { core, slow, .. }) = (self.host, &mut *self.state);
-        let cluster = || (host.view.read().ok().and_then(|it| it.clone()), core.distance_micros());
-        slow.on_effect(self.now.mono, effect, &host.recorder.slow, &cluster);
+        let host = self.host;
+        let view = || host.view.read().ok().and_then(|it| it.clone());
+        self.state.slow.on_effect(self.now.mono, effect, &host.recorder.slow, &view);
         if let WorkerEffect::Commit { changes, .. } = effect {
             for change in changes {
                 host.recorder.sizes.note(change.space, &change.key, change.value.as_ref());

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
-use super::slow::threshold_micros;
 use crate::api::backend::MemberStatus;
 use crate::api::cache::Cache;
 use crate::health::top::merge::Reports;
@@ -19,6 +18,15 @@ use crate::protocol::feature::Capability;
 const MEASURE_FOR: Duration = Duration::from_millis(800);
 /// After this, it reports without sizes, so that a disk that hangs does not hide the slow requests.
 const MEASURE_WITHIN: Duration = Duration::from_millis(1_300);
+const DISTANCE_CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Keeps the threshold of slow requests in step with the network, for as long as the node runs.
+pub(crate) async fn follow_distance(node: &impl LocalNode) {
+    loop {
+        node.recorder().slow.set_distance(node.distance_micros());
+        tokio::time::sleep(DISTANCE_CHECK_EVERY).await;
+    }
+}
 
 /// Implements `Administration::top`. Concurrent callers share a collection that starts after they called.
 pub(crate) async fn all(node: &impl LocalNode, shared: &Cache<Arc<Reports>>) -> Arc<Reports> {
@@ -35,8 +43,8 @@ pub(crate) async fn own(node: &impl LocalNode) -> NodeTop {
     let measured = tokio::time::timeout(MEASURE_WITHIN, measure(node)).await;
     let (largest, is_measured) = measured.ok().flatten().unwrap_or_default();
     let (recorder, now) = (node.recorder(), Instant::now());
-    let (slow, served) = recorder.slow.recent(now);
-    let slow_threshold_micros = threshold_micros(node.distance_micros());
+    let (slow, served) = recorder.slow.recent(now, &node.status().name);
+    let slow_threshold_micros = recorder.slow.threshold_micros();
     let traffic = recorder.traffic.report(now);
     NodeTop { largest, is_measured, slow, served, slow_threshold_micros, ..traffic }
         .cut(node.view().map_or(1, |view| view.members().len()))

@@ -1,20 +1,21 @@
 //! The records that all workers and ports of a node share. They stay in memory.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::sizes::Sizes;
-use super::slow::SlowLog;
+use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
 
 pub(crate) struct Recorder {
     pub(crate) traffic: Traffic,
     pub(crate) sizes: Sizes,
-    pub(crate) slow: SlowLog,
+    pub(crate) slow: Arc<SlowLog>,
 }
 
 impl Recorder {
     pub(crate) fn new() -> Self {
         let traffic = Traffic::new(Instant::now());
-        Self { traffic, sizes: Sizes::new(), slow: SlowLog::default() }
+        Self { traffic, sizes: Sizes::new(), slow: Arc::new(SlowLog::new()) }
     }
 }

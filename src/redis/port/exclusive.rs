@@ -50,9 +50,9 @@ impl Exclusive {
     /// Counts the command for each key that it names.
     pub(super) fn count<B: NodeApi>(&self, node: &Node<B>) {
         let names = self.command.keys_in(&self.args);
-        for key in names.filter_map(|name| RegisterKey::in_database(self.database, name)) {
-            node.count(self.began, &key, self.command.writes());
-        }
+        let keys: Vec<_> =
+            names.filter_map(|name| RegisterKey::in_database(self.database, name)).collect();
+        node.count(self.began, keys.iter().map(|key| (key, self.command.writes())));
     }
 
     pub(super) async fn run<B: NodeApi>(

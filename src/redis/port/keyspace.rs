@@ -35,6 +35,8 @@ const SCAN_KEYS_MAX: usize = 10_000;
 const SCAN_TIME: Duration = Duration::from_millis(100);
 /// With distant replicas, it gets this many round trips more to open its window.
 const SCAN_TRIPS: u64 = 8;
+/// A command counts again this often for `coterie top`, so that it shows for as long as it runs.
+const COUNT_EVERY: Duration = Duration::from_secs(1);
 /// The types that SCAN accepts.
 const TYPES: [&str; 6] = ["string", "hash", "set", "list", "zset", "stream"];
 /// A shard's cursor has 20 bits of its tag, 14 of the partition and 19 of the hash.
@@ -55,6 +57,7 @@ pub(super) struct Walk<'a, B> {
     node: &'a Node<B>,
     pager: Pager<B>,
     partitions: u16,
+    counted: Instant,
     _place: Option<SemaphorePermit<'a>>,
 }
 
@@ -209,7 +212,7 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         let pager =
             Pager::new(node.backend.clone(), selection, Position::start_of(Partition(first)))
                 .within(shard.map(|it| it.partitions.clone()));
-        Ok(Self { node, pager, partitions, _place: place })
+        Ok(Self { node, pager, partitions, counted: Instant::now(), _place: place })
     }
 
     /// Makes it find all keys of the transactions that a failed proposer has left half applied.
@@ -219,6 +222,10 @@ impl<'a, B: NodeApi> Walk<'a, B> {
 
     /// Some more keys, which may be none. `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Found>>, Failure> {
+        if self.counted.elapsed() >= COUNT_EVERY {
+            self.counted = Instant::now();
+            self.node.count(self.counted, std::iter::empty());
+        }
         let page = self.pager.next().await.map_err(|it| unavailable(self.node, &it))?;
         let Some(Page { partition, entries, .. }) = page else { return Ok(None) };
         let found = entries.into_iter().filter_map(|(key, record)| {

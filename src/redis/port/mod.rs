@@ -39,6 +39,7 @@ mod sentinel;
 mod session;
 mod slot_map;
 mod target;
+mod timing;
 mod topology;
 mod transaction;
 mod width;
@@ -59,6 +60,7 @@ use crate::api::transport::closing::Closing;
 use crate::api::transport::connection::{Incoming, Patience};
 use crate::config::Config;
 use crate::config::budget::Budget;
+use crate::health::ports::ClientPort;
 use crate::peers::bus::Bus;
 use crate::security::Port;
 
@@ -94,14 +96,16 @@ impl Server {
         let (withdraw, end) = (CancellationToken::new(), CancellationToken::new());
         let server =
             Self { standalone: Listener::default(), cluster: Listener::default(), withdraw, end };
+        let connections_max = Budget::of(settings).files.redis;
+        let capacity = backend.calls().ports().open(ClientPort::Redis, connections_max);
         // Pools keep connections open without a word.
         let incoming = |listener| {
-            Incoming::new(listener, Budget::of(settings).files.redis, Patience::Endless)
+            Incoming::new(listener, capacity.clone(), Patience::Endless)
                 .secured(backend.security(), Port::Redis)
                 .refusing_with(TOO_MANY)
         };
         let standalone = standalone.map(incoming);
-        let cluster = cluster.map(|it| incoming(it).sharing_limit(standalone.as_ref()));
+        let cluster = cluster.map(incoming);
         let refusals = backend.refusals();
         let node = Arc::new(Node::new(backend, bus, refusals, settings));
         pubsub::start(&node, &server.end);

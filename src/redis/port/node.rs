@@ -160,11 +160,18 @@ impl<B: NodeApi> Node<B> {
         failure
     }
 
-    /// Counts a command for `coterie top`.
-    pub(super) fn count(&self, now: Instant, key: &RegisterKey, is_write: bool) {
-        if let Some(traffic) = self.backend.traffic() {
-            traffic.count_register(now, key, is_write);
+    /// Counts a command for `coterie top`: once for each key and whether it writes that, or just once.
+    pub(super) fn count<'k>(
+        &self,
+        now: Instant,
+        keys: impl Iterator<Item = (&'k RegisterKey, bool)>,
+    ) {
+        let Some(traffic) = self.backend.traffic() else { return };
+        let mut keys = keys.peekable();
+        if keys.peek().is_none() {
+            traffic.count_keyless(now);
         }
+        keys.for_each(|(key, is_write)| traffic.count_register(now, key, is_write));
     }
 
     /// Runs one request. Its span is named after `command`.

@@ -17,6 +17,7 @@ use crate::redis::reply::{Error, OK, Protocol, Reply, header};
 use crate::redis::table::{Command, Keys};
 use crate::redis::{error_wire, parser};
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Plan {
     /// The command under which it is counted.
     pub(super) counted: Option<(&'static Command, Instant)>,
@@ -37,6 +38,8 @@ pub(super) struct Plan {
     pub(super) repeats_failure: bool,
     /// Whether it has a PUBLISH outside a script.
     pub(super) publishes: bool,
+    /// Whether its reply was known as soon as it was planned.
+    pub(super) is_local: bool,
     /// The tasks from this one on take further commands.
     first_open: usize,
     /// The open task of each key, once there are several.
@@ -100,6 +103,7 @@ impl Plan {
             may_split: false,
             repeats_failure: false,
             publishes: false,
+            is_local: false,
             first_open: 0,
             positions: BTreeMap::new(),
         }

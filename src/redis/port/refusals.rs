@@ -9,6 +9,7 @@ use super::plan::{Plan, Shape};
 use crate::health::refusals::Refusal;
 use crate::metrics::Reason;
 use crate::redis::reply::Error;
+use crate::text::printable;
 
 /// Users name this target in `log.level`.
 const LOG_TARGET: &str = "coterie::metrics::commands";
@@ -83,9 +84,4 @@ fn first_in(shape: &Shape) -> Option<(&Error, Reason)> {
 
 fn with_reason(error: &Error) -> Option<(&Error, Reason)> {
     Some((error, error.reason()?))
-}
-
-fn printable(text: &[u8], bytes_max: usize) -> String {
-    let shown = |byte: &u8| if matches!(byte, b' '..=b'~') { char::from(*byte) } else { '?' };
-    text.iter().take(bytes_max).map(shown).collect()
 }

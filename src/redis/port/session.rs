@@ -16,11 +16,13 @@ use super::pubsub::{self, Subscriptions};
 use super::round::{self, cluster_time};
 use super::routing::Router;
 use super::target::{KeySet, Obstacle, Target};
+use super::timing::{Timing, subject_of};
 use super::transaction::{self, Transaction, Watch, aborted};
 use super::{cluster, info, refusals, sentinel};
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
+use crate::health::top::subject::Subject;
 use crate::metrics::{Reason, RequestResult};
 use crate::protocol::broadcast::publish::Content;
 use crate::protocol::feature::Capability;
@@ -53,6 +55,7 @@ pub(super) struct Session<'a, B> {
     /// It runs once the pipeline is empty. No command is admitted meanwhile.
     exclusive: Option<Exclusive>,
     is_closing: bool,
+    timing: Timing<'a>,
 }
 
 impl<'a, B: NodeApi> Session<'a, B> {
@@ -60,6 +63,11 @@ impl<'a, B: NodeApi> Session<'a, B> {
         Self {
             node,
             login: Login::new(node.backend.security(), usage.remote()),
+            timing: Timing::new(
+                node.backend.slow_log().map(Arc::as_ref),
+                node.timeout,
+                usage.address(),
+            ),
             usage,
             client: Client::new(),
             router: node.routes.as_ref().map(Router::new),
@@ -125,10 +133,25 @@ impl<'a, B: NodeApi> Session<'a, B> {
             Ok(None) => return,
             Err(error) => Shape::Failed(self.note_refusal(run, &watched, error).into()),
         };
-        for task in &plan.tasks {
-            task.target.keys().iter().for_each(|key| self.node.count(now, key, task.writes));
-        }
+        plan.is_local = plan.tasks.is_empty() && !plan.publishes && self.unshared.is_empty();
+        self.count(&plan);
         self.pipeline.push(plan);
+    }
+
+    /// Shows a command that has just been planned to `coterie top`.
+    fn count(&mut self, plan: &Plan) {
+        let Some((command, began)) = plan.counted else { return };
+        let tasks = plan.tasks.iter();
+        let keys = tasks.flat_map(|task| task.target.keys().iter().map(|key| (key, task.writes)));
+        self.node.count(began, keys);
+        if plan.is_local {
+            let has_failed = matches!(plan.shape, Shape::Failed(_));
+            let result = if has_failed { RequestResult::ClientError } else { RequestResult::Ok };
+            self.timing.end_local(command, began.elapsed(), result, &self.client, &self.login);
+        } else if !matches!(command.run, Run::Pure(_)) {
+            // Planning compiles scripts.
+            self.timing.spend(began.elapsed());
+        }
     }
 
     /// Admits the next command of a transaction that runs like a pipeline, if there is one.
@@ -166,6 +189,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 node.meters.record(command.number(), result, began.elapsed());
             }
             info::count_lookups(&node.meters, plan);
+            self.timing.end(plan, result);
             // Clients without credentials must not use up the bounded number of names.
             if result != RequestResult::Ok && self.login.is_known() {
                 refusals::report(
@@ -177,6 +201,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 );
             }
         });
+        self.timing.settle(&self.client, &self.login);
         if self.is_idle() {
             self.replay.take_if(|rest| rest.is_empty());
         }
@@ -203,14 +228,22 @@ impl<'a, B: NodeApi> Session<'a, B> {
         self.subscriptions.pushed().await;
     }
 
-    /// Takes one step: shares scripts, publishes, runs a round, or runs the exclusive command.
+    /// Takes one step, and times it.
     pub(super) async fn advance(&mut self) {
+        let began = Instant::now();
+        self.timing.origin().scope(std::pin::pin!(self.step())).await;
+        self.timing.spend(began.elapsed());
+    }
+
+    /// Shares scripts, publishes, runs a round, or runs the exclusive command.
+    async fn step(&mut self) {
         let messages = self.pipeline.due_messages();
         if !self.unshared.is_empty() {
             for source in std::mem::take(&mut self.unshared) {
                 Box::pin(pubsub::share_script(self.node, source)).await;
             }
-        } else if !messages.is_empty() {
+        } else if let Some(first) = messages.first() {
+            self.timing.note_subject(Subject::Channel(first.content.channel.clone()));
             let results = Box::pin(pubsub::publish(self.node, messages)).await;
             self.pipeline.end_messages(results);
         } else if !self.pipeline.is_empty() {
@@ -219,6 +252,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
             let mut plan = Plan::new(self.client.protocol);
             plan.counted = Some((exclusive.command, exclusive.began));
             exclusive.count(self.node);
+            let subject = subject_of(exclusive.command, &exclusive.args, exclusive.database);
+            self.timing.note_subject(subject);
             plan.shape = if exclusive.command.is_subscription() {
                 let Exclusive { command, args, grant, .. } = &exclusive;
                 let replies = self.subscriptions.change(command, args, grant, self.client.protocol);

@@ -3,6 +3,7 @@
 mod client;
 mod cluster_listener;
 mod cluster_mode;
+mod connections;
 mod faults;
 mod order;
 mod pipelines;

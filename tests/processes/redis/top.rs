@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use coterie::client::SetEntry;
 use coterie::proto::kv_client::KvClient;
-use coterie::proto::{Consistency, GetRequest};
+use coterie::proto::{BatchGetRequest, Consistency, GetRequest, ScanRequest};
 use serde_json::{Value, json};
 
 use super::{LONG, Redis, address, connect, open_port, start};
@@ -109,6 +109,82 @@ async fn one_node_names_the_busy_large_and_slow_keys_of_the_whole_cluster() {
         let (_, metrics) = http_get(place.admin, "/metrics").await.unwrap();
         assert!(!(metrics + &place.log_text()).contains("secret"));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_slow_request_is_listed_once_with_its_client() {
+    let more = "partitions = 16\n[timeouts]\nrequest = \"1s\"\n[redis]\nscript_time = \"100ms\"\n";
+    let mut cluster = start(3, more).await;
+    let asked = &format!("--addr {} --limit 30", cluster.address(0));
+    let mut redis = connect(&cluster, 0).await;
+    redis.call("CLIENT SETNAME billing").await;
+    redis.send(b"*4\r\n$6\r\nCLIENT\r\n$7\r\nSETINFO\r\n$8\r\nLIB-NAME\r\n$4\r\n\x1b[2J\r\n").await;
+    redis.reply().await;
+    let mut stub = KvClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
+
+    let spin = "local n = 0 for i = 1, 1e12 do n = n + i end";
+    redis.send(format!("PING\r\nEVAL '{spin}' 0\r\nECHO behind\r\n")).await;
+    for _ in 0..3 {
+        redis.reply().await;
+    }
+
+    // Requests wait for silent replicas only until their node has given those up.
+    let mut others = Vec::new();
+    for _ in 0..3 {
+        others.push(connect(&cluster, 0).await);
+    }
+    cluster.signal(1, Signal::STOP);
+    cluster.signal(2, Signal::STOP);
+    for (other, line) in others.iter_mut().zip(["KEYS user:*", "SCAN 0 MATCH a*", "PUBLISH news x"])
+    {
+        other.send(format!("{line}\r\n")).await;
+    }
+    let keys = (0..200).map(|at| format!("batch/{at}").into()).collect();
+    let mut scanner = stub.clone();
+    let scan = async {
+        let request = ScanRequest { prefix: "cart/".into(), ..ScanRequest::default() };
+        scanner.scan(request).await.unwrap().into_inner().message().await.unwrap_err();
+    };
+    let (batch, ()) =
+        tokio::join!(stub.batch_get(BatchGetRequest { keys, ..Default::default() }), scan);
+    batch.unwrap();
+    for other in &mut others {
+        other.reply().await;
+    }
+    cluster.signal(1, Signal::CONT);
+    cluster.signal(2, Signal::CONT);
+
+    let found = top(asked).await;
+    let slow = rows(&found, "slow", &["operation", "scope", "key", "batch_size", "client_name"]);
+    for expected in [
+        json!(["eval", "none", "", 1, "billing"]),
+        json!(["keys", "pattern", "user:*", 1, null]),
+        json!(["scan", "pattern", "a*", 1, null]),
+        json!(["publish", "channel", "news", 1, null]),
+        json!(["scan", "prefix", "cart/", 1, null]),
+        json!(["get", "key", "batch/0", 200, null]),
+    ] {
+        assert_eq!(slow.iter().filter(|it| **it == expected).count(), 1, "{expected}: {found:#}");
+    }
+    assert_eq!(found["slow"].to_string().matches("batch/").count(), 1, "{found:#}");
+    let is_local = |client: &Value| client[0].as_str().unwrap().starts_with("127.");
+    assert!(rows(&found, "slow", &["client"]).iter().all(is_local), "{found:#}");
+    let text = coterie(&["top", "--addr", &cluster.address(0), "--limit", "30"]).await.out;
+    assert_says(&text, &["name billing, library ?[2J", "get (batch of 200)", "register pattern"]);
+}
+
+#[tokio::test]
+async fn scans_and_commands_without_a_key_count_as_requests() {
+    let cluster = start(1, "partitions = 16\n").await;
+    let mut redis = Redis::connect(address(cluster.place(0))).await;
+    let asked = &format!("--addr {}", cluster.address(0));
+    let has_traffic = async || top(asked).await["requests_per_second"] != 0.0;
+    assert!(!has_traffic().await);
+    let is_counted = async || {
+        redis.call("KEYS *").await;
+        has_traffic().await
+    };
+    wait_until(LONG, "KEYS does not count", is_counted).await;
 }
 
 #[tokio::test]

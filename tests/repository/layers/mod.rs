@@ -26,6 +26,7 @@ const LAYERS: &[&[&str]] = &[
         "clock_rate",
         "codec",
         "consistency",
+        "keepalive",
         "linearizability",
     ],
     &["protocol"],

@@ -10,11 +10,13 @@ use tonic::Code;
 
 use super::node::{Ca, Node, WITHIN, by, exchange};
 use crate::common::{assert_says, get, set, wait_until};
+use crate::connections::RawClient;
 
 #[tokio::test]
 async fn an_enforced_node_names_each_cause_and_applies_revocations_to_open_connections() {
     let node = Node::start("enforced").await;
     errors_name_their_cause(&node).await;
+    denials_leave_a_connection_open(&node).await;
     stalled_handshakes_starve_nobody(&node).await;
 
     let mut kv = KvClient::new(node.channel(None).await);
@@ -40,6 +42,12 @@ async fn an_enforced_node_names_each_cause_and_applies_revocations_to_open_conne
         };
         assert_eq!(status.code(), code, "{status}");
     }
+}
+
+async fn denials_leave_a_connection_open(node: &Node) {
+    let mut client = RawClient::connect(node.client).await;
+    client.be_refused("/coterie.v1.Kv/Get", &[], b"").await;
+    assert!(client.call("/grpc.health.v1.Health/Check", b"", 0).await);
 }
 
 async fn errors_name_their_cause(node: &Node) {

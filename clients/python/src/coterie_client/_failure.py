@@ -85,7 +85,7 @@ class Failure:
 
     @property
     def timed_out(self) -> bool:
-        """A node's gRPC server reports an expired deadline as CANCELLED."""
+        """An older node reports an expired deadline as CANCELLED."""
         return self.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED)
 
     @property

@@ -23,13 +23,14 @@ export function top(report) {
     return [...named(row), [least, bytes(row.bytes)], [least, number(row.items)], list(row.replicas)];
   });
   const slow = report.slow.map((row) => [
-    ...named(row),
-    row.operation,
+    ...subject(row),
+    row.batch_size > 1 ? `${row.operation} (batch of ${row.batch_size})` : row.operation,
     latency(row.duration_micros),
     badge(row.outcome === "ok" ? "good" : "bad", row.outcome),
     [row.coordinator, row.forwarded_to && ` via ${row.forwarded_to}`],
     list(row.waited_for),
     duration(row.age_ms),
+    client(row),
   ]);
   return [
     card("Load", h("p", {}, report.summary), report.warnings.map((text) => h("p", {}, badge("warn", "partial"), " ", text))),
@@ -39,7 +40,7 @@ export function top(report) {
       h("code", {}, "coterie top --scan"),
       " reads all keys.",
     ]),
-    section("Slow requests", ["Operation", "#Took", "Outcome", "Coordinator", "Waited for", "#Ago"], slow, "None in the last 10 minutes.", `A sample of the requests that took over ${latency(report.slow_threshold_micros)} or timed out.`),
+    section("Slow requests", ["Operation", "#Took", "Outcome", "Coordinator", "Waited for", "#Ago", "Client"], slow, "None in the last 10 minutes.", `A sample of the requests that took over ${latency(report.slow_threshold_micros)} or timed out.`),
   ];
 }
 
@@ -49,6 +50,21 @@ const section = (title, headings, rows, ifEmpty, note) =>
 
 /** @type {(names: string[] | undefined) => string} */
 const list = (names) => names?.join(", ") || UNKNOWN;
+
+/** The name and the kind of what a slow request is about. @type {(row: Top["slow"][number]) => Content[]} */
+function subject(row) {
+  const { scope, kind, key, key_b64, database } = row;
+  if (scope === "none") return [UNKNOWN, UNKNOWN];
+  if (scope === "key" || kind === "hidden") return named(row);
+  if (scope === "channel") return [shown(key, key_b64), scope];
+  return [key === "" ? "(all)" : shown(key, key_b64), `${kind} ${scope}${database ? ` in database ${database}` : ""}`];
+}
+
+/** @type {(row: Top["slow"][number]) => string} */
+function client({ client: address, client_name, library, user }) {
+  const parts = [address, client_name && `name ${client_name}`, library && `library ${library}`, user && `user ${user}`];
+  return parts.filter(Boolean).join(", ") || UNKNOWN;
+}
 
 /** The name and the kind. @type {(row: TopKey) => Content[]} */
 function named({ kind, key, key_b64, database, group, group_b64, sort, sort_b64 }) {

@@ -136,6 +136,14 @@ export interface Top {
     coordinator: string;
     forwarded_to: string | null;
     waited_for: string[];
+    /** What `key` is. */
+    scope: "key" | "prefix" | "pattern" | "channel" | "none";
+    batch_size: number;
+    /** The client's address. A node of an older build names no client. */
+    client: string | null;
+    client_name: string | null;
+    library: string | null;
+    user: string | null;
   })[];
 }
 
