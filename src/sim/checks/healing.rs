@@ -67,6 +67,8 @@ impl World {
             }
             HealingStep::Removed => {
                 self.healing.removed += 1;
+                // A placement version that only the fenced member holds never takes effect.
+                self.view_lost(dead);
                 self.check_copies(&name);
                 self.observer.disk_lost(dead);
             }

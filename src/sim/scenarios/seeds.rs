@@ -123,6 +123,11 @@ fn a_join_relieves_full_replicas_that_refuse_the_hints_of_a_node_whose_own_join_
 }
 
 #[test]
+fn a_rival_version_that_only_the_fenced_member_holds_needs_no_copies() {
+    assert_eq!(run(9_520_651, &RunOptions::default()).violations, []);
+}
+
+#[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
     assert!(summary.failures.is_empty(), "{summary}");
