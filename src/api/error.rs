@@ -135,7 +135,7 @@ pub(super) fn not_whole(within: Duration) -> Status {
 }
 
 /// The status of a call that was abandoned at its client's deadline. It has no details, so that released
-/// clients treat it like their own timer: the outcome is unknown, and another node may do better.
+/// clients take it for a timeout whose outcome is unknown.
 pub(super) fn expired() -> Status {
     Status::deadline_exceeded(TimeoutExpired(()).to_string())
 }

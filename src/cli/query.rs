@@ -160,9 +160,7 @@ pub async fn delete_range(args: DeleteRangeArgs) -> anyhow::Result<Exit> {
         Output::Json => term::json(&json!({ "deleted": deleted }))?,
         Output::Text => term::line(format_args!("deleted {}", term::count(deleted, "item")))?,
     }
-    if deleted == 0 {
-        args.common.sought(&args.group, Intent::Delete).print_notes(&client).await;
-    }
+    args.common.sought(&args.group, Intent::Delete).print_notes(&client).await;
     Ok(Exit::Ok)
 }
 

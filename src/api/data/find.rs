@@ -23,9 +23,9 @@ use crate::protocol::scan::just_after;
 use crate::types::{Key, Partition};
 use crate::{item, proto, register_item};
 
-/// These bound the tombstones that a search reads past, because a command waits for it.
 const PAGE_BYTES: u32 = 64 << 10;
-const PAGES_MAX: usize = 8;
+/// A search reads past tombstones for this long, because a command waits for it.
+const SEARCH_FOR: Duration = Duration::from_millis(500);
 
 /// What can have a name.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -160,17 +160,19 @@ impl Place {
         let began = Instant::now();
         let keys = self.keys.clone();
         let mut names = Names::new(self.partition, keys, Consistency::Quorum, PAGE_BYTES).partial();
-        for _ in 0..PAGES_MAX {
+        loop {
             let left = timeout.saturating_sub(began.elapsed());
-            let Ok(page) = names.next_page(backend, left).await else { break };
+            let Ok(page) = names.next_page(backend, left).await else { return Finding::Unknown };
             if let Some((_, record)) = page.into_iter().find(|(key, _)| self.holds(key)) {
                 return Finding::Present(Box::new(record));
             }
             if names.rest().is_none() {
                 return if names.has_gap() { Finding::Unknown } else { Finding::Absent };
             }
+            if began.elapsed() > SEARCH_FOR {
+                return Finding::Unknown;
+            }
         }
-        Finding::Unknown
     }
 
     /// An ordinary key can start like an item, and land in the same partition.

@@ -22,7 +22,7 @@ use super::args::Target;
 use super::confirm::confirm;
 use super::exit::{self, Coded, Exit};
 use super::key_space::{KeySpace, Seen};
-use super::name::{bytes_of, shown_bytes};
+use super::name::bytes_of;
 use super::shutdown::Signals;
 use super::suggestion::Suggestion;
 use crate::client::{Client, Error as CallError, Options};
@@ -66,7 +66,7 @@ struct Summary {
 impl PrefixArgs {
     /// Lets `--prefix` stand in for a command's KEY, which is then empty.
     pub(super) fn replace_key(key: Arg) -> Arg {
-        let optional = key.required(false).required_unless_present("prefix");
+        let optional = key.required(false).required_unless_present_any(["prefix", "yes"]);
         optional.default_value_if("prefix", ArgPredicate::IsPresent, "")
     }
 
@@ -148,7 +148,8 @@ impl Deletion<'_> {
 
     /// Says what will be deleted, and what has the prefix too but will stay.
     async fn describe(&self, tally: &Tally) {
-        let prefix = shown_bytes(&self.prefix);
+        // Long names are not shortened, because their ends may be what selects the data.
+        let prefix = format!("`{}`", term::shown(&self.prefix));
         if tally.total() > 0 {
             let examples = tally.examples();
             term::note(format_args!("the prefix {prefix} matches {tally}, such as {examples}"));
@@ -257,10 +258,13 @@ fn stopped(error: anyhow::Error, done: u64, total: u64) -> anyhow::Error {
 }
 
 fn print(summary: &Summary, tally: &Tally) -> anyhow::Result<()> {
-    if summary.deleted == summary.matched {
+    let deleted = term::grouped(summary.deleted);
+    if summary.deleted < summary.matched {
+        term::line(format_args!("deleted {deleted} of {tally}"))?;
+    } else if summary.remaining == Some(0) {
         term::line(format_args!("deleted {tally}"))?;
     } else {
-        term::line(format_args!("deleted {} of {tally}", term::grouped(summary.deleted)))?;
+        term::line(format_args!("deleted the counted values of {tally}"))?;
     }
     Ok(())
 }

@@ -114,7 +114,7 @@ async fn write(
         Output::Json => term::json(&Document::of_write(verb, &outcome)),
         Output::Text => describe(verb, &outcome, &common.subject).map_err(Into::into),
     })?;
-    if outcome.register.is_none() && !outcome.deleted {
+    if outcome.register.is_none() && (verb == Verb::Delete || !outcome.deleted) {
         let intent = if verb == Verb::Delete { Intent::Delete } else { Intent::Read };
         common.subject.sought(intent).print_notes(&client).await;
     }

@@ -71,7 +71,9 @@ async fn only_a_yes_deletes_and_what_is_written_before_it_survives() {
         assert_eq!(session.unrecorded(&scan).await.out.lines().count(), counted);
 
         let writes = format!("coterie {family} set {old} later; coterie {family} set u/z later");
-        assert_says(&answer(&writes, "y").await.exits(0).out, &["the prefix still matches 2"]);
+        let deleted = if family.is_empty() { "deleted the counted values" } else { "deleted 1 of" };
+        let said = answer(&writes, "y").await.exits(0);
+        assert_says(&said.out, &["the prefix still matches 2", deleted]);
         assert_eq!(session.unrecorded(&scan).await.out, format!("{old}\tlater\nu/z\tlater\n"));
     }
 }

@@ -66,6 +66,19 @@ async fn the_suggested_command_reads_or_deletes_what_has_the_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_that_succeeds_also_names_what_stays() {
+    let (_cluster, session) = start(1).await;
+    session.until("coterie set n 1").await;
+    for line in [
+        "coterie register set n 1 && coterie register delete n",
+        "coterie set n --sort s 1 && coterie delete-range n --all",
+    ] {
+        let command = suggestion(&session, line, 0).await;
+        assert!(command.starts_with("coterie delete n"), "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_look_up_does_without_a_majority() {
     let (mut cluster, session) = start(3).await;
     session.until("coterie set cart/7 --sort milk 2 --consistency all").await;
