@@ -90,6 +90,11 @@ impl Report {
         ))
     }
 
+    /// Whether a backslash appears in the records that are printed.
+    pub fn shows_escapes(&self) -> bool {
+        self.first_records.iter().any(|shown| shown.text.contains('\\'))
+    }
+
     fn add(&mut self, record: &Record, place: Place) {
         self.records += 1;
         self.deleted += u64::from(record.is_deletion);

@@ -243,6 +243,7 @@ fn rounds(mut window: Vec<Numbered>) -> Vec<Vec<Numbered>> {
 
 /// The write for a record, unless the record has expired.
 fn entry(record: Record, now_ms: u64) -> Option<SetEntry> {
+    let record = record.applied_at(now_ms);
     if record.is_deletion {
         return Some(SetEntry::delete(record.key));
     }

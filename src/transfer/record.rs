@@ -27,6 +27,8 @@ pub struct Record {
     pub register: Option<Register>,
     /// Whether the key is deleted instead. Only an incremental export has such records.
     pub is_deletion: bool,
+    /// Whether the value is from an incremental export, and so replaces one that was imported before.
+    pub is_update: bool,
 }
 
 /// What a register has beyond an ordinary key.
@@ -45,7 +47,16 @@ impl Record {
             expires_ms: None,
             register: None,
             is_deletion: false,
+            is_update: false,
         }
+    }
+
+    /// An update that has expired becomes a deletion, because skipping it would keep the old value.
+    pub fn applied_at(self, now_ms: u64) -> Self {
+        if self.is_update && self.has_expired(now_ms) {
+            return Self { is_deletion: true, ..Self::new(self.key, "") };
+        }
+        self
     }
 
     pub fn has_expired(&self, now_ms: u64) -> bool {

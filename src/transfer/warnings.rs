@@ -31,10 +31,13 @@ pub enum Doubt {
     ConsulBase64,
     Lease,
     Flags,
+    Cut,
+    Register,
 }
 
 impl Doubt {
     /// What the records have, and what was done with them.
+    #[expect(clippy::too_many_lines, reason = "a table of messages")]
     fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Header => (
@@ -113,6 +116,15 @@ impl Doubt {
                 "stored without expiry, because the input does not say when it ends",
             ),
             Self::Flags => ("with Consul flags other than 0", "only the values were stored"),
+            Self::Cut => (
+                "without the line break that cqlsh writes after every row",
+                "stored, but the file may be truncated; copy or export it again",
+            ),
+            Self::Register => (
+                "with a register",
+                "stored as written; --column-type, --expires-column and joined columns do not \
+                 apply to registers",
+            ),
         }
     }
 }

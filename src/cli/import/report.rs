@@ -31,6 +31,11 @@ pub fn print_import(summary: &Summary) -> anyhow::Result<()> {
 
 pub fn print_dry_run(report: &Report) -> anyhow::Result<()> {
     report.print()?;
+    if report.shows_escapes() {
+        term::note(
+            r"the records are shown with escapes: \\ is one backslash, and \n is a line feed",
+        );
+    }
     print_notes(report.expired, report.deleted, report.replaced);
     print_warnings(&report.warnings, report.stopped.as_deref());
     print_failures(report.failed, &report.failures);

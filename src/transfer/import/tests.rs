@@ -27,6 +27,13 @@ fn a_record_is_written_with_the_time_that_it_has_left() {
 }
 
 #[test]
+fn an_update_that_expires_before_it_is_written_deletes_the_key() {
+    let update = Record { expires_ms: Some(1000), is_update: true, ..Record::new("k", "v") };
+    assert!(entry(update.clone(), 999).unwrap().value.is_some());
+    assert!(entry(update, 1000).unwrap().value.is_none());
+}
+
+#[test]
 fn a_window_is_written_in_ring_order_and_a_repeated_key_in_later_rounds() {
     let numbered =
         |line| Numbered::new(Place::line(line), Record::new(format!("k{}", line % 40), "v"));

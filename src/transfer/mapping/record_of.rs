@@ -21,6 +21,8 @@ pub struct Mapping {
     unseen: Option<Vec<String>>,
     /// The first column that looks like an expiry, but that no flag names.
     ignored_expiry: Option<String>,
+    /// A column that the caller takes the expiry from.
+    own_expiry: Option<&'static str>,
 }
 
 impl Mapping {
@@ -32,8 +34,14 @@ impl Mapping {
             sort: Join::new(&options.sort_column, "sort", separator, true),
             unseen: None,
             ignored_expiry: None,
+            own_expiry: None,
             options: options.clone(),
         }
+    }
+
+    /// For plain JSON, whose `expires_ms` applies without a flag.
+    pub fn for_json(options: &InputOptions) -> Self {
+        Self { own_expiry: Some("expires_ms"), ..Self::new(options) }
     }
 
     /// The columns that name the record of a row, and that of its value.
@@ -155,7 +163,10 @@ impl Mapping {
     fn expiry(&mut self, row: &[Column]) -> Result<Option<u64>, LineError> {
         let Some(name) = &self.options.expires_column else {
             if self.ignored_expiry.is_none() {
-                self.ignored_expiry = names(row).find(|name| is_expiry(name)).map(str::to_owned);
+                let is_own =
+                    |name: &str| self.own_expiry.is_some_and(|it| it.eq_ignore_ascii_case(name));
+                let ignored = names(row).find(|name| is_expiry(name) && !is_own(name));
+                self.ignored_expiry = ignored.map(str::to_owned);
             }
             return Ok(None);
         };

@@ -50,7 +50,16 @@ pub fn detect(input: &mut Input, options: &InputOptions) -> Option<InputFormat> 
         names.iter().all(|name| envelope.fields.contains(&name.as_str()))
             && (is_marked || (is_whole && has("ScannedCount")))
     };
-    ENVELOPES.iter().find(fits).map(|envelope| envelope.format)
+    let format = ENVELOPES.iter().find(fits)?.format;
+    (format != InputFormat::Etcd || has("kvs") || is_empty_response(input)).then_some(format)
+}
+
+/// Whether a first object without records is etcd's, and not a header above plain JSON. It is if
+/// nothing follows, or if etcd's records do.
+fn is_empty_response(input: &mut Input) -> bool {
+    let sample = input.sample().bytes;
+    serde_json::from_slice::<IgnoredAny>(sample).is_ok()
+        || String::from_utf8_lossy(sample).contains("\"mod_revision\"")
 }
 
 /// The names in the first object as far as the bytes go, and whether it ends in them.

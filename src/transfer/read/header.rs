@@ -44,10 +44,14 @@ impl Header {
             (dialect, rows)
         };
         let mut tables: Vec<_> = delimiters.into_iter().map(table).collect();
-        if options.columns.is_empty()
-            && let Some(header) = tables.iter().find_map(|it| Self::named(it, options, warnings))
-        {
-            return Ok(header);
+        if options.columns.is_empty() && !options.no_header {
+            if let Some(header) = tables.iter().find_map(|it| Self::named(it, options, warnings)) {
+                return Ok(header);
+            }
+            tables
+                .iter()
+                .flat_map(|(_, rows)| rows)
+                .try_for_each(|it| check_described(it, options))?;
         }
         let width = |rows: &[Row]| rows.first().map_or(0, Row::width);
         let expected = if options.columns.is_empty() { 2 } else { options.columns.len() };
@@ -62,9 +66,7 @@ impl Header {
             });
         };
         let names = given_names(first, options, warnings)?;
-        let repeats_names = first.width() == names.len()
-            && cell_names(first).iter().zip(&names).all(|(a, b)| a.eq_ignore_ascii_case(b));
-        let is_header = options.header || (repeats_names && !options.no_header);
+        let is_header = is_header(first, &names, options, warnings)?;
         Ok(Self { dialect: *dialect, names, line: first.line - u64::from(!is_header) })
     }
 
@@ -74,9 +76,7 @@ impl Header {
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> Option<Self> {
-        let is_header =
-            |row: &Row| !options.no_header && missing(&cell_names(row), options).is_empty();
-        let index = rows.iter().position(is_header)?;
+        let index = rows.iter().position(|row| missing(&cell_names(row), options).is_empty())?;
         let row = &rows[index];
         if index > 0 {
             let skipped = term::count(index as u64, "row");
@@ -102,6 +102,57 @@ pub fn delimiter(sample: Sample, dialect: Dialect, options: &InputOptions) -> Op
     DELIMITERS.into_iter().find(|&delimiter| {
         layout::first_rows(sample, Dialect { delimiter, ..dialect }).iter().any(fits)
     })
+}
+
+/// Refuses a header row that has the key and the value, but not a column that another flag names.
+fn check_described(row: &Row, options: &InputOptions) -> anyhow::Result<()> {
+    let (names, mapping) = (cell_names(row), Mapping::new(options));
+    let cells = names.iter().map(String::as_str);
+    let is_present = |name: &str| position(cells.clone(), name).is_some();
+    if mapping.required(cells.clone()).into_iter().all(is_present) {
+        bail!(
+            "the header row in line {} has no column {} (found: {}); check --column-type and \
+             --expires-column",
+            row.line,
+            missing(&names, options),
+            list(row.cells())
+        );
+    }
+    Ok(())
+}
+
+/// Whether to skip the first row of a table whose columns have these names.
+fn is_header(
+    first: &Row,
+    names: &[String],
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> anyhow::Result<bool> {
+    if options.no_header {
+        return Ok(false);
+    }
+    let cells = cell_names(first);
+    let places = cells.iter().map(|cell| position(names.iter().map(String::as_str), cell));
+    if first.width() == names.len() && places.clone().eq((0..names.len()).map(Some)) {
+        return Ok(true);
+    }
+    let (line, found) = (first.line, list(first.cells()));
+    if options.columns.is_empty() || 2 * places.clone().flatten().count() <= names.len() {
+        return Ok(options.header);
+    }
+    if !options.header {
+        bail!(
+            "line {line} looks like a header row ({found}), but differs from --columns; omit \
+             --columns to use its names, or use --header to skip it, or --no-header to import it"
+        );
+    }
+    if places.enumerate().any(|(at, place)| place.is_some_and(|place| place != at)) {
+        warnings.add(format!(
+            "--columns has another order than the header row in line {line} ({found}); omit \
+             --columns to use the row's names"
+        ));
+    }
+    Ok(true)
 }
 
 /// The names of a table whose rows do not give them: those of `--columns`, or `key` and `value`.

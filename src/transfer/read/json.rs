@@ -12,7 +12,7 @@ use crate::transfer::mapping::Mapping;
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{Parsed, Place, Record};
 use crate::transfer::syntax::ndjson::{self, Decoded};
-use crate::transfer::warnings::Warnings;
+use crate::transfer::warnings::{Doubt, Warnings};
 
 /// The records of NDJSON, of JSON arrays, or of objects that span lines.
 pub struct Json {
@@ -38,7 +38,7 @@ impl Json {
         let (place, options) = (Place::default(), options.clone());
         Self {
             input,
-            mapping: options.needs_mapping().then(|| Mapping::new(&options)),
+            mapping: options.needs_mapping().then(|| Mapping::for_json(&options)),
             options,
             by_line,
             line_end,
@@ -51,13 +51,15 @@ impl Json {
 
     fn decode(&mut self, warnings: &mut Warnings) -> Parsed {
         let text = without_bom(&self.text);
-        if let Some(mapping) = &mut self.mapping {
+        let skips_mapping = self.mapping.is_some() && ndjson::holds_register(text, &self.options);
+        if let Some(mapping) = self.mapping.as_mut().filter(|_| !skips_mapping) {
             let row = ndjson::row(text, &self.options)?;
             let record = mapping.record(row.columns, self.place, warnings)?;
             warnings.count_each(Vec::from_iter(row.doubt), self.place);
             return Ok(Record { expires_ms: record.expires_ms.or(row.expires_ms), ..record });
         }
-        let Decoded { record, doubts, ignored, sort } = ndjson::decode(text, &self.options)?;
+        let Decoded { record, mut doubts, ignored, sort } = ndjson::decode(text, &self.options)?;
+        doubts.extend(skips_mapping.then_some(Doubt::Register));
         warnings.count_each(doubts, self.place);
         warnings.count_ignored_fields(ignored.iter().map(AsRef::as_ref), self.place);
         if let Some(sort) = sort {

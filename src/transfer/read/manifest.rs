@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! AWSDynamoDB/ID/manifest-files.json     a line for each data file, with its number of items
+//! AWSDynamoDB/ID/manifest-summary.json   the number of items in all of them
 //! AWSDynamoDB/ID/data/*.json.gz          a full export
 //! AWSDynamoDB/data/*.json.gz             all incremental exports
 //! ```
@@ -17,6 +18,7 @@ use crate::transfer::record::list;
 use crate::transfer::warnings::Warnings;
 
 const MANIFEST: &str = "manifest-files.json";
+const SUMMARY: &str = "manifest-summary.json";
 pub const ION: &str =
     "the export is in Amazon Ion; export the table again with --export-format DYNAMODB_JSON";
 
@@ -31,6 +33,12 @@ pub struct DataFile {
 struct Entry {
     item_count: Option<u64>,
     data_file_s3_key: PathBuf,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Summary {
+    item_count: Option<u64>,
 }
 
 /// The data files, in the order of their names. All exist, and their checksums are right.
@@ -91,15 +99,52 @@ fn listed(export: &Path) -> anyhow::Result<Vec<DataFile>> {
         };
         files.push(DataFile { path, items: entry.item_count });
     }
+    check_all_are_listed(export, &files)?;
     Ok(files)
+}
+
+/// The number of items in these files, if the manifest counts those of each.
+pub fn total_items(files: &[DataFile]) -> Option<u64> {
+    files.iter().try_fold(0, |sum: u64, file| sum.checked_add(file.items?))
+}
+
+/// A manifest that was cut at the end of a line is still valid JSON.
+fn check_all_are_listed(export: &Path, files: &[DataFile]) -> anyhow::Result<()> {
+    const ADVICE: &str = "download the manifests again; nothing was imported";
+    if let (Some(expected), Some(listed)) = (summarized_items(export)?, total_items(files)) {
+        ensure!(
+            listed == expected,
+            "{SUMMARY} counts {expected} items, but {MANIFEST} counts {listed}; {ADVICE}"
+        );
+        return Ok(());
+    }
+    let mut others = entries(&export.join("data"))?;
+    others.retain(|path| is_data(path) && files.iter().all(|file| file.path != *path));
+    if let Some(other) = others.iter().min() {
+        bail!("{MANIFEST} does not list {}; {ADVICE}", other.display());
+    }
+    Ok(())
+}
+
+fn summarized_items(export: &Path) -> anyhow::Result<Option<u64>> {
+    let path = export.join(SUMMARY);
+    if !path.is_file() {
+        return Ok(None);
+    }
+    let context = || format!("cannot read {}", path.display());
+    let text = fs::read(&path).with_context(context)?;
+    let summary = serde_json::from_slice::<Summary>(text.strip_prefix(BOM).unwrap_or(&text));
+    Ok(summary.with_context(context)?.item_count)
+}
+
+fn is_data(path: &Path) -> bool {
+    [".json.gz", ".ion.gz"].iter().any(|ending| path.to_string_lossy().ends_with(ending))
 }
 
 fn unlisted(directory: &Path, warnings: &mut Warnings) -> anyhow::Result<Vec<DataFile>> {
     let mut paths = entries(directory)?;
     paths.extend(entries(&directory.join("data"))?);
-    paths.retain(|path| {
-        [".json.gz", ".ion.gz"].iter().any(|ending| path.to_string_lossy().ends_with(ending))
-    });
+    paths.retain(|path| is_data(path));
     ensure!(
         !paths.is_empty(),
         "{} is a directory without a DynamoDB export; to load a backup, use `coterie restore`",

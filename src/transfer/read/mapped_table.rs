@@ -109,6 +109,7 @@ impl MappedTable {
         {
             doubts.push(Doubt::Header);
         }
+        doubts.extend(self.row.is_cut.then_some(Doubt::Cut));
         let record = self.mapping.record(columns, place, warnings)?;
         warnings.count_each(doubts, place);
         Ok(record)
@@ -134,6 +135,11 @@ impl Records for MappedTable {
 
     fn finish(&self, warnings: &mut Warnings) {
         self.mapping.finish(warnings);
+        if self.header.dialect.escaped
+            && let Some(warning) = self.decoder.cqlsh.warning()
+        {
+            warnings.add(warning);
+        }
         if self.decoder.cqlsh.known() == Some(Backslashes::Four) {
             warnings.dismiss(Doubt::Backslashes);
         }

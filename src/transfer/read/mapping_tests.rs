@@ -97,9 +97,60 @@ fn a_whole_row_becomes_a_json_value() {
 #[test]
 fn a_misspelt_column_is_named() {
     let command = "- --key-column id --value-json --column-type nn=number";
-    assert_reads(command, "id,n\n1,2\n", &[], "refused: found no header row with `nn`");
+    assert_reads(
+        command,
+        "id,n\n1,2\n",
+        &[],
+        "refused: the header row in line 1 has no column `nn`",
+    );
     assert_reads(command, r#"{"id":1}"#, &[("1", r#"{"id":1}"#)], "no record has `nn`");
     assert_reads("- --sort-column a,b", "group,a,b,value\ng,1,2,v\n", &[], "repeat a flag");
+}
+
+#[test]
+fn a_header_row_that_differs_from_the_listed_columns_is_not_imported_silently() {
+    let (command, text) = ("- --key-column id --value-column bio", "id,name,bio\n1,ann,hi\n");
+    let swapped = format!("{command} --columns name,id,bio");
+    assert_reads(&swapped, text, &[], "differs from --columns");
+    assert_reads(&format!("{swapped} --header"), text, &[("ann", "hi")], "another order");
+    assert_reads(&format!("{swapped} --no-header"), text, &[("name", "bio"), ("ann", "hi")], "");
+    let renamed = format!("{command} --columns id,user,bio");
+    assert_reads(&renamed, text, &[], "differs from --columns");
+    assert_reads(&format!("{renamed} --header"), text, &[("1", "hi")], "");
+}
+
+#[test]
+fn a_whole_row_expires_at_its_own_expires_ms_without_a_warning() {
+    let (command, row) =
+        ("- --key-column id --value-json", r#"{"id":1,"expires_ms":4000000000500}"#);
+    let expiring = Record { expires_ms: Some(4_000_000_000_500), ..Record::new("1", row) };
+    assert_outcome(read(command, row), &[expiring], "");
+    let table = read(command, "id,expires_ms\n1,4000000000500\n");
+    assert!(table.warnings[0].contains("will not expire"), "{table:?}");
+}
+
+#[test]
+fn registers_are_stored_as_written_beside_typed_columns() {
+    for line in
+        [r#"{"register":"r","value":"1"}"#, r#"{"register_group":"g","sort":"9","value":"1"}"#]
+    {
+        let written = read("-", line).records;
+        assert_eq!(written.len(), 1);
+        let typed = r#"{"group":"g","sort":9,"value":"a"}"#;
+        let outcome = read("- --column-type sort=number", format!("{typed}\n{line}"));
+        let expected = [item("g", "00000000000000000009", "a"), written[0].clone()];
+        assert_outcome(outcome, &expected, "1 record with a register");
+    }
+}
+
+#[test]
+fn a_dry_run_knows_whether_it_shows_escapes() {
+    let shows_escapes = |line: &'static str| {
+        let reader = Reader::open(Cursor::new(line), Path::new("-"), &parse("-").1);
+        Report::of(reader.unwrap(), 100).shows_escapes()
+    };
+    assert!(shows_escapes(r#"{"key":"k","value":"C:\\temp"}"#));
+    assert!(!shows_escapes(r#"{"key":"k","value":"say \"hi\""}"#));
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl Reader {
         let mut warnings = Warnings::default();
         let files = manifest::data_files(path, &mut warnings)?;
         note_unused_flags(InputFormat::Dynamodb, options, &mut warnings);
-        let total = files.iter().try_fold(0, |sum: u64, file| sum.checked_add(file.items?));
+        let total = manifest::total_items(&files);
         Ok(Self { total, ..Self::new(Box::new(Directory::open(files, options)), warnings) })
     }
 
@@ -92,6 +92,7 @@ impl Reader {
 impl Source for Reader {
     fn next(&mut self) -> io::Result<Option<Parsed>> {
         let next = self.records.next(&mut self.warnings)?;
+        let next = next.map(|parsed| parsed.map(|record| record.applied_at(self.started_ms)));
         if let Some(Ok(record)) = &next
             && !record.has_expired(self.started_ms)
         {

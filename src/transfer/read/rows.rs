@@ -50,6 +50,8 @@ pub struct Row {
     pub fault: Option<Fault>,
     /// The line of a row of empty cells, such as `,`, that was skipped just before this row.
     pub empty_row_above: Option<u64>,
+    /// Whether the input ends in this row, although its dialect ends every row with a line break.
+    pub is_cut: bool,
     text: Vec<u8>,
     cells: Vec<Cell>,
 }
@@ -208,6 +210,7 @@ impl<R: BufRead> Rows<R> {
             }
         }
         let found = !row.text.is_empty();
+        row.is_cut = !matches!(row.text.last(), Some(b'\r' | b'\n'));
         while row.text.pop_if(|byte| matches!(*byte, b'\r' | b'\n')).is_some() {}
         row.split_escaped(delimiter, trim);
         if row.fault == Some(Fault::Quote) && row.text.contains(&line_end) {

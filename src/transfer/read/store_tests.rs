@@ -33,7 +33,7 @@ fn etcds_response_is_detected_and_decoded() {
     }
     assert_reads("- --format etcd", &format!("[{ETCD_HOST},{ETCD_EMPTY}]"), &pairs, "");
     assert_reads("-", &format!("{{{ETCD_HEADER}}}"), &[], "");
-    let binary = read("-", etcd(&[r#"{"key":"AP8=","value":"/wA="}"#], ""));
+    let binary = read("-", etcd(&[r#"{"key":"AP8=","mod_revision":2,"value":"/wA="}"#], ""));
     assert_outcome(binary, &[Record::new(b"\0\xff", b"\xff\0")], "");
 }
 
@@ -47,6 +47,24 @@ fn what_etcds_output_lacks_is_reported() {
     assert_reads("-", &etcd(&[ETCD_EMPTY], ""), &[], "refused: the first keys have no values");
     assert_reads("- --allow-empty-values", &etcd(&[ETCD_EMPTY], ""), &[("empty", "")], "");
     assert_reads("- --format etcd", "host\ndb\n", &[], "JSON output");
+}
+
+#[test]
+fn only_etcds_records_are_decoded_as_such() {
+    let (empty, plain) = (format!("{{{ETCD_HEADER}}}\n"), r#"{"key":"user","value":"test"}"#);
+    let (response, host) = (etcd(&[ETCD_HOST], ""), [("host", "db")]);
+    assert_reads("-", &format!("{empty}{plain}"), &[("user", "test")], "line 1: the object has no");
+    assert_reads("-", &format!("{empty}{response}"), &host, "");
+    assert_reads("-", &format!("{response}{plain}"), &host, "no `mod_revision`");
+    let consul = r#"[{"key":"test","flags":0,"value":"aGk="}]"#;
+    assert_reads("- --format etcd", consul, &[], "--format consul");
+    assert_reads("- --value-json", &response, &host, "ignored --value-json");
+}
+
+#[test]
+fn etcds_count_is_refused() {
+    assert_reads("-", &format!("{{{ETCD_HEADER},\"count\":4}}"), &[], "--count-only");
+    assert_reads("-", &format!("{{{ETCD_HEADER},\"count\":0}}"), &[], "");
 }
 
 #[test]
@@ -145,8 +163,15 @@ fn an_incremental_export_sets_and_deletes() {
         {start}"b"}}}},"OldImage":{{"id":{{"S":"b"}}}}}}"#
     );
     let deletion = Record { is_deletion: true, ..Record::new("b", "") };
-    let expected = [Record::new("a", r#"{"id":"a","n":2}"#), deletion];
-    assert_outcome(read("- --key-column id", text), &expected, "");
+    let update = Record { is_update: true, ..Record::new("a", r#"{"id":"a","n":2}"#) };
+    assert_outcome(read("- --key-column id", text), &[update, deletion], "");
+}
+
+#[test]
+fn an_expired_item_of_an_incremental_export_is_deleted() {
+    let text = r#"{"Keys":{"id":{"S":"a"}},"NewImage":{"id":{"S":"a"},"ttl":{"N":"1500000000"}}}"#;
+    let deletion = Record { is_deletion: true, ..Record::new("a", "") };
+    assert_outcome(read("- --key-column id --expires-column ttl", text), &[deletion], "");
 }
 
 /// Writes an export with one item in each of the files `a` and `b`, and an empty file.
@@ -196,6 +221,22 @@ fn the_directory_of_an_export_is_checked_against_its_manifest() {
     );
 }
 
+#[test]
+fn a_manifest_that_lost_its_last_lines_is_refused() {
+    let root = tempfile::tempdir().unwrap();
+    let (export, both) = (root.path(), [Record::new("a", "a"), Record::new("b", "b")]);
+    write_export(export, &export.join("data"));
+    let (manifest, summary) =
+        (export.join("manifest-files.json"), export.join("manifest-summary.json"));
+    fs::write(&summary, r#"{"itemCount":2}"#).unwrap();
+    assert_outcome(read_directory(export), &both, "");
+    let text = fs::read_to_string(&manifest).unwrap();
+    fs::write(&manifest, text.lines().next().unwrap()).unwrap();
+    assert_outcome(read_directory(export), &[], "counts 2 items, but manifest-files.json counts 1");
+    fs::remove_file(&summary).unwrap();
+    assert_outcome(read_directory(export), &[], "does not list");
+}
+
 /// Each text, and its cell under Python 3.10 and under Python 3.9.
 const CQLSH_CELLS: [[&str; 3]; 7] = [
     [r#"{"a":"b"}"#, r#"{\"a\":\"b\"}"#, r#"{\"a\":\"b\"}"#],
@@ -241,6 +282,24 @@ fn cqlshs_ambiguous_cells_are_reported_with_the_flag_that_settles_them() {
     for cell in [r#""a""b""#, r"C:\Users", "a\"b\""] {
         assert_reads("- --format cqlsh", &format!("key,value\nk,{cell}\n"), &[], "--format csv");
     }
+}
+
+#[test]
+fn one_odd_cell_does_not_silently_change_how_cqlshs_file_is_read() {
+    let (command, path, odd) = ("- --format cqlsh", r"a,C:\\\\temp", r"b,x\ny");
+    let late = read(command, format!("key,value\n{path}\n{odd}\n"));
+    assert_eq!(late.records, [Record::new("a", r"C:\temp")]);
+    assert!(late.errors[0].starts_with("line 3"), "{late:?}");
+    assert!(late.warnings[0].contains("--cqlsh-backslashes 4 to confirm"), "{late:?}");
+    let early = format!("key,value\n{odd}\n{path}\n");
+    let pairs = [("b", "x\ny"), ("a", r"C:\\temp")];
+    assert_reads(command, &early, &pairs, "--cqlsh-backslashes 2 to confirm");
+    assert_reads(&format!("{command} --cqlsh-backslashes 2"), &early, &pairs, "");
+}
+
+#[test]
+fn cqlshs_file_that_ends_inside_a_row_is_reported() {
+    assert_reads("- --format cqlsh", "key,value\r\nk,hel", &[("k", "hel")], "truncated");
 }
 
 #[test]

@@ -45,9 +45,9 @@ impl DynamoDb {
 
     /// `None` for an object that is no item.
     fn decode(&mut self, warnings: &mut Warnings) -> Result<Option<Record>, LineError> {
-        let (item, is_deletion) = match Document::parse(self.objects.text())? {
-            Document::Item(item) => (item, false),
-            Document::Deletion(keys) => (keys, true),
+        let document = Document::parse(self.objects.text())?;
+        let item = match document {
+            Document::Item(item) | Document::Update(item) | Document::Deletion(item) => item,
             Document::PageEnd { has_more } => {
                 self.has_more = has_more;
                 return Ok(None);
@@ -62,10 +62,11 @@ impl DynamoDb {
                 list(row.iter().map(|column| column.name.as_bytes()))
             )));
         }
-        if is_deletion {
+        if matches!(document, Document::Deletion(_)) {
             return self.mapping.deletion(row, warnings).map(Some);
         }
         let mut record = self.mapping.record(row, self.objects.place(), warnings)?;
+        record.is_update = matches!(document, Document::Update(_));
         if self.keeps_types {
             record.value = dynamodb::typed_json(item)?;
         }
@@ -104,6 +105,8 @@ impl Records for DynamoDb {
 /// The keys of `etcdctl get -w json`.
 pub struct Etcd {
     objects: Objects,
+    /// Whether the user did not name the format.
+    is_detected: bool,
     /// Whether the last response says that the range has more keys.
     has_more: bool,
 }
@@ -119,7 +122,11 @@ impl Etcd {
             "the first keys have no values, as after `etcdctl get --keys-only`; export again \
              without that flag, or use --allow-empty-values if the values are empty"
         );
-        Ok(Self { objects: Objects::new(input, Some(ETCD_PAGE[0])), has_more: false })
+        Ok(Self {
+            objects: Objects::new(input, Some(ETCD_PAGE[0])),
+            is_detected: options.format.is_none(),
+            has_more: false,
+        })
     }
 }
 
@@ -127,10 +134,17 @@ impl Records for Etcd {
     fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
         while self.objects.advance()? {
             let fields = Fields::parse(self.objects.text()).map_err(io::Error::other)?;
-            match base64_pairs::etcd_page_end(&fields) {
-                Some(has_more) => self.has_more = has_more,
-                None => return Ok(Some(base64_pairs::etcd(&fields, self.place(), warnings))),
+            let Some(has_more) = base64_pairs::etcd_page_end(&fields) else {
+                let parsed = base64_pairs::etcd(&fields, self.is_detected, self.place(), warnings);
+                return Ok(Some(parsed));
+            };
+            if base64_pairs::is_etcd_count(&fields) {
+                return Err(io::Error::other(
+                    "the response has a count but no keys; run `etcdctl get` again without \
+                     --count-only",
+                ));
             }
+            self.has_more = has_more;
         }
         Ok(None)
     }

@@ -27,10 +27,25 @@ pub fn etcd_page_end(fields: &Fields) -> Option<bool> {
     (is_page && !has_records).then(|| fields.get("more") == Some("true"))
 }
 
+/// Whether a response counts keys that it does not hold.
+pub fn is_etcd_count(fields: &Fields) -> bool {
+    is_set(fields, "count") && fields.get("kvs").is_none()
+}
+
 /// # Errors
-/// If the key is missing, or a field is not base64.
-pub fn etcd(fields: &Fields, place: Place, warnings: &mut Warnings) -> Parsed {
+/// If the record is not etcd's, or a field is not base64.
+pub fn etcd(fields: &Fields, is_detected: bool, place: Place, warnings: &mut Warnings) -> Parsed {
     require(fields, "key", "etcdctl get -w json")?;
+    if fields.has("flags") {
+        return Err(LineError::new("this record comes from Consul; use --format consul"));
+    }
+    // Plain text such as `user` is valid base64 too.
+    if is_detected && !fields.has("mod_revision") {
+        return Err(LineError::new(
+            "the input starts like etcd's, but this record has no `mod_revision`; use --format \
+             etcd to decode its base64, or --format ndjson to store it as written",
+        ));
+    }
     let record = Record::new(decode(fields, "key")?, decode(fields, "value")?);
     if is_set(fields, "lease") {
         warnings.count(Doubt::Lease, place);

@@ -28,14 +28,16 @@ pub struct Cell<'a> {
 pub struct Unescaper {
     delimiter: u8,
     given: Option<Backslashes>,
+    /// What the first telling cell showed. Later cells do not change it.
     proven: Option<Backslashes>,
+    is_contradicted: bool,
     /// Whether another program has quoted cells that cqlsh would not. Quotes then prove nothing.
     is_requoted: bool,
 }
 
 impl Unescaper {
     pub fn new(delimiter: u8, given: Option<Backslashes>) -> Self {
-        Self { delimiter, given, proven: None, is_requoted: false }
+        Self { delimiter, given, proven: None, is_contradicted: false, is_requoted: false }
     }
 
     /// The number of backslashes that stand for one, if it is known.
@@ -51,17 +53,26 @@ impl Unescaper {
             self.is_requoted |= has_spare_quotes;
             return;
         }
-        if self.known() == Some(Backslashes::Two) {
-            return;
-        }
-        if unescape(text, Backslashes::Four).is_none() {
-            self.proven =
-                unescape(text, Backslashes::Two).map(|_| Backslashes::Two).or(self.proven);
+        let proof = if unescape(text, Backslashes::Four).is_none() {
+            unescape(text, Backslashes::Two).map(|_| Backslashes::Two)
         } else if has_spare_quotes && !self.is_requoted && contains(text, br"\\") {
-            self.proven = Some(Backslashes::Two);
-        } else if !is_quoted && contains(text, br"\\\\") {
-            self.proven = Some(Backslashes::Four);
-        }
+            Some(Backslashes::Two)
+        } else {
+            (!is_quoted && contains(text, br"\\\\")).then_some(Backslashes::Four)
+        };
+        self.proven = self.proven.or(proof);
+        self.is_contradicted |= proof.is_some() && proof != self.proven;
+    }
+
+    /// The warning for a file that has cells of both versions, unless the user has chosen one.
+    pub fn warning(&self) -> Option<String> {
+        let (used, other) = if self.proven == Some(Backslashes::Two) { (2, 4) } else { (4, 2) };
+        (self.is_contradicted && self.given.is_none()).then(|| {
+            format!(
+                "the cells disagree on how many backslashes stand for one, and were read with \
+                 {used}; use --cqlsh-backslashes {used} to confirm, or {other}"
+            )
+        })
     }
 
     /// The text of a cell, and whether the other version could have meant another.

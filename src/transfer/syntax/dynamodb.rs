@@ -25,6 +25,7 @@ const DEPTH_MAX: usize = 40;
 /// One object of the input, with the JSON text of its attributes.
 pub enum Document<'a> {
     Item(&'a str),
+    Update(&'a str),
     Deletion(&'a str),
     /// What is left of a page after its items.
     PageEnd {
@@ -45,7 +46,7 @@ impl<'a> Document<'a> {
             return Ok(Self::PageEnd { has_more });
         }
         if let Some(keys) = first_of(INCREMENTAL) {
-            return Ok(fields.get("NewImage").map_or(Self::Deletion(keys), Self::Item));
+            return Ok(fields.get("NewImage").map_or(Self::Deletion(keys), Self::Update));
         }
         Ok(Self::Item(first_of(FULL).unwrap_or(str::from_utf8(text).unwrap_or_default())))
     }

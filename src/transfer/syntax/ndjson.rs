@@ -207,6 +207,12 @@ pub fn row<'a>(text: &'a [u8], options: &InputOptions) -> Result<Row<'a>, LineEr
     Ok(Row { columns, expires_ms, doubt })
 }
 
+/// Whether the object is the record of a register, which [`row`] cannot describe.
+pub fn holds_register(text: &[u8], options: &InputOptions) -> bool {
+    !options.value_json
+        && Fields::parse(text).is_ok_and(|it| !is_item(&it, options) && is_register(&it, options))
+}
+
 /// Reads one JSON object.
 ///
 /// # Errors

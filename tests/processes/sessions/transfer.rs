@@ -73,7 +73,7 @@ async fn the_exports_of_other_stores_are_previewed_and_imported() {
         r#"echo '[{"key":"app/sum","flags":0,"value":"PTErMQ=="}]' > consul.json"#,
         "coterie import consul.json",
         "coterie import consul.json --format consul",
-        r#"echo '{"header":{"revision":2},"kvs":[{"key":"YXBwL3ppcA==","value":"MDA3"}]}' | coterie import -"#,
+        r#"echo '{"header":{"revision":2},"kvs":[{"key":"YXBwL3ppcA==","mod_revision":2,"value":"MDA3"}]}' | coterie import -"#,
         "coterie export --prefix app/ --format tsv | LC_ALL=C sort",
         "coterie import chat.csv --no-header --key-column room",
     ] {
