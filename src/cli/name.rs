@@ -85,6 +85,11 @@ pub(super) fn shown_bytes(key: &[u8]) -> String {
     }
 }
 
+/// Quotes a name without shortening it, for when its end may be what selects the data.
+pub(super) fn shown_whole(name: &[u8]) -> String {
+    format!("`{}`", term::shown(name))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

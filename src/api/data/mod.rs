@@ -8,6 +8,7 @@ mod find;
 pub(super) mod groups;
 pub(super) mod kv;
 pub(super) mod lookups;
+mod page_budget;
 mod ranges;
 pub(super) mod register_groups;
 mod register_range;

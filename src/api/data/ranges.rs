@@ -9,6 +9,7 @@ use tonic::Status;
 
 use super::batch::KEYS_MAX;
 use super::kv::{Call, KvService, places, unless_given_up};
+use super::page_budget::PageBudget;
 use crate::api::admission::gate::Gate;
 use crate::api::error;
 use crate::api::node::NodeApi;
@@ -82,14 +83,13 @@ pub(super) async fn count<B: NodeApi>(
     let _places = Gate::enter(&service.requests, places(COUNT_PAGE_BYTES as usize))?;
     let Selection { partition, consistency, .. } = selection;
     let mut names = Names::new(partition, selection.keys.clone(), consistency, COUNT_PAGE_BYTES);
-    let began = Instant::now();
+    let budget = PageBudget::start(call.timeout);
     let mut count = 0;
     loop {
-        let page = names.next_page(&service.backend, call.timeout.saturating_sub(began.elapsed()));
-        let page = page.await.map_err(|failure| error::failed(&failure, &Action::Get))?;
+        let page = names.next_page(&service.backend, budget.left()).await;
+        let page = page.map_err(|failure| error::failed(&failure, &Action::Get))?;
         count += page.iter().filter(|(key, _)| item::decode(key.bytes()).is_some()).count();
-        // A page that started this late might fail, and waste those before it.
-        if names.rest().is_none() || began.elapsed() > call.timeout / 4 {
+        if names.rest().is_none() || budget.is_spent() {
             break;
         }
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
 use super::kv::{Call, KvService, Leveled, leveled, places, unless_given_up};
+use super::page_budget::PageBudget;
 use super::register_range::Selection;
 use super::registers::state;
 use super::steps::{self, Step};
@@ -104,15 +105,13 @@ impl<B: NodeApi> RegisterGroupService<B> {
             keys_only: true,
             ..Default::default()
         };
-        let began = Instant::now();
+        let budget = PageBudget::start(call.timeout);
         let mut count = 0;
         loop {
-            let left = call.timeout.saturating_sub(began.elapsed());
-            let page = self.read_page(call, query.clone(), left).await?;
+            let page = self.read_page(call, query.clone(), budget.left()).await?;
             count += page.items.len();
             query.page_token = page.page_token;
-            // A page that started this late might fail, and waste those before it.
-            if query.page_token.is_empty() || began.elapsed() > call.timeout / 4 {
+            if query.page_token.is_empty() || budget.is_spent() {
                 break;
             }
         }

@@ -22,7 +22,7 @@ use super::args::Target;
 use super::confirm::confirm;
 use super::exit::{self, Coded, Exit};
 use super::key_space::{KeySpace, Seen};
-use super::name::bytes_of;
+use super::name::{bytes_of, shown_whole};
 use super::shutdown::Signals;
 use super::suggestion::Suggestion;
 use crate::client::{Client, Error as CallError, Options};
@@ -148,8 +148,7 @@ impl Deletion<'_> {
 
     /// Says what will be deleted, and what has the prefix too but will stay.
     async fn describe(&self, tally: &Tally) {
-        // Long names are not shortened, because their ends may be what selects the data.
-        let prefix = format!("`{}`", term::shown(&self.prefix));
+        let prefix = shown_whole(&self.prefix);
         if tally.total() > 0 {
             let examples = tally.examples();
             term::note(format_args!("the prefix {prefix} matches {tally}, such as {examples}"));

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::cli::key_space::KeySpace;
+use crate::cli::name::shown_whole;
 use crate::term;
 
 /// A few names show whether the prefix matches what the user has in mind.
@@ -48,7 +49,7 @@ impl Tally {
 
     fn add_example(&mut self, name: &[u8]) {
         if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(format!("`{}`", term::shown(name)));
+            self.examples.push(shown_whole(name));
         }
     }
 }
