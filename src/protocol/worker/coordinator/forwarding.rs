@@ -1,7 +1,8 @@
 //! Admitting client requests, and forwarding writes to a better coordinator (Dynamo, section 4.5).
 //!
 //! Any node coordinates a read. A write goes to a replica that is in sync, if one is reachable. If
-//! this node is backlogged and no other takes the write, it waits for up to half of its time.
+//! this node is backlogged and no other takes the write, it waits for up to half of its time. A write
+//! also waits if this node has just started, and lacks the connections that it needs.
 //!
 //! A node whose reads are stalled forwards writes too, and refuses forwarded ones. So it does with a
 //! write that its coordinator has declined. If no other node takes the write, the node that the client
@@ -111,7 +112,8 @@ impl Forwarder {
             trace,
         };
         let candidates = better_coordinators(partition, &write.key, coordinator, cx);
-        if candidates.is_empty() && !coordinator.is_backlogged(cx) {
+        let must_wait = coordinator.is_backlogged(cx) || is_connecting(partition, &write, cx);
+        if candidates.is_empty() && !must_wait {
             return coordinator.put(origin, write, cx);
         }
         self.start(origin, write, partition, candidates, coordinator, cx);
@@ -463,14 +465,15 @@ impl Forwarder {
     }
 
     /// No candidate is left. Unless one may have started the write, this node coordinates it as soon
-    /// as it is not backlogged. It also waits for another replica if its own disk is unlikely to answer
-    /// before the deadline.
+    /// as it is not backlogged or connecting. It also waits for another replica if its own disk is
+    /// unlikely to answer before the deadline.
     fn coordinate_here(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let Some(it) = self.writes.get(&op) else { return };
         let (now, is_backlogged) = (cx.env.now.mono, coordinator.is_backlogged(cx));
         let is_hung = cx.store.longest_read_wait(&cx.env) > it.write.deadline.micros_since(now)
             && !other_replicas(it.partition, cx).is_empty();
-        if (is_backlogged || is_hung) && it.silent.is_empty() && now < it.waits_until {
+        let must_wait = is_backlogged || is_hung || is_connecting(it.partition, &it.write, cx);
+        if must_wait && it.silent.is_empty() && now < it.waits_until {
             // Each attempt may send the value to every replica, so attempts must not be frequent.
             let due = now.after_micros(cx.env.config.tuning.replica_timeout / 2);
             return cx.env.arm(due.min(it.waits_until), Timer::Backlog(op));
@@ -558,6 +561,16 @@ fn sickness(cx: &Context) -> Option<Reason> {
     is_slow.then_some(Reason::Overloaded)
 }
 
+/// Whether the write would fail now, but may succeed once this node has connected after its start.
+fn is_connecting(partition: Partition, write: &ClientWrite, cx: &mut Context) -> bool {
+    cx.env.route(partition).is_some_and(|route| {
+        let peers = &cx.rpc.peers;
+        peers.expects_connection(&route, &cx.env)
+            && (!peers.can_reach_quorum(&route, write.consistency, write.strict)
+                || write.zone_refusal(&route, cx).is_some())
+    })
+}
+
 /// Older builds ignore `SessionClosed` for ordinary keys, and would wait for their session.
 fn closes_sessions(env: &Env) -> bool {
     env.conditions.draining && env.supports(Capability::SessionClosing)
@@ -601,6 +614,7 @@ fn can_coordinate(
         && cx.env.key_belongs_to(partition, &write.key)
         && cx.env.now.mono < write.deadline
         && !coordinator.is_backlogged(cx)
+        && !is_connecting(partition, write, cx)
         && (!cx.store.is_stalled(&cx.env) || other_replicas(partition, cx).is_empty())
         && !cx.lacks_gc_state(partition)
         && (!cx.is_rebuilding(partition, &write.key)

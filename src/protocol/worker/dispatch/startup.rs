@@ -53,7 +53,7 @@ impl Worker {
 
     fn start_serving(&mut self) {
         let Some(view) = self.first_view.take() else { return };
-        self.cx.rpc.peers.set_local(view.me);
+        self.cx.rpc.peers.start_serving(view.me, self.cx.env.now.mono);
         self.cx.env.set_view(view.clone());
         self.hints.schedule_all(&mut self.cx);
         self.rebuild.records.start_all(&mut self.cx);

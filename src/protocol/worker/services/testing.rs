@@ -37,7 +37,7 @@ impl Context {
         let placement = Arc::new(Placement::found((0..nodes).map(member).collect(), replicas, 64));
         let ids = (0..nodes).map(|node| (node_name(node), node_id(node))).collect();
         let view = View::new(node_id(0), node_name(0), boot, ClusterId(1), placement, ids);
-        cx.rpc.peers.set_local(view.me);
+        cx.rpc.peers.start_serving(view.me, Mono(0));
         cx.env.set_view(Arc::new(view));
         cx.env.now = Now { mono: Mono(1_000_000), wall: Wall(1_000_000) };
         cx.env.conditions.confirmed = true;

@@ -1,6 +1,7 @@
 //! Writes that another node coordinates.
 
 use super::*;
+use crate::protocol::zones::MinZones;
 
 /// The first forwarded write, with its sender and its receiver.
 fn first_pass(cluster: &Cluster) -> (usize, NodeId, Box<Pass>) {
@@ -232,6 +233,76 @@ fn who_has_a_suspect_clock_leaves_the_coordination_of_writes_to_another_home() {
         assert_eq!(cluster.forwards_write(&key), others > 0);
         cluster.kill_all([1, 2]);
     }
+}
+
+/// Restarts a node. The others have connected to it, but its worker has not been told.
+fn restart_unconnected(cluster: &mut Cluster, node: usize) {
+    cluster.kill(node);
+    cluster.nodes[node].down = false;
+    cluster.nodes[node].boots += 1;
+    cluster.workers[node] = cluster.worker(node);
+    cluster.show(node);
+    let conditions = Conditions { confirmed: true, ..Conditions::default() };
+    cluster.input(node, WorkerInput::Conditions(conditions));
+    cluster.meet(node);
+}
+
+#[test]
+fn a_node_that_has_just_started_holds_a_write_until_it_has_connected() {
+    let mut cluster = Cluster::new(3, 3);
+    restart_unconnected(&mut cluster, 0);
+    let ticket = cluster.start(0, put(&key("k"), "v", None, None));
+    cluster.pass(SECOND);
+    assert!(!cluster.replies.contains_key(&ticket), "{:?}", cluster.replies[&ticket]);
+    cluster.input(0, WorkerInput::Reachability(id(1), Reach::Answers));
+    cluster.pass(200_000);
+    assert_eq!(cluster.assert_written(ticket).homes, [name(0), name(1)]);
+}
+
+#[test]
+fn a_node_that_has_just_started_returns_a_forwarded_write() {
+    let (mut cluster, key, homes, gateway) = Cluster::new(5, 3).with_roles();
+    restart_unconnected(&mut cluster, homes[0]);
+    let receipt = cluster.set(gateway, &key, "v");
+    assert_eq!(first_pass(&cluster).1, id(homes[0]));
+    assert!(receipt.homes.len() >= 2 && receipt.hints.is_empty(), "{receipt:?}");
+}
+
+#[test]
+fn a_node_that_starts_while_two_replicas_are_dead_writes_to_a_sloppy_quorum_at_once() {
+    let (mut cluster, key, homes, _) = Cluster::new(5, 3).with_roles();
+    cluster.kill_all(homes.clone());
+    cluster.restart(homes[0]);
+    let ticket = cluster.start(homes[0], put(&key, "v", None, None));
+    assert_eq!(cluster.assert_written(ticket).homes, [name(homes[0])]);
+}
+
+#[test]
+fn a_node_that_starts_alone_gives_up_after_half_of_the_time_and_later_at_once() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.kill_all(0..3);
+    cluster.restart(0);
+    let held = cluster.start(0, put(&key("k"), "v", None, None));
+    cluster.pass(2_600_000);
+    cluster.assert_failed(held);
+    cluster.pass(SECOND);
+    let later = cluster.start(0, put(&key("k"), "v", None, None));
+    cluster.assert_failed(later);
+}
+
+#[test]
+fn a_node_that_has_just_started_holds_a_write_until_it_reaches_a_second_zone() {
+    let zones = members(0..3).into_iter().zip(["a", "a", "b"]);
+    let zoned = zones.map(|(member, zone)| Member { zone: zone.to_owned(), ..member });
+    let mut cluster = Cluster::of(3, Placement::found(zoned.collect(), 3, 64), None);
+    restart_unconnected(&mut cluster, 0);
+    cluster.workers[0].cx.env.min_zones = MinZones::Two;
+    cluster.input(0, WorkerInput::Reachability(id(1), Reach::Answers));
+    let ticket = cluster.start(0, put(&key("k"), "v", None, None));
+    cluster.pass(SECOND);
+    cluster.input(0, WorkerInput::Reachability(id(2), Reach::Answers));
+    cluster.pass(200_000);
+    assert!(cluster.assert_written(ticket).homes.contains(&name(2)));
 }
 
 /// Any difference in the rates of the two clocks adds up.

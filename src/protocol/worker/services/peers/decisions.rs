@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use super::latency::Latency;
 use super::{Health, Peer, Peers};
+use crate::protocol::quorum::Consistency;
 use crate::protocol::worker::services::env::Env;
 use crate::protocol::worker::services::route::{Route, Target};
 use crate::types::NodeId;
@@ -71,6 +72,23 @@ impl Peers {
         };
         let silence = env.now.mono.micros_since(since.max(self.last_heard(node)));
         silence < timeouts * env.config.tuning.replica_timeout
+    }
+
+    /// Whether this node has only just begun to serve, and has yet to connect to one of the replicas.
+    pub fn expects_connection(&self, route: &Route, env: &Env) -> bool {
+        let was_lost = |node| self.by_id.get(&node).is_some_and(|peer| peer.lost_at.is_some());
+        let serving = env.now.mono.micros_since(self.serving_since);
+        serving < WAIT_AFTER_SILENCE * env.config.tuning.replica_timeout
+            && route.others().flatten().any(|node| !self.should_send(node) && !was_lost(node))
+    }
+
+    /// Whether enough nodes are connected for a write, in every live placement version.
+    pub fn can_reach_quorum(&self, route: &Route, consistency: Consistency, strict: bool) -> bool {
+        route.needed(consistency, strict).met(|place| {
+            let targets = route.targets.iter().filter(|it| it.versions.contains(place));
+            let replicas = targets.filter(|it| it.node.is_some_and(|node| self.should_send(node)));
+            replicas.count() + if strict { 0 } else { self.live_fallbacks(route, place).len() }
+        })
     }
 
     /// Whether a takeover should wait for a peer, if a slow one has `grace` to finish its writes.

@@ -40,6 +40,7 @@ pub struct Peers {
     pub own_delay: OwnDelay,
     /// This node, once it serves.
     me: Option<NodeId>,
+    serving_since: Mono,
     by_id: FxHashMap<NodeId, Peer>,
     /// The nodes that respond much more slowly than the others, and since when. This node may be one.
     slow: Vec<(NodeId, Mono)>,
@@ -88,8 +89,9 @@ impl Peers {
         }
     }
 
-    pub fn set_local(&mut self, me: NodeId) {
+    pub fn start_serving(&mut self, me: NodeId, now: Mono) {
         self.me = Some(me);
+        self.serving_since = now;
     }
 
     /// When this worker last received a message from the peer.
