@@ -54,7 +54,7 @@ impl Default for Repeats {
 
 impl Repeats {
     pub fn observe(&mut self, record: &Record, place: Place) {
-        // Each database has its own names. Seed 0 is avoided, because items steer that hash.
+        // Each database has its own names. Item keys are built to collide under seed 0.
         let seed = record.register.map_or(1, |register| 2 + u64::from(register.database));
         let Some(weight) = self.weigh(xxh3_64_with_seed(&record.key, seed)) else { return };
         self.found += 1;

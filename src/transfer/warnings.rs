@@ -87,8 +87,7 @@ impl Doubt {
             ),
             Self::CqlshEscapes => (
                 "with backslashes that look like cqlsh's escapes",
-                "the backslashes were stored; use --format cqlsh to decode them, or --literal to \
-                 confirm",
+                "the backslashes were stored; if cqlsh wrote the file, use --format cqlsh",
             ),
             Self::Backslashes => (
                 "with backslashes that depend on cqlsh's version of Python",

@@ -3,7 +3,7 @@
 use super::join::Join;
 use super::value::{Column, Value, json_object};
 use crate::transfer::number::Decimal;
-use crate::transfer::options::InputOptions;
+use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::{LineError, Parsed, Place, Record, excerpt, item_key, list};
 use crate::transfer::warnings::Warnings;
 
@@ -153,7 +153,10 @@ impl Mapping {
                 Value::Ordered { sort_key, .. } => sort_key.as_bytes(),
                 _ => scalar(name, value)?,
             });
-            if matches!(value, Value::Text(_) | Value::Json(_)) && !self.options.has_type(name) {
+            // DynamoDB sorts its strings as text too.
+            let is_typed =
+                self.options.has_type(name) || self.options.format == Some(InputFormat::Dynamodb);
+            if matches!(value, Value::Text(_) | Value::Json(_)) && !is_typed {
                 warnings.observe_sort_column(name, scalar(name, value)?);
             }
         }
@@ -176,7 +179,8 @@ impl Mapping {
             Some(0) => Ok(None),
             Some(expires_ms) if EXPIRES_MS.contains(&expires_ms) => Ok(Some(expires_ms)),
             _ => Err(LineError(format!(
-                "`{name}` is {}, but --expires-column expects a time in Unix seconds",
+                "`{name}` is {}, but --expires-column expects Unix seconds from the years 2001 to \
+                 5138, or 0 for no expiry",
                 excerpt(text)
             ))),
         }

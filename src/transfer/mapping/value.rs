@@ -48,7 +48,7 @@ impl Value {
         }
     }
 
-    /// The value as one of this type, unless it is none.
+    /// Returns `None` if the value is not valid for this type.
     pub fn convert(&self, kind: ColumnType) -> Option<Self> {
         let Some(text) = self.bytes() else { return Some(Self::Null) };
         match kind {

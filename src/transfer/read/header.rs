@@ -1,5 +1,7 @@
 //! Finds the names of all columns of a table, for a [`Mapping`].
 
+use std::cmp::Reverse;
+
 use anyhow::bail;
 
 use super::layout::{self, DELIMITERS};
@@ -11,6 +13,12 @@ use crate::transfer::mapping::{Mapping, position};
 use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::list;
 use crate::transfer::warnings::Warnings;
+
+const ADVICE: &str = "name the key with --key-column, or --group-column and --sort-column, once for \
+                      each column, and the value with --value-column or --value-json";
+
+/// The first rows, as one dialect splits them.
+type Table = (Dialect, Vec<Row>);
 
 pub struct Header {
     pub dialect: Dialect,
@@ -53,11 +61,8 @@ impl Header {
                 .flat_map(|(_, rows)| rows)
                 .try_for_each(|it| check_described(it, options))?;
         }
-        let width = |rows: &[Row]| rows.first().map_or(0, Row::width);
-        let expected = if options.columns.is_empty() { 2 } else { options.columns.len() };
-        // The first delimiter that gives the expected width, or else the one that splits the most.
-        tables.sort_by_key(|(_, rows)| (width(rows) != expected, std::cmp::Reverse(width(rows))));
-        let (dialect, rows) = &tables[0];
+        let width = if options.columns.is_empty() { 2 } else { options.columns.len() };
+        let (dialect, rows) = best_fit(&mut tables, width)?;
         let Some(first) = rows.first() else {
             return Ok(Self {
                 dialect: *dialect,
@@ -72,7 +77,7 @@ impl Header {
 
     /// The first row that has every column that the flags name.
     fn named(
-        (dialect, rows): &(Dialect, Vec<Row>),
+        (dialect, rows): &Table,
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> Option<Self> {
@@ -93,15 +98,34 @@ impl Header {
     }
 }
 
-/// The delimiter with which a row of the sample has the columns that the flags describe.
+/// The delimiter with which the sample has the columns that the flags describe.
 pub fn delimiter(sample: Sample, dialect: Dialect, options: &InputOptions) -> Option<u8> {
-    let fits = |row: &Row| match options.columns.len() {
-        0 => missing(&cell_names(row), options).is_empty(),
-        width => row.width() == width,
-    };
     DELIMITERS.into_iter().find(|&delimiter| {
-        layout::first_rows(sample, Dialect { delimiter, ..dialect }).iter().any(fits)
+        let rows = layout::first_rows(sample, Dialect { delimiter, ..dialect });
+        match options.columns.len() {
+            0 => rows.iter().any(|row| missing(&cell_names(row), options).is_empty()),
+            width => 2 * count_of_width(&rows, width) > rows.len(),
+        }
     })
+}
+
+/// The table with the most rows of this width, or else the one whose first row is the widest.
+fn best_fit(tables: &mut [Table], width: usize) -> anyhow::Result<&Table> {
+    // A row of one cell fits every delimiter that it does not contain.
+    let fitting = |rows: &[Row]| if width > 1 { count_of_width(rows, width) } else { 0 };
+    tables.sort_by_key(|(_, rows)| Reverse((fitting(rows), rows.first().map(Row::width))));
+    if let [(one, best), (other, next), ..] = &*tables
+        && fitting(best) > 0
+        && fitting(best) == fitting(next)
+    {
+        let [one, other] = [one, other].map(|it| layout::delimiter_flag(it.delimiter));
+        bail!("the delimiter is ambiguous; use {one} or {other}");
+    }
+    Ok(&tables[0])
+}
+
+fn count_of_width(rows: &[Row], width: usize) -> usize {
+    rows.iter().filter(|row| row.width() == width).count()
 }
 
 /// Refuses a header row that has the key and the value, but not a column that another flag names.
@@ -188,9 +212,6 @@ fn given_names(
     }
     Ok(pair)
 }
-
-const ADVICE: &str = "name the key with --key-column, or --group-column and --sort-column, once for \
-                      each column, and the value with --value-column or --value-json";
 
 fn cell_names(row: &Row) -> Vec<String> {
     let cells = row.cells().take(row.used_width());

@@ -337,7 +337,7 @@ fn missing_columns(row: &Row, options: &InputOptions) -> String {
     )
 }
 
-fn delimiter_flag(delimiter: u8) -> String {
+pub fn delimiter_flag(delimiter: u8) -> String {
     match delimiter {
         b'\t' => "--delimiter tab".to_owned(),
         other => format!("--delimiter '{}'", char::from(other)),

@@ -90,7 +90,9 @@ fn listed(export: &Path) -> anyhow::Result<Vec<DataFile>> {
         // Only the name is used, because the S3 prefix is not part of the copy.
         let name = entry.data_file_s3_key.file_name().unwrap_or_default();
         let places = ["data", "../data", "."].map(|place| export.join(place).join(name));
-        let Some(path) = places.into_iter().find(|path| path.is_file()) else {
+        // The user may have unpacked it.
+        let mut paths = places.into_iter().flat_map(|path| [path.clone(), path.with_extension("")]);
+        let Some(path) = paths.find(|path| path.is_file()) else {
             bail!(
                 "the export is incomplete: {} lists {}, which is missing; nothing was imported",
                 manifest.display(),

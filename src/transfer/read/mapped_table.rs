@@ -1,6 +1,9 @@
 //! Reads cqlsh's CSV, and any table whose records a [`Mapping`] builds.
 
+use std::collections::BTreeSet;
 use std::io;
+
+use anyhow::bail;
 
 use super::header::Header;
 use super::records::Records;
@@ -11,7 +14,7 @@ use crate::transfer::input::Input;
 use crate::transfer::mapping::value::{Column, Value, blob};
 use crate::transfer::mapping::{Mapping, position};
 use crate::transfer::options::{Backslashes, InputFormat, InputOptions};
-use crate::transfer::record::{LineError, Parsed, Place};
+use crate::transfer::record::{LineError, Parsed, Place, excerpt};
 use crate::transfer::syntax::cqlsh::Unescaper;
 use crate::transfer::warnings::{Doubt, Warnings};
 
@@ -47,7 +50,7 @@ impl MappedTable {
     /// Inspects the start of the table.
     ///
     /// # Errors
-    /// If it lacks a column that the flags need.
+    /// If it lacks a column that the flags need, or its rows would become JSON with a repeated name.
     pub fn open(
         mut input: Input,
         format: InputFormat,
@@ -62,6 +65,13 @@ impl MappedTable {
             line_end: lines::line_end(&mut input),
         };
         let header = Header::find(input.sample(), dialect, format, options, warnings)?;
+        let mut seen = BTreeSet::new();
+        if options.value_json
+            && let Some(name) = header.names.iter().find(|name| !seen.insert(*name))
+        {
+            let name = excerpt(name.as_bytes());
+            bail!("several columns are named {name}; rename them with --columns and --header");
+        }
         let mut cqlsh = Unescaper::new(header.dialect.delimiter, options.cqlsh_backslashes);
         for row in layout::first_rows(input.sample(), header.dialect) {
             (0..row.width()).for_each(|column| cqlsh.learn(cells::written(&row, column)));

@@ -32,6 +32,32 @@ fn a_sort_key_of_several_columns_sorts_by_one_after_the_other() {
 }
 
 #[test]
+fn an_ambiguous_delimiter_is_refused() {
+    let (command, text) = ("a.csv --columns key,value", "A1;3,50\nB2;4,20\n");
+    assert_reads(command, text, &[], "use --delimiter ',' or --delimiter ';'");
+    assert_reads(&format!("{command} --delimiter ;"), text, &[("A1", "3,50"), ("B2", "4,20")], "");
+    assert_reads(command, "A1;3,50\nB2;4\n", &[("A1", "3,50"), ("B2", "4")], "");
+    assert_reads("a.csv --columns id --key-column id --value-json", "1,a\n", &[], "found 2");
+}
+
+#[test]
+fn one_comma_does_not_turn_tabs_into_csv() {
+    let command = "- --columns id,name --key-column id --value-json";
+    let outcome = read(command, "1\t\\N\n2\tAda\n3\tByron, Ada\n");
+    assert_eq!(outcome.records[0], Record::new("1", r#"{"id":"1","name":null}"#));
+    assert_eq!(outcome.records[2], Record::new("3", r#"{"id":"3","name":"Byron, Ada"}"#));
+}
+
+#[test]
+fn a_row_does_not_become_json_with_a_repeated_name() {
+    let (command, text) = ("a.csv --key-column id --value-json", "id,name,name\n1,Ada,Sales\n");
+    assert_reads(command, text, &[], "several columns are named `name`");
+    let renamed = format!("{command} --columns id,name,team --header");
+    let outcome = read(&renamed, text);
+    assert_eq!(outcome.records, [Record::new("1", r#"{"id":"1","name":"Ada","team":"Sales"}"#)]);
+}
+
+#[test]
 fn a_separator_that_the_values_contain_is_reported() {
     let (command, text) = ("- --key-column a --key-column b --separator /", "a,b,value\nx,1,v\n");
     assert_reads(command, text, &[("x/1", "v")], "");

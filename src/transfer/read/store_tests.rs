@@ -134,6 +134,14 @@ fn dynamodbs_number_keys_keep_their_order() {
 }
 
 #[test]
+fn dynamodbs_strings_of_digits_sort_as_text_without_a_warning() {
+    let line = |sort| format!(r#"{{"Item":{{"PK":{{"S":"g"}},"SK":{{"S":"{sort}"}}}}}}"#);
+    let command = "- --group-column PK --sort-column SK --value-column PK";
+    let items = [item("g", "10", "g"), item("g", "9", "g")];
+    assert_outcome(read(command, [line("10"), line("9")].join("\n")), &items, "");
+}
+
+#[test]
 fn what_dynamodbs_output_lacks_is_reported() {
     let (line, command) = (r#"{"Item":{"id":{"S":"a"}}}"#, "- --key-column id");
     assert_reads("-", line, &[], "--key-column");
@@ -222,6 +230,17 @@ fn the_directory_of_an_export_is_checked_against_its_manifest() {
 }
 
 #[test]
+fn an_unpacked_file_of_an_export_is_found() {
+    let root = tempfile::tempdir().unwrap();
+    let data = root.path().join("data");
+    write_export(root.path(), &data);
+    fs::remove_file(data.join("b.json.gz")).unwrap();
+    fs::write(data.join("b.json"), r#"{"Item":{"id":{"S":"b"}}}"#).unwrap();
+    let both = [Record::new("a", "a"), Record::new("b", "b")];
+    assert_outcome(read_directory(root.path()), &both, "");
+}
+
+#[test]
 fn a_manifest_that_lost_its_last_lines_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let (export, both) = (root.path(), [Record::new("a", "a"), Record::new("b", "b")]);
@@ -260,6 +279,15 @@ fn cqlshs_escapes_are_decoded_under_every_python() {
         assert_outcome(read("- --format cqlsh --no-header", &text), &expected, "");
         assert_outcome(read("- --format cqlsh", &text), &expected, "--no-header");
     }
+}
+
+#[test]
+fn an_escaped_quote_in_cqlshs_json_proves_the_version() {
+    let json = r#"{"a":"\"hi\"","b":1}"#;
+    let decode = |cell| read("- --format cqlsh", format!("key,value\r\nk,{cell}\r\n"));
+    let expected = [Record::new("k", json)];
+    assert_outcome(decode(r#""{\"a\":\"\\\"hi\\\"\",\"b\":1}""#), &expected, "");
+    assert_eq!(decode(r#""{\"a\":\"\\\\\"hi\\\\\"\",\"b\":1}""#).records, expected);
 }
 
 #[test]

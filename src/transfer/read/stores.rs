@@ -9,10 +9,10 @@ use super::objects::Objects;
 use super::records::Records;
 use crate::transfer::input::Input;
 use crate::transfer::mapping::Mapping;
-use crate::transfer::options::InputOptions;
+use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::{LineError, Parsed, Place, Record, list};
 use crate::transfer::syntax::Fields;
-use crate::transfer::syntax::base64_pairs::{self, ETCD_PAGE};
+use crate::transfer::syntax::base64_pairs::{self, ETCD_RECORDS};
 use crate::transfer::syntax::dynamodb::{self, Document};
 use crate::transfer::warnings::Warnings;
 
@@ -29,9 +29,10 @@ pub struct DynamoDb {
 impl DynamoDb {
     pub fn open(input: Input, options: &InputOptions) -> Self {
         let value_json = options.value_column.is_none();
+        let format = Some(InputFormat::Dynamodb);
         Self {
-            objects: Objects::new(input, Some(dynamodb::PAGE[0])),
-            mapping: Mapping::new(&InputOptions { value_json, ..options.clone() }),
+            objects: Objects::new(input, Some(dynamodb::ITEMS)),
+            mapping: Mapping::new(&InputOptions { format, value_json, ..options.clone() }),
             names_key: !options.key_column.is_empty() || options.names_items(),
             keeps_types: options.literal && value_json,
             has_more: false,
@@ -40,7 +41,7 @@ impl DynamoDb {
 
     /// Goes on with the next file of the same export.
     pub fn continue_with(&mut self, input: Input) {
-        self.objects = Objects::new(input, Some(dynamodb::PAGE[0]));
+        self.objects = Objects::new(input, Some(dynamodb::ITEMS));
     }
 
     /// `None` for an object that is no item.
@@ -123,7 +124,7 @@ impl Etcd {
              without that flag, or use --allow-empty-values if the values are empty"
         );
         Ok(Self {
-            objects: Objects::new(input, Some(ETCD_PAGE[0])),
+            objects: Objects::new(input, Some(ETCD_RECORDS)),
             is_detected: options.format.is_none(),
             has_more: false,
         })

@@ -12,8 +12,10 @@ use super::fields::{Fields, text_of};
 use crate::transfer::record::{LineError, Parsed, Place, Record, list};
 use crate::transfer::warnings::{Doubt, Warnings};
 
-/// The fields of etcd's response. The first holds the records.
-pub const ETCD_PAGE: &[&str] = &["kvs", "header", "more", "count"];
+/// The field of etcd's response that holds the records.
+pub const ETCD_RECORDS: &str = "kvs";
+/// The fields of etcd's response.
+pub const ETCD_PAGE: &[&str] = &[ETCD_RECORDS, "header", "more", "count"];
 const ETCD_FIELDS: &[&str] =
     &["key", "value", "lease", "create_revision", "mod_revision", "version"];
 /// The last four come only from the HTTP API.

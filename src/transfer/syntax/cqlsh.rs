@@ -28,7 +28,7 @@ pub struct Cell<'a> {
 pub struct Unescaper {
     delimiter: u8,
     given: Option<Backslashes>,
-    /// What the first telling cell showed. Later cells do not change it.
+    /// What the first unambiguous cell proved. Later cells do not change it.
     proven: Option<Backslashes>,
     is_contradicted: bool,
     /// Whether another program has quoted cells that cqlsh would not. Quotes then prove nothing.
@@ -108,12 +108,13 @@ pub fn looks_escaped(Cell { text, is_quoted }: Cell) -> bool {
 
 fn unescape(text: &[u8], backslashes: Backslashes) -> Option<Vec<u8>> {
     match backslashes {
-        Backslashes::Two => remove_layer(text, true),
-        Backslashes::Four => remove_layer(&remove_layer(text, false)?, true),
+        Backslashes::Two => remove_layer(text, br#"\"nrtx"#),
+        Backslashes::Four => remove_layer(&remove_layer(text, br#"\""#)?, br"\nrtx"),
     }
 }
 
-fn remove_layer(text: &[u8], has_controls: bool) -> Option<Vec<u8>> {
+/// `None` unless each backslash is followed by one of `escapes`.
+fn remove_layer(text: &[u8], escapes: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.iter().copied();
     while let Some(byte) = bytes.next() {
@@ -121,9 +122,8 @@ fn remove_layer(text: &[u8], has_controls: bool) -> Option<Vec<u8>> {
             out.push(byte);
             continue;
         }
-        match bytes.next()? {
+        match bytes.next().filter(|it| escapes.contains(it))? {
             escaped @ (b'\\' | b'"') => out.push(escaped),
-            _ if !has_controls => return None,
             b'n' => out.push(b'\n'),
             b'r' => out.push(b'\r'),
             b't' => out.push(b'\t'),

@@ -18,7 +18,9 @@ use crate::transfer::record::{LineError, excerpt};
 pub const FULL: &[&str] = &["Item", "ConsumedCapacity"];
 pub const INCREMENTAL: &[&str] = &["Keys", "Metadata", "NewImage", "OldImage"];
 pub const PAGE: &[&str] =
-    &["Items", "Count", "ScannedCount", "ConsumedCapacity", "LastEvaluatedKey", "NextToken"];
+    &[ITEMS, "Count", "ScannedCount", "ConsumedCapacity", "LastEvaluatedKey", "NextToken"];
+/// The field of a page that holds its items.
+pub const ITEMS: &str = "Items";
 /// DynamoDB allows 32 levels.
 const DEPTH_MAX: usize = 40;
 
@@ -41,7 +43,7 @@ impl<'a> Document<'a> {
         let first_of = |known: &[&str]| {
             fields.get(known[0]).filter(|_| fields.names().all(|name| known.contains(&name)))
         };
-        if fields.get(PAGE[0]) == Some("[]") {
+        if fields.get(ITEMS) == Some("[]") {
             let has_more = fields.get("LastEvaluatedKey").or(fields.get("NextToken")).is_some();
             return Ok(Self::PageEnd { has_more });
         }
@@ -63,7 +65,7 @@ pub fn attributes(item: &str) -> Result<Vec<Column<'_>>, LineError> {
 /// The item with its types, without white space.
 ///
 /// # Errors
-/// If it is a string.
+/// If it is a JSON string with an unpaired surrogate.
 pub fn typed_json(item: &str) -> Result<Vec<u8>, LineError> {
     text_of("Item", item)
 }
