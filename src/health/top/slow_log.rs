@@ -23,7 +23,7 @@ const ROUND_TRIPS: u64 = 4;
 const KEPT_MAX: usize = 128;
 const KEPT_FOR: Duration = Duration::from_secs(600);
 /// A request that no worker has explained is left out after this many like it. Under overload every
-/// request is slow, and must neither get slower for that nor hide a rare kind.
+/// request is slow, and must not get slower for that.
 const ALIKE_PER_SECOND: usize = 5;
 
 pub(crate) const OK: &str = "ok";
