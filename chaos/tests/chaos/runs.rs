@@ -352,8 +352,11 @@ fn a_power_cut_of_all_nodes_loses_writes_only_with_buffered_durability() {
         return;
     }
     let _alone = alone();
-    // Each of the three cuts happens once, however slow the machine is.
-    let scenario = format!("order = 'once'\n{POWER_CUT}");
+    // A background sync just before a cut saves the buffered writes, so the scenario's three cuts
+    // may lose no new key. Each cut happens once, however slow the machine is.
+    let cut = "[[nemesis]]\nfault = 'power-cut'\nfor = '200ms'\npause = '1s'\n\
+               idle_registers = '700ms'\n";
+    let scenario = format!("order = 'once'\n{POWER_CUT}{}", cut.repeat(4));
     for (durability, code, expected) in [
         ("fsync", 0, &["C1  held", "R1  held", "R2  held", "T2  held", "lost          0 keys"][..]),
         ("buffered", 1, &["C1  VIOLATED", "R1  held", "R2  held", "acknowledged writes were lost"]),
@@ -362,7 +365,7 @@ fn a_power_cut_of_all_nodes_loses_writes_only_with_buffered_durability() {
         let output = Run::new().scenario(&scenario, &coterie(), &flags);
         let text = said(&output);
         assert_eq!(output.status.code(), Some(code), "{text}");
-        assert_eq!(text.matches("3 nodes lost power").count(), 3, "{text}");
+        assert_eq!(text.matches("3 nodes lost power").count(), 7, "{text}");
         for seen in expected {
             assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
         }
