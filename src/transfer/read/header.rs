@@ -18,7 +18,7 @@ const ADVICE: &str = "name the key with --key-column, or --group-column and --so
                       each column, and the value with --value-column or --value-json";
 
 /// The first rows, as one dialect splits them.
-type Table = (Dialect, Vec<Row>);
+type Candidate = (Dialect, Vec<Row>);
 
 pub struct Header {
     pub dialect: Dialect,
@@ -45,24 +45,26 @@ impl Header {
             Some(delimiter) => vec![delimiter],
             None => DELIMITERS.to_vec(),
         };
-        let table = |delimiter| {
+        let candidate = |delimiter| {
             let dialect = Dialect { delimiter, ..dialect };
             let mut rows = layout::first_rows(sample, dialect);
             rows.retain(|row| hint.is_none() || row.line > 1);
             (dialect, rows)
         };
-        let mut tables: Vec<_> = delimiters.into_iter().map(table).collect();
+        let mut candidates: Vec<_> = delimiters.into_iter().map(candidate).collect();
         if options.columns.is_empty() && !options.no_header {
-            if let Some(header) = tables.iter().find_map(|it| Self::named(it, options, warnings)) {
+            if let Some(header) =
+                candidates.iter().find_map(|it| Self::named(it, options, warnings))
+            {
                 return Ok(header);
             }
-            tables
+            candidates
                 .iter()
                 .flat_map(|(_, rows)| rows)
                 .try_for_each(|it| check_described(it, options))?;
         }
         let width = if options.columns.is_empty() { 2 } else { options.columns.len() };
-        let (dialect, rows) = best_fit(&mut tables, width)?;
+        let (dialect, rows) = best_fit(&mut candidates, width)?;
         let Some(first) = rows.first() else {
             return Ok(Self {
                 dialect: *dialect,
@@ -77,7 +79,7 @@ impl Header {
 
     /// The first row that has every column that the flags name.
     fn named(
-        (dialect, rows): &Table,
+        (dialect, rows): &Candidate,
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> Option<Self> {
@@ -109,19 +111,18 @@ pub fn delimiter(sample: Sample, dialect: Dialect, options: &InputOptions) -> Op
     })
 }
 
-/// The table with the most rows of this width, or else the one whose first row is the widest.
-fn best_fit(tables: &mut [Table], width: usize) -> anyhow::Result<&Table> {
+/// The candidate with the most rows of this width, or else the one whose first row is the widest.
+fn best_fit(candidates: &mut [Candidate], width: usize) -> anyhow::Result<&Candidate> {
     // A row of one cell fits every delimiter that it does not contain.
     let fitting = |rows: &[Row]| if width > 1 { count_of_width(rows, width) } else { 0 };
-    tables.sort_by_key(|(_, rows)| Reverse((fitting(rows), rows.first().map(Row::width))));
-    if let [(one, best), (other, next), ..] = &*tables
+    candidates.sort_by_key(|(_, rows)| Reverse((fitting(rows), rows.first().map(Row::width))));
+    if let [(one, best), (other, next), ..] = &*candidates
         && fitting(best) > 0
         && fitting(best) == fitting(next)
     {
-        let [one, other] = [one, other].map(|it| layout::delimiter_flag(it.delimiter));
-        bail!("the delimiter is ambiguous; use {one} or {other}");
+        return Err(layout::ambiguous_delimiter(one.delimiter, other.delimiter));
     }
-    Ok(&tables[0])
+    Ok(&candidates[0])
 }
 
 fn count_of_width(rows: &[Row], width: usize) -> usize {

@@ -2,7 +2,7 @@
 //!
 //! A choice that could change the data is either reported or refused with the flag that settles it.
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 
 use super::rows::{Dialect, Row, Rows};
 use crate::term;
@@ -186,10 +186,14 @@ pub fn guess_delimiter(sample: Sample, dialect: Dialect) -> anyhow::Result<u8> {
     scores.sort_by_key(|&(score, _)| std::cmp::Reverse(score));
     let ((best, delimiter), (second, other)) = (scores[0], scores[1]);
     if best.0 > 0 && best == second {
-        let (one, other) = (delimiter_flag(delimiter), delimiter_flag(other));
-        bail!("the delimiter is ambiguous; use {one} or {other}");
+        return Err(ambiguous_delimiter(delimiter, other));
     }
     Ok(delimiter)
+}
+
+/// The error for a sample that two delimiters fit equally well.
+pub fn ambiguous_delimiter(one: u8, other: u8) -> anyhow::Error {
+    anyhow!("the delimiter is ambiguous; use {} or {}", delimiter_flag(one), delimiter_flag(other))
 }
 
 /// Whether the header row has a space after each delimiter, which makes such spaces padding.
@@ -337,7 +341,7 @@ fn missing_columns(row: &Row, options: &InputOptions) -> String {
     )
 }
 
-pub fn delimiter_flag(delimiter: u8) -> String {
+fn delimiter_flag(delimiter: u8) -> String {
     match delimiter {
         b'\t' => "--delimiter tab".to_owned(),
         other => format!("--delimiter '{}'", char::from(other)),
