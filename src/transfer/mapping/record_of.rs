@@ -3,7 +3,7 @@
 use super::join::Join;
 use super::value::{Column, Value, json_object};
 use crate::transfer::number::Decimal;
-use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Parsed, Place, Record, excerpt, item_key, list};
 use crate::transfer::warnings::Warnings;
 
@@ -23,6 +23,8 @@ pub struct Mapping {
     ignored_expiry: Option<String>,
     /// A column that the caller takes the expiry from.
     own_expiry: Option<&'static str>,
+    /// Whether the source declares each value's type. Its strings of digits already sorted as text.
+    has_typed_values: bool,
 }
 
 impl Mapping {
@@ -35,6 +37,7 @@ impl Mapping {
             unseen: None,
             ignored_expiry: None,
             own_expiry: None,
+            has_typed_values: false,
             options: options.clone(),
         }
     }
@@ -42,6 +45,11 @@ impl Mapping {
     /// For plain JSON, whose `expires_ms` applies without a flag.
     pub fn for_json(options: &InputOptions) -> Self {
         Self { own_expiry: Some("expires_ms"), ..Self::new(options) }
+    }
+
+    /// For a source that declares the type of each value, as DynamoDB does.
+    pub fn for_typed_values(options: &InputOptions) -> Self {
+        Self { has_typed_values: true, ..Self::new(options) }
     }
 
     /// The columns that name the record of a row, and that of its value.
@@ -153,9 +161,7 @@ impl Mapping {
                 Value::Ordered { sort_key, .. } => sort_key.as_bytes(),
                 _ => scalar(name, value)?,
             });
-            // DynamoDB sorts its strings as text too.
-            let is_typed =
-                self.options.has_type(name) || self.options.format == Some(InputFormat::Dynamodb);
+            let is_typed = self.has_typed_values || self.options.has_type(name);
             if matches!(value, Value::Text(_) | Value::Json(_)) && !is_typed {
                 warnings.observe_sort_column(name, scalar(name, value)?);
             }

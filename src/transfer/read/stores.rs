@@ -9,7 +9,7 @@ use super::objects::Objects;
 use super::records::Records;
 use crate::transfer::input::Input;
 use crate::transfer::mapping::Mapping;
-use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Parsed, Place, Record, list};
 use crate::transfer::syntax::Fields;
 use crate::transfer::syntax::base64_pairs::{self, ETCD_RECORDS};
@@ -29,10 +29,9 @@ pub struct DynamoDb {
 impl DynamoDb {
     pub fn open(input: Input, options: &InputOptions) -> Self {
         let value_json = options.value_column.is_none();
-        let format = Some(InputFormat::Dynamodb);
         Self {
             objects: Objects::new(input, Some(dynamodb::ITEMS)),
-            mapping: Mapping::new(&InputOptions { format, value_json, ..options.clone() }),
+            mapping: Mapping::for_typed_values(&InputOptions { value_json, ..options.clone() }),
             names_key: !options.key_column.is_empty() || options.names_items(),
             keeps_types: options.literal && value_json,
             has_more: false,
