@@ -1,4 +1,4 @@
-//! The time of a call that reads several pages.
+//! The time left for a call that has several steps, such as pages.
 
 use std::time::{Duration, Instant};
 

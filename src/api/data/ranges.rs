@@ -106,7 +106,8 @@ pub(super) async fn delete<B: NodeApi>(
     let proto::DeleteRangeRequest { group, range, page_token, consistency } = message;
     call.grant.write(&item::group_prefix(&group))?;
     let query = proto::QueryRequest { group, range, page_token, consistency, ..Default::default() };
-    let (selection, began) = (Selection::new(service, call, &query)?, Instant::now());
+    let selection = Selection::new(service, call, &query)?;
+    let budget = PageBudget::start(call.timeout);
     let (reading, mut ops) = (Gate::enter(&service.requests, 1)?, Vec::new());
     let take = |_, key, record: Record, now| {
         let request = RequestId(rand::random());
@@ -122,9 +123,8 @@ pub(super) async fn delete<B: NodeApi>(
     let _places = Gate::enter(&service.requests, ops.len())?;
     call.traced.details.batch_size = Some(ops.len());
     unless_given_up().await;
-    let (action, left) =
-        (ops.first().map(|op| op.action.clone()), call.timeout.saturating_sub(began.elapsed()));
-    let replies = service.backend.put_many(ops, left, call.traced.context()).await;
+    let action = ops.first().map(|op| op.action.clone());
+    let replies = service.backend.put_many(ops, budget.left(), call.traced.context()).await;
     call.traced.note_outcomes(replies.iter().map(|reply| &reply.outcome));
     let failure = range_delete::failure_of(replies.iter().map(|reply| &reply.outcome));
     if let Some((failure, action)) = failure.zip(action) {
