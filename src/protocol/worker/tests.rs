@@ -187,13 +187,18 @@ impl Cluster {
     }
 
     fn introduce(&mut self, node: usize) {
-        self.show(node);
-        let conditions = Conditions { confirmed: true, ..Conditions::default() };
-        self.input(node, WorkerInput::Conditions(conditions));
+        self.confirm(node);
         for other in (0..self.nodes.len()).filter(|&other| other != node) {
             let reach = if self.nodes[other].down { Reach::Away } else { Reach::Answers };
             self.input(node, WorkerInput::Reachability(id(other), reach));
         }
+    }
+
+    /// Lets a node serve, but tells it nothing about its connections.
+    fn confirm(&mut self, node: usize) {
+        self.show(node);
+        let conditions = Conditions { confirmed: true, ..Conditions::default() };
+        self.input(node, WorkerInput::Conditions(conditions));
     }
 
     /// Tells a node of the live placement versions.
@@ -479,10 +484,15 @@ impl Cluster {
         self.deliver();
     }
 
-    fn restart(&mut self, node: usize) {
+    /// Gives a killed node a new worker, which knows nothing about the cluster.
+    fn boot(&mut self, node: usize) {
         self.nodes[node].down = false;
         self.nodes[node].boots += 1;
         self.workers[node] = self.worker(node);
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.boot(node);
         self.introduce(node);
         self.meet(node);
     }

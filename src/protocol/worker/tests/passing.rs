@@ -238,12 +238,8 @@ fn who_has_a_suspect_clock_leaves_the_coordination_of_writes_to_another_home() {
 /// Restarts a node. The others have connected to it, but its worker has not been told.
 fn restart_unconnected(cluster: &mut Cluster, node: usize) {
     cluster.kill(node);
-    cluster.nodes[node].down = false;
-    cluster.nodes[node].boots += 1;
-    cluster.workers[node] = cluster.worker(node);
-    cluster.show(node);
-    let conditions = Conditions { confirmed: true, ..Conditions::default() };
-    cluster.input(node, WorkerInput::Conditions(conditions));
+    cluster.boot(node);
+    cluster.confirm(node);
     cluster.meet(node);
 }
 
