@@ -563,9 +563,12 @@ fn sickness(cx: &Context) -> Option<Reason> {
 
 /// Whether the write would fail now, but may succeed once this node has connected after its start.
 fn is_connecting(partition: Partition, write: &ClientWrite, cx: &mut Context) -> bool {
+    if !cx.rpc.peers.has_just_started(&cx.env) {
+        return false;
+    }
     cx.env.route(partition).is_some_and(|route| {
         let peers = &cx.rpc.peers;
-        peers.expects_connection(&route, &cx.env)
+        peers.lacks_first_connection(&route)
             && (!peers.can_reach_quorum(&route, write.consistency, write.strict)
                 || write.zone_refusal(&route, cx).is_some())
     })

@@ -74,12 +74,16 @@ impl Peers {
         silence < timeouts * env.config.tuning.replica_timeout
     }
 
-    /// Whether this node has only just begun to serve, and has yet to connect to one of the replicas.
-    pub fn expects_connection(&self, route: &Route, env: &Env) -> bool {
-        let was_lost = |node| self.by_id.get(&node).is_some_and(|peer| peer.lost_at.is_some());
+    /// Whether this node began to serve so recently that its first connections may still be opening.
+    pub fn has_just_started(&self, env: &Env) -> bool {
         let serving = env.now.mono.micros_since(self.serving_since);
         serving < WAIT_AFTER_SILENCE * env.config.tuning.replica_timeout
-            && route.others().flatten().any(|node| !self.should_send(node) && !was_lost(node))
+    }
+
+    /// Whether some replica has not been connected since this node started.
+    pub fn lacks_first_connection(&self, route: &Route) -> bool {
+        let was_lost = |node| self.by_id.get(&node).is_some_and(|peer| peer.lost_at.is_some());
+        route.others().flatten().any(|node| !self.should_send(node) && !was_lost(node))
     }
 
     /// Whether enough nodes are connected for a write, in every live placement version.
