@@ -38,8 +38,9 @@ export async function startCluster(t, { nodes = 3, secure = false, settings = {}
   const exported = Object.fromEntries([...printed.matchAll(/export (\w+)=(\S+)/g)].map((match) => match.slice(1)));
   const env = { ...process.env, ...exported, COTERIE_ADDR: `127.0.0.1:${port}` };
   const config = (node) => join(dir, `node-${node}.toml`);
-  const run = async (args, input = "") => {
+  const run = async (args, input) => {
     const running = promisify(execFile)(COTERIE, args, { env });
+    // Without input, nothing may be written: even an empty write fails if the command has already exited.
     running.child.stdin.end(input);
     return (await running).stdout;
   };
