@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quote::ToTokens as _;
 use syn::{Attribute, Ident, Item, ItemUse, UseTree, Visibility};
@@ -34,10 +34,17 @@ pub enum Definition<'a> {
 }
 
 impl Modules {
-    /// Parses a crate root whose other files are in `directory`.
+    /// Parses a crate root whose other files are in `directory`, without its tests.
     pub fn parse(source: &str, directory: &Path) -> Self {
         let mut modules = Self::default();
-        modules.add(&[], syn::parse_file(source).unwrap().items, directory);
+        modules.add(&[], syn::parse_file(source).unwrap().items, directory, false);
+        modules
+    }
+
+    /// [`Self::parse`], with the tests.
+    pub fn parse_with_tests(source: &str, directory: &Path) -> Self {
+        let mut modules = Self::default();
+        modules.add(&[], syn::parse_file(source).unwrap().items, directory, true);
         modules
     }
 
@@ -46,11 +53,11 @@ impl Modules {
         self.follow(module, path, &mut vec![])
     }
 
-    fn add(&mut self, path: &[String], mut items: Vec<Item>, directory: &Path) {
+    fn add(&mut self, path: &[String], mut items: Vec<Item>, directory: &Path, tests: bool) {
         let mut module = Module::default();
         while let Some(item) = items.pop() {
             match &item {
-                _ if is_for_tests(&item) => continue,
+                _ if !tests && is_for_tests(&item) => continue,
                 Item::Use(it) => flatten(&it.tree, &[], it, &mut module.imports),
                 Item::Macro(it) if segments(&it.mac.path) == ["tonic", "include_proto"] => {
                     let package = it.mac.parse_body::<syn::LitStr>().unwrap().value();
@@ -59,14 +66,16 @@ impl Modules {
                 }
                 Item::Mod(it) => {
                     let inner = directory.join(it.ident.to_string());
-                    let files = [inner.with_extension("rs"), inner.join("mod.rs")];
-                    let content = match &it.content {
-                        Some((_, content)) => content.clone(),
-                        // A file with `#[path]` belongs to another crate.
-                        None if it.attrs.iter().any(|it| it.path().is_ident("path")) => vec![],
-                        None => read(files.iter().find(|file| file.exists()).unwrap()),
+                    let content = match (&it.content, path_attribute(&it.attrs)) {
+                        (Some((_, content)), _) => content.clone(),
+                        (None, None) => read_any([inner.with_extension("rs"), inner.join("mod.rs")]),
+                        (None, Some(file)) if is_for_tests(&item) => {
+                            read_any([directory.with_file_name(&file), directory.join(&file)])
+                        }
+                        // Any other file with `#[path]` belongs to another crate.
+                        (None, Some(_)) => vec![],
                     };
-                    self.add(&[path, &[it.ident.to_string()]].concat(), content, &inner);
+                    self.add(&[path, &[it.ident.to_string()]].concat(), content, &inner, tests);
                 }
                 _ => {}
             }
@@ -179,6 +188,16 @@ fn is_for_tests(item: &Item) -> bool {
         Item::Impl(it) => &it.attrs,
         _ => head(item).map_or(&[], |it| it.2),
     })
+}
+
+fn path_attribute(attributes: &[Attribute]) -> Option<String> {
+    let attribute = attributes.iter().find(|it| it.path().is_ident("path"))?;
+    let value = attribute.meta.require_name_value().unwrap().value.to_token_stream();
+    Some(syn::parse2::<syn::LitStr>(value).unwrap().value())
+}
+
+fn read_any(candidates: [PathBuf; 2]) -> Vec<Item> {
+    read(candidates.iter().find(|file| file.exists()).unwrap())
 }
 
 fn read(file: &Path) -> Vec<Item> {

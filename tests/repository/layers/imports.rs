@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use quote::ToTokens as _;
 use syn::Item;
 
-use crate::modules::{Definition, ModulePath, Modules};
+use super::paths::paths_in;
+use crate::modules::{Definition, Modules};
 
 /// For each file, the files that it imports, and the names that it takes from them.
 #[derive(Default)]
@@ -94,36 +94,5 @@ impl Imports {
             pending.extend(imported.filter(|other| seen.insert(*other)));
         }
         seen
-    }
-}
-
-/// The paths in an item. It reads tokens, so that it also sees the arguments of macros.
-fn paths_in(item: &Item) -> Vec<ModulePath> {
-    let mut paths = vec![];
-    if !matches!(item, Item::Use(_) | Item::Mod(_)) {
-        let tokens = syn::buffer::TokenBuffer::new2(item.to_token_stream());
-        collect_paths(tokens.begin(), &mut paths);
-    }
-    paths
-}
-
-fn collect_paths(mut cursor: syn::buffer::Cursor<'_>, paths: &mut Vec<ModulePath>) {
-    let mut punctuation = String::new();
-    while let Some((_, next)) = cursor.token_tree() {
-        if let Some((mark, _)) = cursor.punct() {
-            punctuation.push(mark.as_char());
-        } else {
-            if let Some((inside, ..)) = cursor.any_group() {
-                collect_paths(inside, paths);
-            } else if let Some((name, _)) = cursor.ident() {
-                match (punctuation.as_str(), paths.last_mut()) {
-                    ("::", Some(path)) => path.push(name.to_string()),
-                    (".", _) => {}
-                    _ => paths.push(vec![name.to_string()]),
-                }
-            }
-            punctuation.clear();
-        }
-        cursor = next;
     }
 }

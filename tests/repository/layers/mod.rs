@@ -2,6 +2,8 @@
 //! the pure core must never touch.
 
 mod imports;
+mod paths;
+mod purity;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -69,33 +71,15 @@ const CLIENTS_KNOW: &[&str] = &["client", "proto"];
 
 const LINES_MAX: usize = 800;
 
-/// What a pure core does not do: wait, perform I/O, read a clock, draw from ambient randomness.
-const IMPURE: &[&str] = &[
-    "async ",
-    ".await",
-    "tokio",
-    "std::net::Tcp",
-    "std::net::Udp",
-    "std::fs",
-    "std::thread",
-    "std::process",
-    "std::env",
-    "Instant::now",
-    "SystemTime",
-    "rand::rng(",
-    "thread_rng",
-    "from_os_rng",
-    "println!",
-    "eprintln!",
-    "tracing::",
-];
-
 static LIBRARY: LazyLock<Imports> = LazyLock::new(|| imports_of_crate("src"));
 
 fn imports_of_crate(directory: &str) -> Imports {
+    Imports::of_crate(&parse_crate(directory, Modules::parse))
+}
+
+fn parse_crate(directory: &str, parse: fn(&str, &Path) -> Modules) -> Modules {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
-    let root = fs::read_to_string(directory.join("lib.rs")).unwrap();
-    Imports::of_crate(&Modules::parse(&root, &directory))
+    parse(&fs::read_to_string(directory.join("lib.rs")).unwrap(), &directory)
 }
 
 fn sources(folder: &str) -> Vec<(PathBuf, String)> {
@@ -134,15 +118,20 @@ fn layer_of(module: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| layer.contains(&module))
 }
 
-/// Top-level modules that a text names by `crate::module` or `coterie::module`.
-fn imports(text: &str) -> Vec<String> {
-    let mut found = vec![];
-    for prefix in ["crate::", "coterie::"] {
-        for (at, _) in text.match_indices(prefix) {
-            let rest = &text[at + prefix.len()..];
-            let name: String =
-                rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-            found.push(name);
+/// Each module, with every top-level module of its own layer or a higher one that it names.
+fn imports_not_from_below(modules: &Modules) -> BTreeSet<(Vec<String>, String)> {
+    let mut found = BTreeSet::new();
+    for (at, module) in &modules.0 {
+        let Some(own) = at.first().filter(|own| *own != "proto") else { continue };
+        let layer = layer_of(own).unwrap_or_else(|| panic!("{own} belongs to no layer"));
+        for path in paths::named_in(at, module) {
+            if let [root, other, ..] = &path[..]
+                && root == "crate"
+                && other != own
+                && layer_of(other).is_some_and(|it| it >= layer)
+            {
+                found.insert((at.clone(), other.clone()));
+            }
         }
     }
     found
@@ -151,26 +140,33 @@ fn imports(text: &str) -> Vec<String> {
 #[test]
 fn imports_point_one_way() {
     let (mut wrong, mut used) = (vec![], vec![]);
-    for (path, text) in sources("src") {
-        let module = module_of(&path);
-        if module == "lib" {
-            continue;
-        }
-        let layer = layer_of(&module).unwrap_or_else(|| panic!("{module} belongs to no layer"));
-        for import in imports(&without_comments(&text)) {
-            let Some(below) = layer_of(&import) else { continue };
-            if import == module || below < layer {
-                continue;
-            }
-            match NEIGHBOURS.iter().find(|neighbours| **neighbours == (&*module, &*import)) {
-                Some(neighbours) => used.push(neighbours),
-                None => wrong.push(format!("{} imports {import}", path.display())),
-            }
+    for (at, import) in imports_not_from_below(&parse_crate("src", Modules::parse_with_tests)) {
+        match NEIGHBOURS.iter().find(|neighbours| **neighbours == (&*at[0], &*import)) {
+            Some(neighbours) => used.push(neighbours),
+            None => wrong.push(format!("{} imports {import}", at.join("::"))),
         }
     }
     let idle = NEIGHBOURS.iter().filter(|neighbours| !used.contains(neighbours));
     wrong.extend(idle.map(|(who, whom)| format!("{who} may import {whom}, and does not")));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn an_upward_import_is_found_however_it_is_spelled() {
+    for code in [
+        "use crate::{types, node};",
+        "use crate::{types::Key, node::{Handle, Other}};",
+        "pub use super::node::Handle;",
+        "use crate as root; fn f(_: root::node::Handle) {}",
+        "use crate::*; fn f(_: node::Handle) {}",
+        "fn f() { use crate::{types, node}; }",
+        "fn f() { vec![crate::node::start()]; }",
+        "#[cfg(test)] mod tests { use super::super::node; }",
+    ] {
+        let source = format!("mod types {{}} mod node {{}} mod protocol {{ {code} }}");
+        let found = imports_not_from_below(&Modules::parse_with_tests(&source, Path::new("")));
+        assert_eq!(Vec::from_iter(found.iter().map(|it| &it.1)), ["node"], "{code}");
+    }
 }
 
 #[test]
@@ -231,28 +227,6 @@ fn log_targets_are_the_listed_ones() {
 #[test]
 fn property_tests_have_a_fixed_seed() {
     assert!(matches!(Config::default().rng_seed, RngSeed::Fixed(_)), "see .cargo/config.toml");
-}
-
-#[test]
-fn the_core_is_pure() {
-    let mut wrong = vec![];
-    for (path, text) in sources("src/protocol") {
-        // Tests of the core may do as they like.
-        if path.file_stem().is_some_and(|stem| stem.to_str().unwrap().ends_with("tests")) {
-            continue;
-        }
-        let code = without_comments(text.split("#[cfg(test)]\nmod").next().unwrap());
-        for line in code.lines() {
-            let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
-            let has = |it: &str| {
-                line.split(it).skip(1).any(|rest| it != ".await" || !rest.starts_with(is_in_word))
-            };
-            for impure in IMPURE.iter().filter(|impure| has(impure)) {
-                wrong.push(format!("{}: `{impure}` in: {}", path.display(), line.trim()));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// Other code asks for a `Capability`, so that one table says what each level enables.
