@@ -1,16 +1,8 @@
-//! Compiles the protocol definitions with protox, so no protoc is needed, and records the commit.
-//!
-//! Generated items that `proto/frozen.txt` does not list can grow without breaking programs: types
-//! are `#[non_exhaustive]`, and services are private to the crate.
+//! Records the commit of a build.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
-
-use protox::prost_reflect::{DescriptorPool, ServiceDescriptor};
-
-/// Full protobuf names, one on each line.
-const FROZEN: &str = include_str!("proto/frozen.txt");
 
 /// What the binary is made of, as Git pathspecs.
 const SOURCES: [&str; 8] = [
@@ -24,81 +16,9 @@ const SOURCES: [&str; 8] = [
     ":!*/tests/*",
 ];
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    record_commit();
-    compile_protos()
-}
-
-fn compile_protos() -> Result<(), Box<dyn std::error::Error>> {
-    let files = [
-        "proto/coterie/v1/kv.proto",
-        "proto/coterie/v1/admin.proto",
-        "proto/coterie/v1/upgrade.proto",
-        "proto/coterie/v1/cluster.proto",
-        "proto/coterie/v1/registers.proto",
-        "proto/coterie/v1/register_admin.proto",
-        "proto/coterie/v1/fencing.proto",
-        "proto/coterie/v1/groups.proto",
-        "proto/coterie/v1/lookups.proto",
-        "proto/coterie/v1/register_groups.proto",
-        "proto/coterie/v1/diagnostics.proto",
-        "proto/coterie/v1/healing.proto",
-    ];
-    for file in files {
-        println!("cargo::rerun-if-changed={file}");
-    }
-    let descriptors = protox::compile(files, ["proto"])?;
-    let out = PathBuf::from(env::var("OUT_DIR")?);
-    fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    // `-o json` prints these messages as they are, so their field names are part of the CLI's output.
-    let printed = ["Move", "Place", "RingMember", "Stage"];
-    let builder = printed.iter().fold(tonic_prost_build::configure(), |builder, name| {
-        builder.type_attribute(format!(".coterie.v1.{name}"), "#[derive(serde::Serialize)]")
-    });
-    let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
-    // Without a leading dot, a path does not also match the types that are nested in it.
-    let builder = type_names(&pool)
-        .iter()
-        .filter(|name| !is_frozen(name))
-        .fold(builder, |builder, name| builder.type_attribute(name, "#[non_exhaustive]"));
-    builder.bytes(".").codec_path("crate::codec::SmallBuffers").compile_fds(descriptors)?;
-    for service in pool.services().filter(|service| !is_frozen(service.full_name())) {
-        make_private(&service, &out)?;
-    }
-    Ok(())
-}
-
-fn is_frozen(name: &str) -> bool {
-    FROZEN.lines().any(|line| line == name)
-}
-
-/// The full names of all messages, oneofs and enums, including nested ones.
-fn type_names(pool: &DescriptorPool) -> Vec<String> {
-    let mut names: Vec<_> = pool.all_enums().map(|it| it.full_name().to_owned()).collect();
-    for message in pool.all_messages() {
-        names.push(message.full_name().to_owned());
-        names.extend(message.oneofs().map(|it| it.full_name().to_owned()));
-    }
-    names
-}
-
-/// Edits the generated client and server modules, because tonic has no option for their visibility.
-fn make_private(service: &ServiceDescriptor, out: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let file = out.join(format!("{}.rs", service.package_name()));
-    let mut code = fs::read_to_string(&file)?;
-    let squeezed = |text: &str| text.replace('_', "").to_lowercase();
-    for side in ["client", "server"] {
-        let wanted = squeezed(&format!("pub mod {}_{side} {{", service.name()));
-        let line = code.lines().find(|line| squeezed(line) == wanted);
-        let line = line.ok_or_else(|| format!("no {side} module for {}", service.full_name()))?;
-        code = code.replace(line, &line.replacen("pub", "pub(crate)", 1));
-    }
-    Ok(fs::write(file, code)?)
-}
-
 /// Sets `COTERIE_BUILD_COMMIT` to a short hash, with `-dirty` if the sources differ from that
 /// commit. It is empty if the commit is unknown.
-fn record_commit() {
+fn main() {
     println!("cargo::rerun-if-env-changed=COTERIE_COMMIT");
     let given = env::var("COTERIE_COMMIT").ok().filter(|hash| !hash.is_empty());
     let given = given.map(|hash| (hash.clone(), hash.ends_with("-dirty")));

@@ -2,6 +2,8 @@
 //! otherwise begin by allocating twice 8 KiB. And with few fields: an empty entry of a list has two bytes on its way, and in memory
 //! more than a hundred.
 
+pub(crate) mod unary;
+
 use std::marker::PhantomData;
 
 use bytes::Buf as _;

@@ -108,9 +108,9 @@ mod transfer;
 /// The protocol buffers of `proto/coterie/v1`, generated.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod proto {
-    tonic::include_proto!("coterie.v1");
+    include!("../proto/generated/coterie.v1.rs");
     /// The encoded descriptors, for reflection.
-    pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+    pub const DESCRIPTORS: &[u8] = include_bytes!("../proto/generated/descriptors.bin");
     /// The domain of the `google.rpc.ErrorInfo` in every error.
     pub const ERROR_DOMAIN: &str = crate::codec::ERROR_DOMAIN;
     /// What the admin port says to a call: clients know it by these words, for it is no node's answer.

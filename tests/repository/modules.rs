@@ -59,16 +59,19 @@ impl Modules {
             match &item {
                 _ if !tests && is_for_tests(&item) => continue,
                 Item::Use(it) => flatten(&it.tree, &[], it, &mut module.imports),
-                Item::Macro(it) if segments(&it.mac.path) == ["tonic", "include_proto"] => {
-                    let package = it.mac.parse_body::<syn::LitStr>().unwrap().value();
-                    items.extend(read(&Path::new(env!("OUT_DIR")).join(package + ".rs")));
+                // Only the crate root includes a file: the generated code.
+                Item::Macro(it) if segments(&it.mac.path) == ["include"] => {
+                    let file = it.mac.parse_body::<syn::LitStr>().unwrap().value();
+                    items.extend(read(&directory.with_file_name(file)));
                     continue;
                 }
                 Item::Mod(it) => {
                     let inner = directory.join(it.ident.to_string());
                     let content = match (&it.content, path_attribute(&it.attrs)) {
                         (Some((_, content)), _) => content.clone(),
-                        (None, None) => read_any([inner.with_extension("rs"), inner.join("mod.rs")]),
+                        (None, None) => {
+                            read_any([inner.with_extension("rs"), inner.join("mod.rs")])
+                        }
                         (None, Some(file)) if is_for_tests(&item) => {
                             read_any([directory.with_file_name(&file), directory.join(&file)])
                         }

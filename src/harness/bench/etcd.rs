@@ -6,11 +6,10 @@ use std::path::Path;
 use bytes::Bytes;
 use prost::Message;
 use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 
-use crate::api::codec::SmallBuffers;
 use crate::client::{ANSWER_BYTES_MAX, Connection};
+use crate::codec::unary;
 
 /// The largest database that etcd recommends. The default of 2 GiB is too small for some data sets.
 const QUOTA_BYTES: u64 = 8 << 30;
@@ -148,7 +147,6 @@ impl Etcd {
         R: Message + Default + 'static,
     {
         self.0.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (path, codec) = (PathAndQuery::from_static(path), SmallBuffers::<M, R>::default());
-        Ok(self.0.unary(Request::new(message), path, codec).await?.into_inner())
+        Ok(unary::call(&mut self.0, Request::new(message), path).await?.into_inner())
     }
 }
