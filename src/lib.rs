@@ -37,6 +37,7 @@
 pub mod client;
 mod clock_rate;
 mod codec;
+mod collections;
 mod consistency;
 mod files;
 mod item;

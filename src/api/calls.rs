@@ -26,6 +26,7 @@ use tonic::{Code, Status};
 
 use super::error;
 use super::transport::capacity::ClientPorts;
+use crate::collections::ColdSort as _;
 use crate::health::vitals::Requests;
 use crate::metrics::{
     CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
@@ -110,7 +111,7 @@ impl Default for Calls {
             }
         }
         // Calls of keys are looked for first.
-        names.sort_by_key(|(name, _)| !name.starts_with(KV));
+        names.cold_sort_by_key(|(name, _)| !name.starts_with(KV));
         names.push((OTHER.to_owned(), false));
         let durations = || std::array::from_fn(|_| Histogram::new(LATENCIES));
         let results = ResultCounts::default;

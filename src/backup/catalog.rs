@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use anyhow::Context as _;
 
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Method, Source};
+use crate::collections::ColdSort as _;
 
 /// A backup in a subdirectory. Its data files have not been checked.
 pub struct Stored {
@@ -86,7 +87,7 @@ pub fn list(root: &Path) -> anyhow::Result<Vec<Stored>> {
             }
         }
     }
-    found.sort_by(|a, b| a.name.cmp(&b.name));
+    found.cold_sort_by(|a, b| a.name.cmp(&b.name));
     let (mut sorted, named): (Vec<Stored>, Vec<Stored>) =
         found.into_iter().partition(|stored| stored.time.is_some());
     for stored in named.into_iter().rev() {

@@ -4,8 +4,7 @@
 //! it until its hint is delivered. The backup therefore waits for the hints that existed when it
 //! began. It does not wait for newer hints, or for hints whose target is down.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use crate::collections::{SmallMap, SmallSet};
 use crate::proto::{ClusterView, HintsResponse, NodeView, TargetHints};
 use crate::text::count;
 
@@ -15,7 +14,7 @@ pub struct HintWait {
     /// By the fastest clock in the cluster.
     began_ms: u64,
     /// For each node that has counted all its hints: the targets that it still has old hints for.
-    targets: BTreeMap<String, BTreeSet<String>>,
+    targets: SmallMap<String, SmallSet<String>>,
 }
 
 /// The old hints that one view of the cluster shows.
@@ -34,7 +33,7 @@ impl HintWait {
     pub fn new(view: &ClusterView, now_ms: u64) -> Self {
         let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
         let began_ms = clocks.filter(|&wall_ms| wall_ms > 0).max().unwrap_or(now_ms);
-        Self { began_ms, targets: BTreeMap::new() }
+        Self { began_ms, targets: SmallMap::new() }
     }
 
     /// Returns what is still pending according to `view`.

@@ -4,12 +4,11 @@
 //! change as disks are replaced. The fingerprint is unique and permanent, but older releases did not
 //! record it. Their backups are recognized by node IDs instead.
 
-use std::collections::BTreeSet;
-
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::manifest::{Source, hex};
+use crate::collections::SmallSet;
 
 /// Whether a backup is from a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -25,7 +24,7 @@ pub enum Relation {
 pub struct Lineage {
     cluster_id: String,
     fingerprint: Option<String>,
-    node_ids: BTreeSet<String>,
+    node_ids: SmallSet<String>,
     /// Whether every earlier backup of this cluster must name one of `node_ids`.
     is_complete: bool,
 }

@@ -16,7 +16,6 @@
 //! `~/.config`. One that is not there has no clusters; one that is wrong is an error, since
 //! commands would otherwise go to another cluster than the one that was meant.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +24,7 @@ use serde::Deserialize;
 
 use super::credentials::{Credentials, REDACTED, Secret};
 use super::exit::{Coded, Exit};
+use crate::collections::SmallMap;
 
 /// Where commands go if nobody says anything.
 pub const ADDRESS: &str = "127.0.0.1:7400";
@@ -37,7 +37,7 @@ pub struct AddressBook {
     /// The cluster that is used unless another one is named.
     pub current: Option<String>,
     /// Each cluster by its name.
-    pub all: BTreeMap<String, Cluster>,
+    pub all: SmallMap<String, Cluster>,
 }
 
 /// How to connect to a cluster.
@@ -54,7 +54,7 @@ pub struct Cluster {
 struct Document {
     current: Option<String>,
     #[serde(default, rename = "contexts")]
-    clusters: BTreeMap<String, Entry>,
+    clusters: SmallMap<String, Entry>,
 }
 
 #[derive(Deserialize)]
@@ -122,7 +122,7 @@ impl AddressBook {
         let document = document.map_err(|error| {
             wrong(path, without_tokens(crate::config::file::describe(&error, text), text))
         })?;
-        let mut all = BTreeMap::new();
+        let mut all = SmallMap::new();
         for (name, cluster) in document.clusters {
             if cluster.addr.is_empty() {
                 return Err(wrong(path, format!("contexts.{name}.addr is empty")));

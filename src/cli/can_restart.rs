@@ -1,6 +1,6 @@
 //! `can-restart`: may a node or a zone be stopped now, with nobody refused?
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::Args;
 use serde::Serialize;
@@ -9,6 +9,7 @@ use super::args::Show;
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::nodes::client;
+use crate::collections::SmallSet;
 use crate::proto::RingResponse;
 use crate::term::{self, Output};
 
@@ -75,7 +76,7 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
     let ring = &answer.view.and_then(|view| view.ring).unwrap_or_default();
     if !answer.is_member && is_zone {
         let zones = ring.members.iter().map(|it| it.zone.as_str()).filter(|it| !it.is_empty());
-        let zones: Vec<&str> = zones.collect::<BTreeSet<_>>().into_iter().collect();
+        let zones: Vec<&str> = zones.collect::<SmallSet<_>>().into_iter().collect();
         let zones = if zones.is_empty() { "not set".to_owned() } else { zones.join(", ") };
         let told = format!("no member is in zone {name}; the zones are {zones}");
         return Err(Coded::error(Exit::NotFound, told));

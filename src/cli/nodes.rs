@@ -1,8 +1,11 @@
 //! Sends a request to the given addresses until one node answers.
 
+use std::any::Any;
 use std::future::Future;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -41,6 +44,20 @@ where
     T: Send + 'static,
     Called: Future<Output = Result<T, Error>> + Send + 'static,
 {
+    let ask = |client, address| {
+        ask(client, address).map(|answer| Ok(Box::new(answer?) as Answer)).boxed()
+    };
+    let answer = Box::pin(first_answer(client, &ask)).await?;
+    Ok(*answer.downcast().expect("it is the answer of `ask`"))
+}
+
+type Answer = Box<dyn Any + Send>;
+
+/// The body of [`ask_any`], which compiles once for all types of answers.
+async fn first_answer(
+    client: &Client,
+    ask: &dyn Fn(Client, String) -> BoxFuture<'static, Result<Answer, Error>>,
+) -> anyhow::Result<Answer> {
     let addresses = client.addresses();
     let (mut asking, mut told) = (JoinSet::new(), None);
     let mut left = addresses.iter();

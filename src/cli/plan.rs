@@ -11,6 +11,7 @@ use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
 use super::orders::space::{OutlookDocument, Space};
 use crate::client::Client;
+use crate::collections::{InsertAll as _, SmallMap};
 use crate::health::capacity::Proposal;
 use crate::health::not_in_sync;
 use crate::proto::{
@@ -118,7 +119,7 @@ struct PlanFile<'a> {
 pub struct ChangeDocument {
     join: Vec<String>,
     leave: Vec<String>,
-    weight: BTreeMap<String, u32>,
+    weight: SmallMap<String, u32>,
     zone: BTreeMap<String, String>,
     replicas: u32,
     new_zone: Vec<String>,
@@ -130,7 +131,7 @@ impl From<RingChange> for ChangeDocument {
             join: change.joins,
             leave: change.leaves,
             weight: change.weights.into_iter().map(|new| (new.name, new.weight)).collect(),
-            zone: change.zones.into_iter().map(|new| (new.name, new.zone)).collect(),
+            zone: change.zones.into_iter().map(|new| (new.name, new.zone)).insert_all(),
             replicas: change.replicas,
             new_zone: change.new_zones,
         }

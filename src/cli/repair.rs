@@ -1,6 +1,5 @@
 //! `repair`: reads every key from all its replicas, and waits for registers to catch up.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -13,6 +12,7 @@ use super::args::{self, Show};
 use super::exit::{self, Exit};
 use super::{cluster_view, nodes};
 use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
+use crate::collections::SmallMap;
 use crate::item;
 use crate::proto::{CollectRequest, Counters, NodeView};
 use crate::term::{self, Output, Progress};
@@ -172,7 +172,7 @@ async fn await_registers(client: &Client, patience: Duration) -> anyhow::Result<
 }
 
 /// Each member's counters; none for one that does not answer.
-type Told = BTreeMap<String, Option<Counters>>;
+type Told = SmallMap<String, Option<Counters>>;
 
 async fn counters(client: &Client) -> anyhow::Result<Told> {
     let view = cluster_view::collect(client, CollectRequest::default()).await?;

@@ -27,6 +27,7 @@ use crate::backup::restore_target::{Conflict, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
+use crate::collections::ColdSort as _;
 use crate::item::{exact_label, item_of, printable};
 use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::register::RegisterKey;
@@ -364,7 +365,7 @@ async fn refuse_other_data(
 fn clock_offset_ms(view: &ClusterView, sent_ms: u64, received_ms: u64) -> i64 {
     let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
     let mut clocks: Vec<u64> = clocks.filter(|&wall_ms| wall_ms > 0).collect();
-    clocks.sort_unstable();
+    clocks.cold_sort();
     // A later time skips live values, so it takes a majority of all nodes to move the local clock forward.
     let Some(&median) = clocks.get(clocks.len() / 2) else { return 0 };
     let passed = clocks.iter().rev().nth(view.nodes.len() / 2).copied().unwrap_or(0);

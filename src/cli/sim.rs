@@ -7,6 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::exit::{Coded, Exit};
+use crate::collections::SmallMap;
 use crate::sim::{
     self, Counters, Levels, Limits, Preset, Report, RunConfig, RunStats, Story, Totals, TraceMode,
 };
@@ -179,7 +180,7 @@ struct CountsDocument {
     failed: u64,
     unknown: u64,
     /// How often each kind of fault took effect.
-    faults: BTreeMap<&'static str, u64>,
+    faults: SmallMap<&'static str, u64>,
 }
 
 /// Runs the command.

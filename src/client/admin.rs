@@ -379,7 +379,7 @@ impl Client {
             }
             rpc(admin, request)
         };
-        transport::ask(channel, address, timeout, message, effect, rpc).await
+        Box::pin(transport::ask(channel, address, timeout, message, effect, rpc)).await
     }
 
     fn channel_to(&self, address: &str) -> Result<Connection, Error> {

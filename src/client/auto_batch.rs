@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
@@ -85,7 +86,7 @@ pub(super) async fn join<'a, M: Batchable + 'static>(
         Entered::Queued(answer, started) => (answer, started),
     };
     if let Some(started) = started {
-        runtime.spawn(send_queue::<M>(node.clone(), started));
+        runtime.spawn(send_queue::<M>(node.clone(), started).boxed());
     }
     Joined::Answered(match timeout_at(deadline, answer).await {
         Ok(Ok(Some(answer))) => answer,

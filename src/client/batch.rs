@@ -184,7 +184,7 @@ impl Client {
         options: &BatchOptions,
     ) -> Vec<Result<K::Answer, Error>> {
         let Some(throttle) = &self.throttle else {
-            return self.send_batches(kind, entries, options).await;
+            return Box::pin(self.send_batches(kind, entries, options)).await;
         };
         let began = Instant::now();
         let send = |mut entries: Vec<K::Entry>| {
@@ -192,7 +192,7 @@ impl Client {
             for entry in &mut entries {
                 K::deduct_wait(entry, waited);
             }
-            self.send_batches(kind.clone(), entries, options)
+            Box::pin(self.send_batches(kind.clone(), entries, options))
         };
         Box::pin(throttle.many(entries, send)).await
     }
@@ -208,7 +208,9 @@ impl Client {
         let mut batches = plan(&self.shared, &kind, entries);
         if batches.len() <= 1 {
             return match batches.pop() {
-                Some(batch) => run(self, &kind, batch.replica, batch.entries, until).await,
+                Some(batch) => {
+                    Box::pin(run(self, &kind, batch.replica, batch.entries, until)).await
+                }
                 None => vec![],
             };
         }
@@ -223,7 +225,7 @@ impl Client {
             tasks.spawn(async move {
                 // The semaphore is never closed; without a permit it would only be quicker.
                 let permit = room.acquire().await;
-                let mut running = std::pin::pin!(run(&client, &kind, replica, entries, until));
+                let mut running = Box::pin(run(&client, &kind, replica, entries, until));
                 let early = tokio::time::timeout(hold, &mut running).await;
                 drop(permit);
                 let results = match early {

@@ -63,11 +63,11 @@ where
     Called: Future<Output = Result<Response<R>, Status>>,
 {
     let bytes = message.encoded_len();
-    retry(client, preference, bytes, effect, until, move |node, end| {
+    let attempt = move |node: Arc<Node>, end| {
         let message = message.clone();
         async move { attempt(&node, method, message, end, send).await }
-    })
-    .await
+    };
+    Box::pin(retry(client, preference, bytes, effect, until, attempt)).await
 }
 
 /// Like [`run`], for a request of `bytes`. `attempt` asks one node, and ends by the time it is given.

@@ -23,6 +23,7 @@ use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
 use super::zone::Zone;
+use crate::collections::ColdSort as _;
 use crate::proto::StatusResponse;
 
 /// How often the members are asked for: they change when an operator wants it.
@@ -141,7 +142,7 @@ async fn refresh(shared: &Arc<Shared>) {
             learned.push((node, status.node_id));
         }
     }
-    learned.sort_by(|(a, _), (b, _)| a.address.cmp(&b.address));
+    learned.cold_sort_by(|(a, _), (b, _)| a.address.cmp(&b.address));
     for (node, id) in learned {
         let is_new = !kept.iter().any(|kept| is_alias(kept, &id));
         if is_new && kept.len() < NODES_MAX {

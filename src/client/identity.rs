@@ -5,7 +5,6 @@
 //! report no fingerprint, so the client recognizes them by the node IDs of their members.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use super::connector::{BoxError, Check};
 use super::error::Error;
 use super::options::Options;
 use super::transport::{self, Effect};
+use crate::collections::{ColdSort as _, SmallSet};
 use crate::proto::identity::{ANY_CLUSTER, DISCOVERY, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};
 use crate::sync::lock;
@@ -56,7 +56,7 @@ pub(super) enum Membership {
 #[derive(Debug)]
 struct Members {
     cluster_id: String,
-    node_ids: BTreeSet<String>,
+    node_ids: SmallSet<String>,
 }
 
 impl ClusterIdentity {
@@ -188,13 +188,13 @@ impl ClusterIdentity {
             asking.spawn(async move { (Report::ask(channel, &address).await, address) });
         }
         // One report of each cluster, and the given addresses that it answered at or lists.
-        let mut clusters: Vec<(Report, Members, BTreeSet<String>)> = Vec::new();
+        let mut clusters: Vec<(Report, Members, SmallSet<String>)> = Vec::new();
         while let Ok(Some(asked)) = timeout_at(until, asking.join_next()).await {
             let Ok((Some(report), address)) = asked else { continue };
             let Some(members) = Members::of(&report.status) else { continue };
             let listed = report.status.members.iter().map(|member| &member.client_address);
             let listed = listed.filter(|listed| given.contains(listed));
-            let addresses: BTreeSet<String> = listed.cloned().chain([address]).collect();
+            let addresses: SmallSet<String> = listed.cloned().chain([address]).collect();
             match clusters.iter_mut().find(|(_, known, _)| known.overlap(&members)) {
                 Some((_, _, known)) => known.extend(addresses),
                 None => clusters.push((report, members, addresses)),
@@ -205,7 +205,7 @@ impl ClusterIdentity {
         }
         // Dropping the calls would reset their streams.
         asking.detach_all();
-        clusters.sort_by_key(|(_, _, addresses)| Reverse(addresses.len()));
+        clusters.cold_sort_by_key(|(_, _, addresses)| Reverse(addresses.len()));
         match &clusters[..] {
             [(_, _, first), (_, _, second), ..] if first.len() == second.len() => {
                 return Err(ambiguous(given));
@@ -262,6 +262,7 @@ impl Members {
     }
 
     fn overlap(&self, other: &Self) -> bool {
-        self.cluster_id == other.cluster_id && !self.node_ids.is_disjoint(&other.node_ids)
+        self.cluster_id == other.cluster_id
+            && self.node_ids.iter().any(|id| other.node_ids.contains(id))
     }
 }

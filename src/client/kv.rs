@@ -200,7 +200,7 @@ impl Client {
         let run = move || async move {
             let until = within(limit.unwrap_or(self.shared.options.timeout));
             let (preference, bytes) = (Preference { replica, asked: &[] }, message.encoded_len());
-            call::retry(self, preference, bytes, K::EFFECT, until, attempt).await.answer
+            Box::pin(call::retry(self, preference, bytes, K::EFFECT, until, attempt)).await.answer
         };
         match &self.throttle {
             // The box keeps the future of an ordinary call small.

@@ -139,7 +139,7 @@ impl Link {
     /// Makes sure that a server has answered on this link. Any answer will do.
     pub(super) async fn confirm(&self, limit: Duration) -> Result<(), Status> {
         if !self.has_answered.load(Relaxed) {
-            self.check(limit).await?;
+            Box::pin(self.check(limit)).await?;
         }
         Ok(())
     }
@@ -149,7 +149,7 @@ impl Link {
         let last = lock(&self.last_check).clone();
         match last.filter(|it| it.at.elapsed() < READING_AGE_MAX.min(limit / 4)) {
             Some(recent) => Ok(recent.clock),
-            None => self.check(limit).await,
+            None => Box::pin(self.check(limit)).await,
         }
     }
 

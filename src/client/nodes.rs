@@ -100,7 +100,7 @@ impl Nodes {
             return Ok(());
         }
         let addresses: Vec<String> = all.iter().map(|node| node.address.clone()).collect();
-        self.cluster.choose(&addresses, &self.dialer, options, until).await
+        Box::pin(self.cluster.choose(&addresses, &self.dialer, options, until)).await
     }
 
     /// Makes other nodes the known ones; there must be one.

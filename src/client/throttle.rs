@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use crate::collections::ColdSort as _;
 use crate::sync::lock;
 
 /// The window grows by one key after this many successes, which is 6% per round trip.
@@ -126,7 +127,7 @@ impl Throttle {
                 done.extend(pending.drain(..).map(|at| (at, Err(error.clone()))));
             }
         }
-        done.sort_by_key(|(at, _)| *at);
+        done.cold_sort_by_key(|(at, _)| *at);
         done.into_iter().map(|(_, result)| result).collect()
     }
 

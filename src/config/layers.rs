@@ -1,6 +1,5 @@
 //! Layers of settings: files, the environment, flags; each value with where it came from.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -13,6 +12,7 @@ use super::error::{Origin, Problem};
 use super::names::{Address, Names};
 use super::values::{Parse, Raw};
 use super::{file, otel};
+use crate::collections::SmallMap;
 use crate::protocol::spelling::distance;
 use crate::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
 
@@ -47,7 +47,7 @@ pub(super) struct Setting {
 /// All keys with the value of the highest layer that has one.
 #[derive(Debug)]
 pub(super) struct Layers {
-    settings: BTreeMap<String, Setting>,
+    settings: SmallMap<String, Setting>,
     pub(super) problems: Vec<Problem>,
     pub(super) names: Names,
     pub(super) on_kubernetes: bool,
@@ -55,7 +55,7 @@ pub(super) struct Layers {
 }
 
 /// The defaults by key.
-static DEFAULT_VALUES: LazyLock<BTreeMap<String, Raw>> =
+static DEFAULT_VALUES: LazyLock<SmallMap<String, Raw>> =
     LazyLock::new(|| values_of(DEFAULTS).expect("config/coterie.toml is valid TOML"));
 
 /// The default of a key.
@@ -278,15 +278,15 @@ impl Layers {
 }
 
 /// The values in the text of a file, by `section.key`.
-fn values_of(text: &str) -> Result<BTreeMap<String, Raw>, config::ConfigError> {
-    let mut flat = BTreeMap::new();
+fn values_of(text: &str) -> Result<SmallMap<String, Raw>, config::ConfigError> {
+    let mut flat = SmallMap::new();
     for (key, value) in config::File::from_str(text, FileFormat::Toml).collect()? {
         flatten(key, value, &mut flat);
     }
     Ok(flat)
 }
 
-fn flatten(key: String, value: Value, flat: &mut BTreeMap<String, Raw>) {
+fn flatten(key: String, value: Value, flat: &mut SmallMap<String, Raw>) {
     match value.kind {
         ValueKind::Table(table) => {
             for (inner, value) in table {

@@ -53,6 +53,7 @@ use self::values::{
 };
 pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
 pub use self::values::{HostPort, LogFormat, Seed};
+use crate::collections::ColdSort as _;
 use crate::protocol::control::Consent;
 use crate::protocol::zones::MinZones;
 use crate::security::secrets::redact_setting;
@@ -441,7 +442,7 @@ impl Bootstrap {
         let expect: u64 = layers.number("bootstrap.expect", 1, FOUNDERS_MAX);
         let mut founders: Vec<NodeName> = layers.get("bootstrap.founders");
         let given = founders.len() as u64;
-        founders.sort();
+        founders.cold_sort();
         founders.dedup();
         if founders.len() as u64 != given {
             layers.refuse("bootstrap.founders", "a name is listed twice".to_owned());

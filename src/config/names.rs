@@ -1,11 +1,11 @@
 //! Host names in `listen.*` and `advertise.internal`. Sockets and peers need IP addresses, so each
 //! name is resolved while the settings are read.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
 use super::values::{HostPort, Parse, Raw};
+use crate::collections::SmallSet;
 
 /// The value of an address setting.
 pub(super) enum Address {
@@ -19,7 +19,7 @@ pub(super) struct Names {
     lookup: fn(&HostPort) -> io::Result<Vec<SocketAddr>>,
     is_local: fn(SocketAddr) -> bool,
     /// The settings whose value is a name.
-    named: BTreeSet<&'static str>,
+    named: SmallSet<&'static str>,
     /// How many of the configuration's problems are names that did not resolve.
     pub(super) unresolved: usize,
     /// What a later attempt may fix, one sentence for each setting.
@@ -48,7 +48,7 @@ impl Default for Names {
                 address.set_port(0);
                 UdpSocket::bind(address).is_ok()
             },
-            named: BTreeSet::new(),
+            named: SmallSet::new(),
             unresolved: 0,
             pending: Vec::new(),
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
+use crate::collections::ColdSort as _;
 use crate::store::Durability;
 use crate::types::NodeName;
 
@@ -212,6 +213,6 @@ pub(super) fn derived_founders(name: &NodeName, expect: u64) -> Option<Vec<NodeN
     }
     let names = (0..expect).map(|number| NodeName::new(&format!("{prefix}-{number}")).ok());
     let mut founders = names.collect::<Option<Vec<_>>>()?;
-    founders.sort();
+    founders.cold_sort();
     Some(founders)
 }

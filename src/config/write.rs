@@ -1,12 +1,12 @@
 //! Settings as a file that a person can read.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::layers::default_of;
 use super::sections::derived_founders;
 use super::settings::Config;
 use super::values::{AUTO, LogFormat, duration_text, list, quoted, size_text};
+use crate::collections::SmallMap;
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
 const EXPECT: usize = 3;
@@ -146,7 +146,7 @@ impl Config {
     }
 
     /// The founders by number where their names allow it, else by name.
-    fn bootstrap_literals(&self) -> BTreeMap<&'static str, String> {
+    fn bootstrap_literals(&self) -> SmallMap<&'static str, String> {
         let founders = &self.bootstrap.founders;
         let derived = derived_founders(&self.node.name, founders.len() as u64);
         let (expect, names) = if derived.as_ref() == Some(founders) {
@@ -154,7 +154,7 @@ impl Config {
         } else {
             (EXPECT, &founders[..])
         };
-        BTreeMap::from([
+        SmallMap::from([
             ("bootstrap.expect", expect.to_string()),
             ("bootstrap.founders", list(names)),
             ("bootstrap.seeds", list(&self.bootstrap.seeds)),

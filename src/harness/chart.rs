@@ -8,12 +8,12 @@
 //!
 //! Its colours follow the reader's preference for light or dark.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::bench::outcome::Outcome;
 use super::bench::summary;
+use crate::collections::SmallSet;
 use crate::term;
 
 /// Pixels of the picture's parts.
@@ -83,7 +83,7 @@ pub fn by_size(outcomes: &[Outcome]) -> String {
 fn panels(workloads: [&str; 2], outcomes: &[Outcome], mut y: f64, out: &mut String) -> f64 {
     let shown = || outcomes.iter().filter(|it| workloads.contains(&it.workload.as_str()));
     // Coterie comes first in each group.
-    let lines: BTreeSet<_> =
+    let lines: SmallSet<_> =
         shown().map(|it| (it.size, !it.system.starts_with("coterie"), &it.system)).collect();
     if lines.is_empty() {
         return y;

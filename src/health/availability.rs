@@ -24,6 +24,7 @@ use super::causes::Causes;
 use super::lag::{KeySpace, Lag};
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
 use super::vitals::Vitals;
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::proto::{ClusterView, RingResponse};
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
@@ -143,7 +144,7 @@ impl Availability {
     pub(crate) fn missing(&self, partition: usize) -> Vec<&str> {
         let replicas = self.versions.iter().flat_map(|version| version.replicas(partition));
         let mut replicas: Vec<usize> = replicas.copied().collect();
-        replicas.sort_unstable();
+        replicas.cold_sort();
         replicas.dedup();
         let is_in_sync = |at: usize| {
             let node = &self.nodes[at];
@@ -432,7 +433,7 @@ impl Quorums<'_> {
 /// Groups the nodes that take requests by everything that [`Quorums::spare_through`] reads of a node
 /// that is not a replica. A cluster has few groups unless many links are cut.
 fn alike_coordinators(nodes: &[Node]) -> Vec<Vec<usize>> {
-    let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    let mut groups: SmallMap<_, Vec<usize>> = SmallMap::new();
     for (at, node) in nodes.iter().enumerate().filter(|(_, node)| node.takes_requests()) {
         let reached_by: Vec<bool> = nodes.iter().map(|other| other.reaches[at]).collect();
         let is_strict = node.coordinates == Coordinates::Everything;

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::vitals::Vitals;
+use crate::collections::SmallMap;
 use crate::proto::{ClusterView, MemberStatus, StatusResponse};
 use crate::protocol::control::Cause;
 
 /// The cause of each node that is not ready, by node ID.
 #[derive(Debug, Default)]
-pub(super) struct Causes(BTreeMap<String, Cause>);
+pub(super) struct Causes(SmallMap<String, Cause>);
 
 impl Causes {
     /// Takes each cause from the node's vitals, or else from the text in its status.

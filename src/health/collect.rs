@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::FutureExt as _;
 use tokio::task::JoinSet;
 
 use super::skew;
@@ -35,7 +36,7 @@ pub(crate) async fn collect<Call>(
         }
         node.error = no_response(COLLECT_WITHIN);
         let call = tokio::time::timeout(COLLECT_WITHIN, ask(node.member().clone()));
-        calls.spawn(async move { (at, now_ms(), call.await, now_ms()) });
+        calls.spawn(async move { (at, now_ms(), call.await, now_ms()) }.boxed());
     }
     while let Some(ended) = calls.join_next().await {
         let Ok((at, sent_ms, Ok(reply), received_ms)) = ended else { continue };

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::vitals::Vitals;
+use crate::collections::InsertAll as _;
 use crate::proto::{ClusterView, NodeView};
 
 /// The commit of this build, if it is known.
@@ -42,7 +43,7 @@ impl Commits {
             let hash = commit.strip_suffix("-dirty").unwrap_or(commit);
             hash.len() == 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
         });
-        Self(valid.map(|(id, commit)| (id.clone(), commit.to_owned())).collect())
+        Self(valid.map(|(id, commit)| (id.clone(), commit.to_owned())).insert_all())
     }
 }
 

@@ -11,6 +11,7 @@ use super::refusals::Refusal;
 use super::security::{Note, SecurityWarning};
 use super::under_way::UnderWay;
 use super::zones::ZoneTolerance;
+use crate::collections::ColdSort as _;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
 use crate::protocol::control::LogUsage;
 
@@ -175,7 +176,7 @@ impl Health {
             .zip(&view.nodes)
             .map(|(it, node)| row(it, node, commits))
             .collect();
-        members.sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
+        members.cold_sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
         let asked = view.asked();
         let flagged = members.iter().filter(|row| row.parsed_note.is_permissive());
         Self {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::replicas::{Node, Serves};
+use crate::collections::SmallSet;
 use crate::text::count;
 
 /// The partitions that are not known to be in sync. Nodes are indexes into the members.
@@ -46,7 +47,7 @@ impl Lag {
             KeySpace::Registers => &self.registers,
             KeySpace::Ordinary => &self.ordinary,
         };
-        lag.unverified.iter().map(|(_, partition, _)| partition).collect::<BTreeSet<_>>().len()
+        lag.unverified.iter().map(|it| it.1).collect::<SmallSet<_>>().len()
     }
 
     /// What is said about a node that has missed writes.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::view::Answer;
+use crate::collections::InsertAll as _;
 use crate::proto::{ClusterView, MemberStatus, Repair, StatusResponse};
 use crate::types::NodeId;
 
@@ -19,7 +20,7 @@ pub(crate) fn in_sync_without(view: &ClusterView, name: &str) -> BTreeSet<NodeId
     // A node that is still starting reports no partitions, and waits for nobody.
     let is_in_sync = |repair: &Repair| repair.partitions > 0 && !waits_for(repair, name);
     let in_sync = view.statuses().filter(|status| status.repair.as_ref().is_some_and(is_in_sync));
-    in_sync.filter_map(|status| status.node_id.parse().ok()).collect()
+    in_sync.filter_map(|status| status.node_id.parse::<NodeId>().ok()).insert_all()
 }
 
 fn waits_for(repair: &Repair, name: &str) -> bool {

@@ -1,11 +1,11 @@
 //! The recent refusals of the Redis port, which `status` shows. They are no fault of the cluster.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::sync::lock;
 
 const RECENT: Duration = Duration::from_secs(3600);
@@ -35,7 +35,7 @@ pub(crate) struct Refusal {
 
 /// One node's refusals by reason and command. Both have a bounded number of values.
 #[derive(Default)]
-pub(crate) struct RecentRefusals(Mutex<BTreeMap<(String, String), (Instant, Refusal)>>);
+pub(crate) struct RecentRefusals(Mutex<SmallMap<(String, String), (Instant, Refusal)>>);
 
 impl RecentRefusals {
     /// Returns whether it starts a count.
@@ -60,7 +60,7 @@ impl RecentRefusals {
 /// entry before any has a second.
 pub(crate) fn merge(all: impl Iterator<Item = Refusal>) -> Vec<Refusal> {
     let mut all: Vec<Refusal> = all.collect();
-    all.sort_by_key(|it| it.age_ms);
+    all.cold_sort_by_key(|it| it.age_ms);
     let mut merged = Vec::<(usize, Refusal)>::new();
     for refusal in all {
         let of_reason =
@@ -72,6 +72,6 @@ pub(crate) fn merge(all: impl Iterator<Item = Refusal>) -> Vec<Refusal> {
             None => merged.push((rank, refusal)),
         }
     }
-    merged.sort_by_key(|(rank, it)| (it.is_probe, *rank));
+    merged.cold_sort_by_key(|(rank, it)| (it.is_probe, *rank));
     merged.into_iter().take(LISTED_MAX).map(|it| it.1).collect()
 }

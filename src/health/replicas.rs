@@ -9,6 +9,7 @@ use super::causes::Causes;
 use super::ports::FullPort;
 use super::slow;
 use super::vitals::{DiskFault, PeerLag, ReplicaState, Vitals};
+use crate::collections::SmallSet;
 use crate::proto::{ClusterView, NodeView, RingResponse, StatusResponse};
 use crate::protocol::control::Cause;
 use crate::protocol::expiry::ClockFault;
@@ -203,7 +204,7 @@ impl Nodes {
         vitals: &BTreeMap<String, Vitals>,
         causes: &Causes,
     ) -> Self {
-        let names: BTreeSet<&str> =
+        let names: SmallSet<&str> =
             layouts.iter().flat_map(|layout| &layout.members).map(String::as_str).collect();
         let names: Vec<&str> = names.into_iter().collect();
         let version = |layout: &Layout| {

@@ -6,6 +6,7 @@ use super::availability::{Availability, narrow};
 use super::replicas::{Node, Rebuilding};
 use super::slow;
 use super::under_way::UnderWay;
+use crate::collections::InsertAll as _;
 use crate::proto::{CanRestartResponse, ClusterView, NodeView};
 use crate::text::count;
 use crate::types::Partition;
@@ -81,7 +82,7 @@ pub(crate) fn can_stop(
 pub(crate) fn not_in_sync(view: &ClusterView) -> BTreeMap<String, String> {
     let availability = Availability::with_ring(view, view.ring.as_ref());
     let why = |node: &Node| Some((node.name.clone(), why_not_in_sync(view, node)?));
-    availability.nodes().iter().filter_map(why).collect()
+    availability.nodes().iter().filter_map(why).insert_all()
 }
 
 fn why_not_in_sync(view: &ClusterView, node: &Node) -> Option<String> {

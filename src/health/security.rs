@@ -11,6 +11,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::vitals::{Posture, Vitals};
+use crate::collections::SmallMap;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView};
 use crate::text::coarse;
 
@@ -45,7 +46,7 @@ pub(crate) struct Note {
 
 /// The concerns of each node, by node ID.
 #[derive(Debug, Default)]
-pub(crate) struct SecurityNotes(BTreeMap<String, Vec<Concern>>);
+pub(crate) struct SecurityNotes(SmallMap<String, Vec<Concern>>);
 
 /// A warning, and the nodes that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -123,7 +124,7 @@ impl SecurityNotes {
 impl SecurityWarning {
     /// Groups the concerns in the notes of these nodes, given with their names.
     pub(super) fn collect<'a>(notes: impl Iterator<Item = (&'a str, Note)>) -> Vec<Self> {
-        let mut nodes: BTreeMap<Concern, Vec<String>> = BTreeMap::new();
+        let mut nodes: SmallMap<Concern, Vec<String>> = SmallMap::new();
         for (name, note) in notes {
             for concern in note.concerns {
                 nodes.entry(concern).or_default().push(name.to_owned());

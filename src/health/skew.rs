@@ -1,5 +1,6 @@
 //! Clock skew: each node's clock against the median clock of the cluster.
 
+use crate::collections::ColdSort as _;
 use crate::proto::ClusterView;
 use crate::protocol::expiry::ClockFault;
 use crate::text::coarse;
@@ -17,7 +18,7 @@ pub(super) fn offset(sent_ms: u64, wall_ms: u64, received_ms: u64) -> i64 {
 /// The offset of the median clock from the collecting node's. Of two medians, the closer one.
 pub(super) fn median(view: &ClusterView) -> i64 {
     let mut offsets: Vec<i64> = view.nodes.iter().filter_map(|node| node.clock_offset_ms).collect();
-    offsets.sort_unstable();
+    offsets.cold_sort();
     let middle = [offsets.len().saturating_sub(1) / 2, offsets.len() / 2];
     let middle = middle.into_iter().filter_map(|at| offsets.get(at).copied());
     middle.min_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ports::FullPort;
 use super::refusals::{self, Refusal};
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::proto::ClusterView;
 use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{HealingStatus, NotReady};
@@ -24,7 +25,7 @@ pub struct Vitals {
     pub(crate) reads: Requests,
     pub(crate) writes: Requests,
     /// By the name of their target.
-    pub(crate) hints: BTreeMap<String, Hints>,
+    pub(crate) hints: SmallMap<String, Hints>,
     pub(crate) hints_replayed: u64,
     pub(crate) read_repairs: u64,
     pub(crate) sync_sessions: u64,
@@ -38,8 +39,8 @@ pub struct Vitals {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) slow: Vec<String>,
     /// By the node ID of the peer.
-    #[serde(rename = "register_lag", skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) replica_lag: BTreeMap<String, PeerLag>,
+    #[serde(rename = "register_lag", skip_serializing_if = "SmallMap::is_empty")]
+    pub(crate) replica_lag: SmallMap<String, PeerLag>,
     /// Whether the events and the lists of partitions were left out.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_brief: bool,
@@ -93,8 +94,8 @@ pub struct Vitals {
 
 impl Vitals {
     pub(crate) fn add_replica_lag(&mut self, mut lag: Vec<ReplicaLag>) {
-        lag.sort_by_key(|it| !it.partition.holds_registers());
-        let mut peers: BTreeMap<_, PeerLag> = BTreeMap::new();
+        lag.cold_sort_by_key(|it| !it.partition.holds_registers());
+        let mut peers: SmallMap<_, PeerLag> = SmallMap::new();
         for ReplicaLag { peer, partition, is_missed } in lag {
             let lag = peers.entry(peer).or_default();
             let (list, keys) = if is_missed {
@@ -113,7 +114,7 @@ impl Vitals {
         let replica = self.replica.map(|it| ReplicaState { rebuilding: Vec::new(), ..it });
         Self {
             replica,
-            replica_lag: BTreeMap::new(),
+            replica_lag: SmallMap::new(),
             events: Vec::new(),
             refusals: Vec::new(),
             is_brief: true,

@@ -1,13 +1,14 @@
 //! Whether the cluster can lose a zone. That is two separate questions: whether the other zones would
 //! keep serving, and whether every node makes its writes reach two zones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::availability::Availability;
 use super::replicas::needs_two_zones;
 use super::vitals::Vitals;
+use crate::collections::SmallSet;
 use crate::proto::ClusterView;
 use crate::text::count;
 
@@ -43,7 +44,7 @@ impl ZoneTolerance {
         cluster: &Availability,
         vitals: &BTreeMap<String, Vitals>,
     ) -> Option<Self> {
-        let zones: BTreeSet<&str> = cluster.nodes().iter().map(|it| it.zone.as_str()).collect();
+        let zones: SmallSet<&str> = cluster.nodes().iter().map(|it| it.zone.as_str()).collect();
         zones.last().filter(|zone| !zone.is_empty())?;
         let loss = |zone: &&str| ZoneLoss {
             name: (*zone).to_owned(),

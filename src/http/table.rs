@@ -7,6 +7,8 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value};
 
+use crate::collections::ColdSort as _;
+
 /// Shown first, and said to be none if it is empty.
 const FIRST: &str = "differences";
 /// The columns that tables begin with, if they have them.
@@ -83,7 +85,9 @@ fn table(rows: &[&Map<String, Value>], depth: usize, out: &mut String) {
             names.push(name);
         }
     }
-    names.sort_by_key(|name| LEADING.iter().position(|lead| lead == name).unwrap_or(LEADING.len()));
+    names.cold_sort_by_key(|name| {
+        LEADING.iter().position(|lead| lead == name).unwrap_or(LEADING.len())
+    });
     let text = |row: &Map<String, Value>, name: &str| row.get(name).map_or(String::new(), cell);
     let mut lines: Vec<Vec<String>> = vec![names.iter().map(|name| (*name).to_owned()).collect()];
     lines.extend(rows.iter().map(|row| names.iter().map(|name| text(row, name)).collect()));

@@ -3,7 +3,6 @@
 //! At the limit, a new connection evicts the oldest one of the IP address that has the most. Idle or
 //! slow connections therefore cannot lock out a peer.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::collections::SmallMap;
 use crate::metrics::Limit;
 use crate::sync::lock;
 
@@ -19,7 +19,7 @@ use crate::sync::lock;
 /// gives up.
 const PROTECTED_FOR: Duration = Duration::from_millis(100);
 
-type Open = Arc<Mutex<BTreeMap<u64, Handshake>>>;
+type Open = Arc<Mutex<SmallMap<u64, Handshake>>>;
 
 pub(super) struct Handshakes {
     max: usize,
@@ -70,7 +70,7 @@ impl Handshakes {
         if open.len() < self.max {
             return None;
         }
-        let mut counts = BTreeMap::<IpAddr, usize>::new();
+        let mut counts = SmallMap::<IpAddr, usize>::new();
         for handshake in open.values() {
             *counts.entry(handshake.remote.ip()).or_default() += 1;
         }

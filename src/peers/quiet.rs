@@ -1,8 +1,9 @@
 //! A line of the log that others can provoke must not fill the disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use crate::collections::SmallMap;
 pub(crate) use crate::metrics::quiet::Quiet;
 use crate::sync::lock;
 use crate::types::NodeId;
@@ -13,7 +14,7 @@ const PEERS_MAX: usize = 256;
 /// Lets a line through now and then for each peer: nobody's lines keep back those of another.
 #[derive(Debug, Default)]
 pub(crate) struct QuietByPeer {
-    of: Mutex<BTreeMap<NodeId, Quiet>>,
+    of: Mutex<SmallMap<NodeId, Quiet>>,
     others: Quiet,
 }
 

@@ -1,6 +1,6 @@
 //! All streams of a node, and the way to each peer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
@@ -22,6 +22,7 @@ use super::liveness::Liveness;
 use super::pool::Pool;
 use super::streams::{Pending, Streams};
 use super::transport::{self, Socket, Tls};
+use crate::collections::SmallMap;
 use crate::metrics::Limit;
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::Packet;
@@ -99,7 +100,7 @@ struct Inner {
     runtime: tokio::runtime::Handle,
     streams: Mutex<Streams>,
     /// The stream to send on, for each peer that has one.
-    routes: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    routes: RwLock<SmallMap<NodeId, Arc<Link>>>,
     next_conn: AtomicU64,
     /// Whether every peer reads several messages from one frame.
     shares_frames: AtomicBool,

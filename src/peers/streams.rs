@@ -1,6 +1,5 @@
 //! The table of a node's streams, and the choices among those of one peer.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -8,6 +7,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::link::Link;
+use crate::collections::SmallMap;
 use crate::protocol::control::ConnId;
 use crate::security::gossip::Session;
 use crate::types::NodeId;
@@ -27,9 +27,9 @@ pub(super) struct Pending {
 /// The streams, by the state of their hellos.
 #[derive(Default)]
 pub(super) struct Streams {
-    pub(super) pending: BTreeMap<ConnId, Pending>,
-    pub(super) accepted: BTreeMap<ConnId, (NodeId, Arc<Link>)>,
-    pub(super) dialling: BTreeMap<SocketAddr, CancellationToken>,
+    pub(super) pending: SmallMap<ConnId, Pending>,
+    pub(super) accepted: SmallMap<ConnId, (NodeId, Arc<Link>)>,
+    pub(super) dialling: SmallMap<SocketAddr, CancellationToken>,
 }
 
 impl Streams {

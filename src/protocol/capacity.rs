@@ -3,12 +3,12 @@
 //! The estimate assumes that partitions are equally large. Where large groups make that wrong, a full
 //! replica defers its copy: see `worker/rebalance/recipients.rs`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::placement::Placement;
+use crate::collections::SmallMap;
 use crate::types::{NodeName, Partition};
 
 /// Received data is also in the journals for a while. They hold about this much under writes.
@@ -94,7 +94,7 @@ impl fmt::Display for Forecast {
 pub(crate) fn forecast(
     from: &Placement,
     to: &Placement,
-    disks: &BTreeMap<NodeName, DiskUse>,
+    disks: &SmallMap<NodeName, DiskUse>,
 ) -> Vec<Forecast> {
     let (mut bytes, mut copies) = (0, 0);
     for (member, load) in from.members.iter().zip(from.loads()) {
@@ -118,9 +118,9 @@ pub(crate) fn forecast(
 }
 
 /// What each member of either version gains and loses.
-fn moved<'a>(from: &'a Placement, to: &'a Placement) -> BTreeMap<&'a NodeName, Moved> {
+fn moved<'a>(from: &'a Placement, to: &'a Placement) -> SmallMap<&'a NodeName, Moved> {
     let members = from.members.iter().chain(&to.members);
-    let mut moved: BTreeMap<_, _> = members.map(|it| (&it.name, Moved::default())).collect();
+    let mut moved: SmallMap<_, _> = members.map(|it| (&it.name, Moved::default())).collect();
     for partition in (0..from.partitions.min(to.partitions)).map(Partition) {
         let names = |version: &'a Placement| {
             version.homes(partition).iter().map(|&at| &version.members[usize::from(at)].name)
@@ -160,7 +160,7 @@ pub(crate) fn low_receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
     sends_to_all: bool,
-    disks: &BTreeMap<NodeName, DiskUse>,
+    disks: &SmallMap<NodeName, DiskUse>,
 ) -> impl Iterator<Item = &'a NodeName> {
     receivers(from, to, sends_to_all).filter(|name| is_low(name, disks))
 }
@@ -169,12 +169,12 @@ pub(crate) fn low_receivers<'a>(
 pub(crate) fn low_copy_receiver<'a>(
     from: &'a Placement,
     to: &'a Placement,
-    disks: &BTreeMap<NodeName, DiskUse>,
+    disks: &SmallMap<NodeName, DiskUse>,
 ) -> Option<&'a NodeName> {
     low_receivers(from, to, to.replicas < from.replicas, disks).next()
 }
 
-fn is_low(name: &NodeName, disks: &BTreeMap<NodeName, DiskUse>) -> bool {
+fn is_low(name: &NodeName, disks: &SmallMap<NodeName, DiskUse>) -> bool {
     disks.get(name).is_some_and(|disk| disk.is_low())
 }
 
@@ -188,6 +188,7 @@ fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::protocol::placement::{Change, Member};
 
@@ -199,7 +200,7 @@ mod tests {
     }
 
     /// Disks of 100 GiB, of which the members' hold `data` GiB each.
-    fn cluster(members: usize, data: u64) -> (Placement, BTreeMap<NodeName, DiskUse>) {
+    fn cluster(members: usize, data: u64) -> (Placement, SmallMap<NodeName, DiskUse>) {
         let disk = |number| {
             let data = if number < members { data * GIB } else { 0 };
             (
@@ -239,7 +240,7 @@ mod tests {
         let from = Placement::found((0..6).map(zoned).collect(), 3, 240);
         let to = from.without(vec![member(0).name]).unwrap();
         let full = DiskUse { data: GIB, used: GIB, free: 0, min_free: GIB };
-        let disks = BTreeMap::from([(member(1).name, full)]);
+        let disks = SmallMap::from([(member(1).name, full)]);
         assert_eq!(low_receivers(&from, &to, true, &disks).next(), Some(&member(1).name));
         assert_eq!(low_copy_receiver(&from, &to, &disks), None);
     }

@@ -1,6 +1,6 @@
 //! The access file: users, their credentials and their roles.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use super::files;
 use super::revoked::{Issuer, Revoked};
 use super::secrets::TOKEN_PREFIX;
 use super::token::{Hash, sha256};
+use crate::collections::SmallMap;
 use crate::text::hex;
 
 const HASH_PREFIX: &str = "sha256:";
@@ -30,7 +31,7 @@ pub(super) struct AccessFile {
     pub(super) revoked_serials: Vec<String>,
     /// Older builds reject a file that has this key, so it is written only if it is needed.
     pub(super) revoked_certificates: Vec<RevokedCertificate>,
-    pub(super) users: BTreeMap<String, User>,
+    pub(super) users: SmallMap<String, User>,
 }
 
 #[derive(Deserialize)]

@@ -6,7 +6,6 @@
 //!   private/ca.key  issued.txt                               what only these commands read
 //! ```
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -29,6 +28,7 @@ use super::pem::{Roots, certificates, leaf, leaf_first};
 use super::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
 use super::token::Token;
 use super::usage::Usage;
+use crate::collections::SmallSet;
 use crate::types::NodeName;
 
 /// In place of a node's name: one certificate for all nodes.
@@ -145,7 +145,7 @@ impl Directory {
             (Authority::generate()?, Token::generate(), Batch::default());
         batch.add(self.ca_file(), authority.certificate_pem()?);
         batch.add(self.0.join(CA_KEY), authority.key_pem());
-        let nodes: BTreeSet<&str> = nodes.iter().copied().collect();
+        let nodes: SmallSet<&str> = nodes.iter().copied().collect();
         let requests = nodes.into_iter().map(|node| node_request(node, options));
         self.issue(&authority, requests.collect::<Result<_>>()?, &mut batch)?;
         batch.add(self.0.join(KEYRING_FILE), format!("{KEYRING_HEADER}{}\n", generate_key()));
@@ -231,7 +231,7 @@ impl Directory {
         clients.iter().try_for_each(|user| check_user_name(user))?;
         clients.iter().try_for_each(|user| self.check_has_user(user, &access))?;
         let nodes = nodes.iter().map(|node| node_stem(node).to_owned());
-        let mut stems: BTreeSet<String> =
+        let mut stems: SmallSet<String> =
             nodes.chain(clients.iter().map(|it| client_stem(it))).collect();
         if stems.is_empty() {
             stems.extend(self.in_use(&access)?.into_iter().filter(|stem| !stem.contains('/')));
@@ -452,7 +452,7 @@ impl Directory {
     fn reissue(
         &self,
         authority: &Authority,
-        stems: &BTreeSet<String>,
+        stems: &SmallSet<String>,
         valid_for: Option<Duration>,
     ) -> Result<()> {
         let mut requests = Vec::new();
@@ -493,8 +493,8 @@ impl Directory {
     }
 
     /// The stems of the node and client certificates.
-    pub(super) fn stems(&self) -> BTreeSet<String> {
-        let mut stems = BTreeSet::new();
+    pub(super) fn stems(&self) -> SmallSet<String> {
+        let mut stems = SmallSet::new();
         for prefix in [String::new(), client_stem("")] {
             for entry in fs::read_dir(self.0.join(&prefix)).into_iter().flatten().flatten() {
                 let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
@@ -507,8 +507,8 @@ impl Directory {
     }
 
     /// The stems of the certificates that were issued here and are not revoked.
-    fn in_use(&self, access: &AccessFile) -> Result<BTreeSet<String>> {
-        let (revoked, mut stems) = (Access::of(access)?.revoked, BTreeSet::new());
+    fn in_use(&self, access: &AccessFile) -> Result<SmallSet<String>> {
+        let (revoked, mut stems) = (Access::of(access)?.revoked, SmallSet::new());
         for stem in self.stems() {
             let certificate = self.certificate(&stem)?;
             if is_issued_here(&certificate) && !revoked.contains(&certificate) {
@@ -587,7 +587,7 @@ pub(super) fn check_user_name(user: &str) -> Result<()> {
 /// The user's entry. A new credential never changes the roles of the existing ones.
 fn enrol<'a>(access: &'a mut AccessFile, name: &str, roles: &[&str]) -> Result<&'a mut User> {
     check_user_name(name)?;
-    let wanted: BTreeSet<&str> = roles.iter().copied().collect();
+    let wanted: SmallSet<&str> = roles.iter().copied().collect();
     match access.users.get(name) {
         None if roles.is_empty() => {
             return Err(Error::new(format!("the new user {name} needs at least one --role")));

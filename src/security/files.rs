@@ -1,12 +1,12 @@
 //! Reads secret files, and writes them atomically for their owner only.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use super::error::{Error, Result};
+use crate::collections::SmallMap;
 use crate::files::{AtomicFile, DirectorySync, Staged, Visibility, parent, sync_parent};
 
 /// Far more than any CA bundle or access file. It keeps a wrong path from exhausting memory.
@@ -67,7 +67,7 @@ impl Batch {
             staged.push((file, path));
         }
         // No sync comes between the renames, because a key is of no use without its certificate.
-        let mut by_directory = BTreeMap::new();
+        let mut by_directory = SmallMap::new();
         for (file, path) in staged {
             file.rename(&path).map_err(failed("write", &path))?;
             by_directory.insert(parent(&path).to_owned(), path);

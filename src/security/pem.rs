@@ -13,6 +13,7 @@ use super::certificate::Certificate;
 use super::error::{Error, Result, date};
 use super::files;
 use super::sections::Sections;
+use crate::collections::ColdSort as _;
 
 /// Passed explicitly, so that a program that embeds a node or a client may install another default.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with gcc alone")]
@@ -172,7 +173,7 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
 /// The certificates of a node's or client's file, with its own first. Some tools write it last.
 pub(super) fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let mut found = certificates(pem)?;
-    found.sort_by_cached_key(|der| {
+    found.cold_sort_by_key(|der| {
         Certificate::parse(der).is_ok_and(|it| it.is_ca || it.subject == it.issuer)
     });
     Ok(found)

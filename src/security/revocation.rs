@@ -1,6 +1,5 @@
 //! `coterie security revoke`: which certificates the operator means, and who is locked out.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
@@ -14,6 +13,7 @@ use super::files::{self, Batch};
 use super::pem::{certificates, leaf};
 use super::revoked::{Issuer, Revoked};
 use super::settings::SHARED_STEM;
+use crate::collections::SmallSet;
 
 /// A serial number of this many digits is random, so no other CA has issued it. It is revoked
 /// without its issuer, in the form that older builds read too.
@@ -207,7 +207,7 @@ impl<'a> Revocation<'a> {
     }
 
     /// The names of the trusted CAs, and of those that have issued a known certificate.
-    fn issuers(&self) -> BTreeSet<String> {
+    fn issuers(&self) -> SmallSet<String> {
         let known = self.known.iter().map(|it| it.certificate.issuer.clone());
         self.cas().into_iter().map(|ca| ca.subject).chain(known).collect()
     }

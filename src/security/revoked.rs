@@ -2,18 +2,17 @@
 //!
 //! A serial number is unique only among the certificates of one issuer (RFC 5280, 4.1.2.2).
 
-use std::collections::BTreeSet;
-
 use super::certificate::Certificate;
+use crate::collections::SmallSet;
 
 /// Serial numbers, each with its issuer, or with `None` for every issuer.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Revoked(BTreeSet<(String, Option<Issuer>)>);
+pub(super) struct Revoked(SmallSet<(String, Option<Issuer>)>);
 
 /// A distinguished name, in a form that ignores case, spaces, quoting and order. Tools differ in
 /// those, and an entry that did not match would leave its certificate valid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Issuer(BTreeSet<String>);
+pub(super) struct Issuer(SmallSet<String>);
 
 impl Revoked {
     /// `serial` is in the form of `normal_serial`.

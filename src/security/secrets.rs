@@ -6,6 +6,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use crate::collections::ColdSort as _;
+
 /// Lets secret scanners and people recognise a generated token.
 pub(super) const TOKEN_PREFIX: &str = "cot_";
 /// What is shown in place of a secret.
@@ -146,7 +148,7 @@ fn hide(text: &str, mut secrets: Vec<Range<usize>>) -> Cow<'_, str> {
     if secrets.is_empty() {
         return Cow::Borrowed(text);
     }
-    secrets.sort_by_key(|range| range.start);
+    secrets.cold_sort_by_key(|range| range.start);
     let (mut shown, mut done) = (String::new(), 0);
     for Range { start, end } in secrets {
         if start >= done {

@@ -9,6 +9,7 @@ use super::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
 use super::report::totals::Totals;
 use super::run::draw::RunConfig;
 use super::shrink::shrink;
+use crate::collections::ColdSort as _;
 use crate::sync::lock;
 
 /// Runs one seed. If it fails, looks for a smaller run that fails in the same way.
@@ -45,7 +46,7 @@ pub(crate) fn run_seeds(
     };
     std::thread::scope(|scope| (0..threads.max(1)).for_each(|_| _ = scope.spawn(work)));
     let (seeds, stats, mut failures, totals) = std::mem::take(&mut *lock(&found));
-    failures.sort_by_key(|report| report.seed);
+    failures.cold_sort_by_key(|report| report.seed);
     (Summary { seeds, stats, elapsed: begun.elapsed(), failures }, totals)
 }
 

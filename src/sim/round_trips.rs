@@ -1,6 +1,5 @@
 //! What each kind of request costs across three zones, with default settings.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -10,6 +9,7 @@ use super::model::clock::{SECOND, Time};
 use super::model::history::End;
 use super::model::trace::TraceMode;
 use super::world::state::{Tap, World, WorldConfig};
+use crate::collections::SmallSet;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op};
 use crate::protocol::quorum::Consistency;
@@ -62,7 +62,7 @@ impl Cluster {
         world.network.separate_zones(round_trip / 2);
         (0..nodes).for_each(|node| world.start(node));
         world.begin_streams();
-        let mut used = BTreeSet::new();
+        let mut used = SmallSet::new();
         let mut names = (0..10_000).map(|n| format!("k{n}")).filter(|name| {
             used.insert(RegisterKey::new(name.as_bytes()).unwrap().partition(PARTITIONS))
         });
@@ -139,7 +139,7 @@ impl Cluster {
     }
 
     /// The nodes that any node finds slow.
-    fn slow(&self) -> BTreeSet<usize> {
+    fn slow(&self) -> SmallSet<usize> {
         let processes = self.world.nodes.iter().filter_map(|node| node.process.as_ref());
         processes.flat_map(|it| &it.slow).map(|id| self.world.ids[id]).collect()
     }
@@ -192,7 +192,7 @@ fn distance_does_not_hide_a_slow_disk() {
     let mut cluster = Cluster::start(6, 60_000, true);
     cluster.world.sicken(4, Sickness::SlowCommits(SECOND / 10));
     cluster.pass(10 * SECOND);
-    assert_eq!(cluster.slow(), BTreeSet::from([4]));
+    assert_eq!(cluster.slow(), SmallSet::from([4]));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::faults::sickness::Sickness;
 use super::model::clock::{SECOND, Time};
 use super::model::trace::TraceMode;
 use super::world::state::{World, WorldConfig};
+use crate::collections::InsertAll as _;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, RegisterKey, Request};
@@ -80,7 +81,7 @@ impl Cluster {
 
     /// Whether all nodes but the slow ones find just those slow.
     fn finds_slow(&self, slow: &[usize]) -> bool {
-        let slow: BTreeSet<_> = slow.iter().map(|&node| self.world.nodes[node].id).collect();
+        let slow: BTreeSet<_> = slow.iter().map(|&node| self.world.nodes[node].id).insert_all();
         let others = self.world.nodes.iter().filter(|node| !slow.contains(&node.id));
         others.flat_map(|node| &node.process).all(|process| process.slow.iter().eq(&slow))
     }

@@ -1,6 +1,6 @@
 //! The committer's desk: where batches are made, one at a time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,6 +12,7 @@ use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
 use super::space::{Demand, change_bytes};
+use crate::collections::SmallMap;
 use crate::protocol::change_log::Concatenation;
 use crate::sync::lock;
 use crate::types::{CommitNumber, Partition};
@@ -225,7 +226,7 @@ impl Desk {
 
     /// The batch's highest id of each source.
     fn done(&self) -> Vec<Completion> {
-        let mut through = BTreeMap::new();
+        let mut through = SmallMap::new();
         for Member { source, id, .. } in &self.members {
             let highest = through.entry(*source).or_insert(*id);
             *highest = (*highest).max(*id);

@@ -40,6 +40,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::loss::Loss;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use super::window::Window;
+use crate::collections::ColdSort as _;
 use crate::types::CommitNumber;
 
 pub(super) const START: u8 = 1;
@@ -366,7 +367,7 @@ pub(super) fn journals(engine: &Path) -> Result<Vec<Journal>, JournalError> {
             found.push(Journal { id, path });
         }
     }
-    found.sort_by_key(|journal| journal.id);
+    found.cold_sort_by_key(|journal| journal.id);
     Ok(found)
 }
 

@@ -5,7 +5,6 @@
 //! describes its own layout, so old tables stay readable until compaction replaces them, and older
 //! builds can read the new ones.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use lsm_tree::{AbstractTree as _, Config, Guard as _, SeqNo, SequenceNumberCount
 
 use super::engine::Space;
 use super::paths::{NAMES_ID, keyspace_directory};
+use crate::collections::SmallMap;
 
 /// With these options the engine never merges tables by itself: no level reaches its size, and the
 /// store stops flushing before level 0 has so many tables. At 30 the engine would block commits, so
@@ -92,7 +92,7 @@ pub(super) fn upgrade(engine: &Path) -> lsm_tree::Result<()> {
     }
     let (next, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
     let tree = Config::new(directory, next.clone(), visible).open()?;
-    let mut changed = BTreeMap::new();
+    let mut changed = SmallMap::new();
     // `n ‖ ID` has a keyspace's name, and `c ‖ ID ‖ name` one of its options.
     for entry in tree.prefix(b"n", SeqNo::MAX, None) {
         let (key, keyspace) = entry.into_inner()?;

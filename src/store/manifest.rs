@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::journal::{JournalError, entries};
 use super::loss::Loss;
 use super::paths::KEYSPACES_DIRECTORY;
+use crate::collections::ColdSort as _;
 use crate::protocol::codec::Reader;
 
 /// How many there are: the engine's own and ours.
@@ -40,7 +41,7 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
     let damaged = |path: &Path, how| Loss::DamagedManifest { path: path.into(), how };
     let keyspaces = engine.join(KEYSPACES_DIRECTORY);
     let mut folders = entries(&keyspaces).map_err(|source| unreadable(&keyspaces, source))?;
-    folders.sort_unstable();
+    folders.cold_sort();
     if is_marked && folders.len() < KEYSPACES {
         return Ok(Some(damaged(&keyspaces, "is missing or incomplete")));
     }

@@ -8,6 +8,7 @@ use super::fjall::{corrupt, suspect};
 use super::folder::{ENGINE, IDENTITY, MARK, QUARANTINED, sync_folder_of};
 use super::journal::entries;
 use super::space;
+use crate::collections::ColdSort as _;
 
 /// In a quarantined engine: it has met a corrupt block, which a scan need not find.
 const CORRUPT: &str = "CORRUPT";
@@ -16,7 +17,7 @@ const CORRUPT: &str = "CORRUPT";
 pub(crate) fn quarantined_engines(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut engines = entries(directory)?;
     engines.retain(|path| is_quarantined_engine(path));
-    engines.sort_by_cached_key(|path| (std::cmp::Reverse(number(path)), path.clone()));
+    engines.cold_sort_by_key(|path| (std::cmp::Reverse(number(path)), path.clone()));
     Ok(engines)
 }
 

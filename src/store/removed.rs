@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use super::folder::{ENGINE, IDENTITY, MARK, sync_folder_of, visibility_beside};
 use super::journal::entries;
 use super::quarantine::{copy_into, suffix};
+use crate::collections::ColdSort as _;
 use crate::files::Visibility;
 
 const UNDELIVERED: &str = "UNDELIVERED";
@@ -132,7 +133,7 @@ fn named(directory: &Path, prefix: &str) -> Vec<PathBuf> {
     let has_prefix =
         |path: &Path| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(prefix));
     found.retain(|path| has_prefix(path) && path.is_dir());
-    found.sort_unstable();
+    found.cold_sort();
     found
 }
 

@@ -14,6 +14,7 @@ use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, SeqNo, Slice, Ta
 use super::layout::KEYSPACES;
 use super::manifest;
 use super::paths::{NAMES_ID, keyspace_directory};
+use crate::collections::ColdSort as _;
 
 /// Scans read each data block once, so the cache only has to hold the indexes in use.
 const CACHE_BYTES: u64 = 4 << 20;
@@ -53,7 +54,7 @@ impl Tables {
     /// The tables that a keyspace lists, newest first. Empty if the list is unreadable.
     pub fn listed(&self, keyspace: u64) -> Vec<u64> {
         let mut listed = manifest::tables(&self.directory(keyspace)).unwrap_or_default();
-        listed.sort_unstable_by(|a, b| b.cmp(a));
+        listed.cold_sort_by(|a, b| b.cmp(a));
         listed
     }
 

@@ -5,13 +5,14 @@
 //!
 //! Source: <https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/>.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
 use tonic::transport::Uri;
 
+use crate::collections::{InsertAll as _, SmallSet};
 use crate::config::otel::{self, Sampler};
 
 /// How long one export may take, unless a variable sets the limit.
@@ -34,7 +35,7 @@ pub(super) enum Signal {
 /// hold credentials.
 pub(super) struct Variables {
     values: BTreeMap<String, String>,
-    pub(super) warnings: BTreeSet<String>,
+    pub(super) warnings: SmallSet<String>,
 }
 
 impl Signal {
@@ -57,7 +58,7 @@ impl Variables {
             .into_iter()
             .map(|(name, value)| (name.as_ref().to_owned(), value.as_ref().trim().to_owned()))
             .filter(|(name, value)| name.starts_with("OTEL_") && !value.is_empty());
-        Self { values: values.collect(), warnings: BTreeSet::new() }
+        Self { values: values.insert_all(), warnings: SmallSet::new() }
     }
 
     /// Whether the signal is exported if it has an endpoint.

@@ -1,6 +1,6 @@
 //! Cuts the records of an import into batches, so that one node is a replica of all keys of each.
 
-use std::collections::BTreeMap;
+use crate::collections::SmallMap;
 
 /// A batch is closed at this size, so that all that are in flight fit into one node's write window.
 const BATCH_BYTES: u64 = 1 << 20;
@@ -11,12 +11,12 @@ pub(super) type Destination = Option<usize>;
 pub(super) struct Batches<T> {
     records: std::vec::IntoIter<T>,
     /// The records that wait for more with the same destination, and their size.
-    open: BTreeMap<Destination, (Vec<T>, u64)>,
+    open: SmallMap<Destination, (Vec<T>, u64)>,
 }
 
 impl<T> Batches<T> {
     pub(super) fn new(records: Vec<T>) -> Self {
-        Self { records: records.into_iter(), open: BTreeMap::new() }
+        Self { records: records.into_iter(), open: SmallMap::new() }
     }
 
     /// The next batch of up to `most` records, and fewer if they are large. `describe` returns a

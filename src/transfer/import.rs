@@ -31,6 +31,7 @@ use super::skipped::Skipped;
 use super::source::{Remarks, Source};
 use crate::client::registers::Load;
 use crate::client::{Client, Error, Overload as _, SetEntry};
+use crate::collections::ColdSort as _;
 use crate::term::{self, Progress};
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
@@ -377,7 +378,7 @@ impl Counts {
         if let Ok(mut failures) = self.failures.lock() {
             // Records are not written in the order of their lines.
             failures.push((place, why));
-            failures.sort();
+            failures.cold_sort();
             failures.truncate(NAMED_MAX);
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::collections::SmallMap;
 use crate::protocol::register::RegisterKey;
 use crate::term;
 
@@ -16,7 +17,7 @@ pub struct Skipped {
     /// Keys by the name of their type, as TYPE gives it.
     pub types: BTreeMap<String, u64>,
     /// Keys by the number of their database, above 15.
-    pub databases: BTreeMap<u16, u64>,
+    pub databases: SmallMap<u16, u64>,
     pub oversized_keys: u64,
     pub oversized_values: u64,
     /// The first keys of both kinds.

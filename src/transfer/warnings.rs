@@ -1,9 +1,8 @@
 //! What an import tells the user about input that has more than one reading.
 
-use std::collections::BTreeMap;
-
 use super::record::{LISTED_MAX, Place, list};
 use super::sort_order::SortColumns;
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::term;
 
 /// A reason to doubt that a record was stored as its author meant it.
@@ -133,7 +132,7 @@ impl Doubt {
 pub struct Warnings {
     file: Vec<String>,
     /// The first place, and the number of records.
-    records: BTreeMap<Doubt, (Place, u64)>,
+    records: SmallMap<Doubt, (Place, u64)>,
     /// The first few names, and one more if there are others.
     ignored_fields: Vec<String>,
     /// The headers of a table's other columns, and whether each is the group or the sort column.
@@ -154,7 +153,7 @@ impl Warnings {
 
     /// Counts one record, however many of its fields raise the same doubt.
     pub fn count_each(&mut self, mut doubts: Vec<Doubt>, place: Place) {
-        doubts.sort_unstable();
+        doubts.cold_sort();
         doubts.dedup();
         for doubt in doubts {
             self.count(doubt, place);

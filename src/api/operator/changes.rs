@@ -4,7 +4,7 @@
 //! the weight that its node says. A zone that no member is in is refused unless it is said to be new: one
 //! that is misspelt would put replicas side by side that are meant to be apart.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tonic::{Code, Status};
 
@@ -12,6 +12,7 @@ use super::orders;
 use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::api::error;
 use crate::api::request::Fields;
+use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::proto;
 use crate::protocol::control::Order;
 use crate::protocol::placement::{Change, MEMBERS_MAX, Placement, Plan, Stage, View};
@@ -37,7 +38,7 @@ pub(super) fn plan(
         orders::newest(&request.parent, parent)?;
     }
     let asked = parse(request.change.unwrap_or_default(), parent, status)?;
-    let reachable: BTreeSet<&str> = status
+    let reachable: SmallSet<&str> = status
         .members
         .iter()
         .filter(|member| member.home && member.reachable)
@@ -132,7 +133,7 @@ fn parse(
         let name = names(&mut fields, "zones", vec![new.name]);
         rezoned.extend(name.into_iter().map(|name| (name, new.zone.clone())));
     }
-    let heard: BTreeMap<&str, &MemberStatus> = status
+    let heard: SmallMap<&str, &MemberStatus> = status
         .members
         .iter()
         .filter(|member| member.weight > 0)
@@ -167,7 +168,7 @@ fn refuse_unknown_zones(
     parent: &Placement,
     new_zones: &[String],
 ) {
-    let known: BTreeSet<&str> = parent
+    let known: SmallSet<&str> = parent
         .members
         .iter()
         .map(|member| member.zone.as_str())
@@ -175,7 +176,7 @@ fn refuse_unknown_zones(
         .collect();
     let joining = change.joins.iter().map(|member| &member.zone);
     let named: BTreeSet<&String> =
-        joining.chain(change.rezoned.iter().map(|(_, zone)| zone)).collect();
+        joining.chain(change.rezoned.iter().map(|(_, zone)| zone)).insert_all();
     for zone in named {
         if zone.is_empty() || known.contains(zone.as_str()) || new_zones.contains(zone) {
             continue;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::node::DataPath;
+use crate::collections::ColdSort as _;
 use crate::protocol::record::Record;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, State};
 use crate::types::{Key, Wall};
@@ -37,7 +38,7 @@ pub(super) async fn remove(
             recent.extend(RegisterKey::from_stored(key.clone()).map(|key| (key, age_ms)));
         }
     }
-    recent.sort_by_key(|(_, age_ms)| *age_ms);
+    recent.cold_sort_by_key(|(_, age_ms)| *age_ms);
     let margin_ms = backend.view().map_or(0, |view| view.expiry_clock().margin_ms());
     let disputed = recent.partition_point(|(_, age_ms)| *age_ms < margin_ms + DISPUTED_MS);
     recent.truncate(disputed + OLDER_MAX);

@@ -6,8 +6,7 @@
 //! enough, the merge drops exactly those. Otherwise there is a choice between reviving deleted keys
 //! and losing the copy's writes, and the copy is left out only if better ones cover for it.
 
-use std::collections::BTreeSet;
-
+use crate::collections::SmallSet;
 use crate::protocol::quorum::majority;
 use crate::types::{NodeName, RoundNumber};
 
@@ -60,7 +59,7 @@ pub(super) fn judge(
     let is_complete = |copy: &Facts| {
         is_replica(copy) && !copy.is_damaged && !copy.lacks_records && copy.missed_after.is_none()
     };
-    let complete: BTreeSet<&NodeName> =
+    let complete: SmallSet<&NodeName> =
         copies.iter().filter(|copy| is_complete(copy)).filter_map(|copy| copy.member).collect();
     let has_majority = !replicas.is_empty()
         && replicas.iter().all(|names| {

@@ -1,6 +1,5 @@
 //! The two passes over the partitions, and the report.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
@@ -14,6 +13,7 @@ use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::Entry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
+use crate::collections::SmallSet;
 use crate::protocol::control::StoredCluster;
 use crate::protocol::register::{Ballot, Journal};
 use crate::protocol::rounds::Verdict;
@@ -88,7 +88,7 @@ struct Part {
 impl Salvage {
     /// Opens the directories, read-only, and checks that they belong to one cluster.
     pub(crate) fn open(paths: &[PathBuf]) -> anyhow::Result<Self> {
-        let (mut sources, mut warnings, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut sources, mut warnings, mut seen) = (Vec::new(), Vec::new(), SmallSet::new());
         for path in paths {
             if std::fs::metadata(path).is_ok_and(|it| !seen.insert((it.dev(), it.ino()))) {
                 warnings.push(format!("{} was given twice, and is read once", path.display()));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
+use crate::collections::InsertAll as _;
 use crate::protocol::record::Record;
 use crate::protocol::register::{Journal, State};
 use crate::types::Key;
@@ -17,7 +18,7 @@ impl<I: Iterator<Item = (Key, Record)>> Replay<I> {
     /// The records must be in key order.
     pub(super) fn new(records: I, journal: Journal) -> Self {
         let entries = journal.entries.into_iter().map(|(key, it)| (key.stored().clone(), it));
-        Self { records: records.peekable(), entries: entries.collect() }
+        Self { records: records.peekable(), entries: entries.insert_all() }
     }
 }
 

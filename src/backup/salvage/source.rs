@@ -1,9 +1,8 @@
 //! One engine of a surviving node, as sorted streams of records.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
+use crate::collections::SmallSet;
 use crate::protocol::control::{META_PREFIX, StoredCluster, level_to_store};
 use crate::protocol::feature::Capability;
 use crate::protocol::lost::{Mark, lost_marker};
@@ -94,12 +93,12 @@ impl Source {
             || cluster.is_none()
             || level.is_some_and(|it| it.supports(Capability::Registers));
         let mut hints = store.scan(Space::Hints, b"");
-        let targets: BTreeSet<_> =
+        let targets: SmallSet<_> =
             hints.by_ref().filter_map(|(key, _)| hint_prefix(&key, 0)).collect();
         let has_damaged_hints = hints.is_damaged();
         drop(hints);
         let quarantined = store.scan(Space::Meta, QUARANTINE_PREFIX);
-        let quarantined: BTreeSet<_> =
+        let quarantined: SmallSet<_> =
             quarantined.filter_map(|(key, _)| quarantine_prefix(&key)).collect();
         let mut streams = vec![Stream { kind: Kind::Replica, prefix: Bytes::new() }];
         for (kind, prefixes) in [(Kind::Hints, targets), (Kind::Quarantined, quarantined)] {

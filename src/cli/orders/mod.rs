@@ -24,6 +24,7 @@ use super::exit::{Coded, Exit};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
 use crate::client::{Client, Error, Options};
+use crate::collections::ColdSort as _;
 use crate::health::capacity::Proposal;
 use crate::health::{check_identity, removal_risks};
 use crate::proto::{
@@ -348,7 +349,7 @@ impl Taker {
             }
         }
         let mut answers = calls.join_all().await;
-        answers.sort_by(|a, b| a.1.name.cmp(&b.1.name));
+        answers.cold_sort_by(|a, b| a.1.name.cmp(&b.1.name));
         answers.into_iter().find_map(|(status, member)| {
             let knows = status.ok().filter(|status| status.ready)?;
             check_identity(&member, &self.knows.cluster_id, &knows).ok()?;

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use crate::collections::ColdSort as _;
 use crate::health::{CANNOT_REACH, Grade, Row};
 use crate::text::count;
 
@@ -19,7 +20,7 @@ pub(super) fn rows(members: &[Row], all: bool) -> (Vec<&Row>, Option<String>) {
         return (rows, None);
     }
     // A node that is cut off also puts a warning on every other node. The length puts node-9 before node-10.
-    rows.sort_by_key(|it| {
+    rows.cold_sort_by_key(|it| {
         (it.grade, Reverse(it.troubles.len()), it.note.is_empty(), it.name.len())
     });
     if all {

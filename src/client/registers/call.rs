@@ -153,7 +153,7 @@ impl<'a, S> Call<'a, S> {
                 (nodes.dialer.version(), self.patience(attempts, is_only_address));
             let sent = Instant::now();
             let Failed { error, is_turned_away } =
-                match self.ask(&all[at], is_only_address, patience, &send).await {
+                match Box::pin(self.ask(&all[at], is_only_address, patience, &send)).await {
                     Ok(response) => break Ok(response),
                     Err(failed) => failed,
                 };

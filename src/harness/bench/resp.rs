@@ -98,7 +98,7 @@ impl Pool {
         let idle = lock(&self.idle).pop();
         let mut connection = match idle {
             Some(connection) => connection,
-            None => Connection::open(&self.address).await?,
+            None => Box::pin(Connection::open(&self.address)).await?,
         };
         write(&mut connection.buffer);
         connection.stream.write_all(&connection.buffer).await?;

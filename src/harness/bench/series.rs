@@ -6,12 +6,12 @@
 //!
 //! A ratio compares the two runs of one case with the two runs of another in the same pair.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::target::{Shape, Target};
 use super::usage::{self, Tables};
+use crate::collections::SmallSet;
 use crate::harness::load::Measured;
 use crate::term::{self, Progress};
 
@@ -44,7 +44,7 @@ pub struct Runs {
 }
 
 /// The bytes that a case's servers had written, and their table files, after their last run.
-type Mark = (u64, BTreeSet<PathBuf>);
+type Mark = (u64, SmallSet<PathBuf>);
 
 impl Series<'_> {
     /// Calls `run` with the index of each case, twice per pair.

@@ -1,6 +1,5 @@
 //! Who is measured: a cluster of our own, one that runs already, or echo servers.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -13,6 +12,7 @@ use super::side::{Side, Who};
 use super::system::{Running, SERVERS};
 use super::target::{Shape, Target};
 use crate::client::{Client, Dialer, Options};
+use crate::collections::SmallMap;
 use crate::harness::cluster::temporary_dir;
 use crate::harness::load::Measured;
 use crate::proto::StatusResponse;
@@ -37,7 +37,7 @@ pub async fn measure(
     sides: &[(&str, &Side, &Dialer)],
     pairs: u32,
 ) -> anyhow::Result<Vec<(Conditions, Vec<Measured>)>> {
-    let (mut servers, mut targets) = (BTreeMap::new(), BTreeMap::new());
+    let (mut servers, mut targets) = (SmallMap::new(), SmallMap::new());
     let (mut conditions, mut target_of) = (Vec::new(), Vec::new());
     let data =
         |Side { shape, .. }: &Side| (shape.connections, shape.distribution, shape.value_bytes);

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::ColdSort as _;
 use crate::harness::load::Measured;
 
 /// With fewer pairs than this, a ratio is an indication and not a claim.
@@ -130,7 +131,7 @@ pub fn time(micros: f64) -> String {
 
 /// The middle value, or the mean of the two in the middle; 0 of none.
 pub fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
+    values.cold_sort_by(f64::total_cmp);
     match (values.len() / 2, values.len() % 2) {
         (0, 0) => 0.0,
         (half, 0) => f64::midpoint(values[half - 1], values[half]),

@@ -1,6 +1,5 @@
 //! What servers use, as Linux reports it, and waiting until they are idle.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
@@ -9,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::SmallSet;
 use crate::metrics;
 
 /// Idle servers together use less than this share of a core.
@@ -68,7 +68,7 @@ impl Task {
 
 impl Nodes {
     /// The table files that exist now.
-    pub fn table_files(&self) -> BTreeSet<PathBuf> {
+    pub fn table_files(&self) -> SmallSet<PathBuf> {
         let keyspaces = self.data_dirs.iter().flat_map(|dir| list(dir.join("engine/keyspaces")));
         keyspaces.flat_map(|keyspace| list(keyspace.join("tables"))).collect()
     }
@@ -76,7 +76,7 @@ impl Nodes {
 
 impl Tables {
     /// Adds the difference between two results of [`Nodes::table_files`].
-    pub fn count(&mut self, before: &BTreeSet<PathBuf>, after: &BTreeSet<PathBuf>) {
+    pub fn count(&mut self, before: &SmallSet<PathBuf>, after: &SmallSet<PathBuf>) {
         self.written += after.difference(before).count();
         self.compacted += before.difference(after).count();
     }

@@ -3,11 +3,10 @@
 //! The nodes of a local cluster are all initial members, so extra ones would wait forever for a
 //! bootstrap that is over. Too few have no quorum. Both are refused before anything is written.
 
-use std::collections::BTreeSet;
-
 use anyhow::bail;
 
 use super::plan::{NODES_MAX, Plan};
+use crate::collections::SmallSet;
 use crate::config::Config;
 use crate::store::DataFolder;
 use crate::text::count;
@@ -42,7 +41,7 @@ impl Plan {
         self.extras.zones = asked.unwrap_or(0);
         let Some(nodes) = self.existing_nodes() else { return Ok(()) };
         let load = |node| Config::load(&[self.dir.join(format!("node-{node}.toml"))], [], &[]).ok();
-        let zones: BTreeSet<String> = (0..nodes).filter_map(load).map(|it| it.node.zone).collect();
+        let zones: SmallSet<String> = (0..nodes).filter_map(load).map(|it| it.node.zone).collect();
         self.extras.zones = u16::try_from(zones.iter().filter(|zone| !zone.is_empty()).count())?;
         anyhow::ensure!(
             asked.is_none_or(|asked| asked == self.extras.zones),

@@ -18,6 +18,7 @@ use rand::rngs::ChaCha8Rng;
 use super::text;
 use super::verdict::{Attempt, Fate, Histories};
 use crate::client::{Client, ErrorKind, ReadOptions, WriteOptions};
+use crate::collections::InsertAll as _;
 use crate::harness::load::{Done, Operation};
 
 /// Writers, and so requests under way at a time: enough for overlap, few enough for two cores.
@@ -77,7 +78,7 @@ impl Operation for Writer {
 
 /// The write history of all keys. No two writers share a key.
 pub fn histories(writers: Vec<Writer>) -> Histories {
-    writers.into_iter().flat_map(|writer| writer.histories).collect()
+    writers.into_iter().flat_map(|writer| writer.histories).insert_all()
 }
 
 impl Writer {

@@ -101,7 +101,7 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
                 }
                 if requests.len() < IN_FLIGHT_MAX {
                     let (shared, mut client) = (shared.clone(), client());
-                    requests.spawn(async move { shared.send(&mut client, due).await });
+                    requests.spawn(async move { shared.send(&mut client, due).await }.boxed());
                 } else {
                     let error = format!("{IN_FLIGHT_MAX} requests are already in flight");
                     shared.record::<O::Output>(due, Err(error));

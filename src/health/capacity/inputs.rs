@@ -1,13 +1,12 @@
 //! What the forecasts of disk use are made from.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SmallMap;
 use crate::protocol::capacity::{DiskUse, sends_to_all};
 use crate::protocol::feature::Capability;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
 use crate::types::NodeName;
 
-pub(super) type Disks = BTreeMap<NodeName, DiskUse>;
+pub(super) type Disks = SmallMap<NodeName, DiskUse>;
 
 /// The two placement versions that a forecast depends on. They are the same in a stable ring.
 #[derive(Clone, Copy)]

@@ -1,10 +1,10 @@
 //! Whether the other nodes have room for the data of a member that is lost.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use super::inputs::Disks;
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::protocol::capacity::{DiskUse, Forecast, forecast};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Member, Placement};
@@ -67,14 +67,14 @@ pub(super) fn worst_losses(ring: &Placement) -> Vec<&Member> {
         return Vec::new();
     }
     let mut members: Vec<_> = ring.members.iter().zip(ring.loads()).collect();
-    members.sort_by_key(|(_, load)| Reverse(load.partitions));
-    let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
+    members.cold_sort_by_key(|(_, load)| Reverse(load.partitions));
+    let mut seen: SmallMap<&str, usize> = SmallMap::new();
     let mut ranked = Vec::new();
     for (member, _) in members {
         let rank = seen.entry(&member.zone).or_default();
         ranked.push((*rank, member));
         *rank += 1;
     }
-    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.cold_sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().take(TRIED_MAX).map(|(_, member)| member).collect()
 }

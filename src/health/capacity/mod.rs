@@ -24,6 +24,7 @@ pub(crate) use self::losses::needed_after_loss;
 use self::outlook::Preview;
 pub(crate) use self::outlook::{Outlook, Proposal};
 use super::vitals::{Returned, Vitals};
+use crate::collections::SmallMap;
 use crate::proto::{ClusterView, NodeView};
 use crate::protocol::capacity::{DiskUse, low_receivers};
 use crate::protocol::control::{HealingState, HealingStatus};
@@ -43,7 +44,7 @@ const REMOVALS_MAX: usize = 4;
 pub(crate) struct Capacity {
     /// By node ID. Documents show each disk with its node.
     #[serde(skip)]
-    disks: BTreeMap<String, DiskUse>,
+    disks: SmallMap<String, DiskUse>,
     /// Why the other nodes could not absorb the loss of some member.
     #[serde(skip_serializing_if = "Option::is_none")]
     headroom_warning: Option<String>,
@@ -65,8 +66,8 @@ pub(crate) struct Capacity {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_healing: bool,
     /// What nodes keep from before their removal, by name.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    returned: BTreeMap<String, Returned>,
+    #[serde(skip_serializing_if = "SmallMap::is_empty")]
+    returned: SmallMap<String, Returned>,
 }
 
 /// A node's disk, for programs.

@@ -12,6 +12,7 @@ use tonic::Response;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::{Capacity, Live, Outlook, Preview, Proposal, disks_by_name};
+use crate::collections::ColdSort as _;
 use crate::health::vitals::Vitals;
 use crate::proto::{ClusterHealth, ClusterView, RingChange};
 use crate::protocol::capacity::{DiskUse, Forecast};
@@ -81,7 +82,7 @@ pub(crate) fn outlooks(response: &Response<ClusterHealth>) -> Vec<Outlook> {
             let now = DiskUse { data, used, free, min_free };
             Some(Outlook { forecast: Forecast { name, now, gained, freed }, is_refused: flag == 1 })
         });
-    outlooks.sort_by(|a, b| a.forecast.name.cmp(&b.forecast.name));
+    outlooks.cold_sort_by(|a, b| a.forecast.name.cmp(&b.forecast.name));
     outlooks
 }
 
@@ -98,7 +99,7 @@ pub(super) fn values(
             Preview::new(&proposal, view, live, &disks_by_name(view, vitals));
         capacity.unchecked = unchecked;
         // The refusals must survive the cut.
-        outlooks.sort_by_key(|it| !it.is_refused);
+        outlooks.cold_sort_by_key(|it| !it.is_refused);
         let rows = outlooks.iter().filter_map(|Outlook { forecast, is_refused }| {
             let (at, _) = members().find(|(_, it)| it.name == forecast.name.as_str())?;
             let DiskUse { data, used, free, min_free } = forecast.now;

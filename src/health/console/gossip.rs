@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::collections::ColdSort as _;
 use crate::health::vitals::{Event, Vitals};
 use crate::proto::{ClusterView, MemberStatus, NodeView};
 use crate::protocol::control::{Difference, MemberState};
@@ -126,7 +127,7 @@ pub(super) fn timeline(view: &ClusterView, vitals: &mut BTreeMap<String, Vitals>
             events.push((event, &node.member().name));
         }
     }
-    events.sort_by_key(|(event, _)| event.at_ms);
+    events.cold_sort_by_key(|(event, _)| event.at_ms);
     let mut entries: Vec<Entry> = Vec::new();
     for (event, observer) in events {
         let recent = entries.iter_mut().rev();
@@ -140,6 +141,6 @@ pub(super) fn timeline(view: &ClusterView, vitals: &mut BTreeMap<String, Vitals>
     }
     entries.reverse();
     entries.truncate(ENTRIES_MAX);
-    entries.iter_mut().for_each(|entry| entry.seen_by.sort());
+    entries.iter_mut().for_each(|entry| entry.seen_by.cold_sort());
     entries
 }

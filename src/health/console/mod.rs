@@ -21,6 +21,7 @@ use super::document::Grade;
 use super::security::{Note, SecurityWarning};
 use super::vitals::Vitals;
 use super::zones::ZoneTolerance;
+use crate::collections::SmallMap;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, Repair};
 use crate::protocol::control::Difference;
 use crate::protocol::placement::View;
@@ -124,7 +125,7 @@ impl State {
                 vitals: vitals
                     .remove(id)
                     .filter(|_| node.report.is_some() && !node.direct)
-                    .map(|it| Vitals { replica_lag: BTreeMap::new(), ..it }),
+                    .map(|it| Vitals { replica_lag: SmallMap::new(), ..it }),
                 sees: gossip::sights(&view, node, differences),
             }
         };

@@ -1,9 +1,8 @@
 //! The state of the partitions, who owns them, and how far a ring change is.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::health::capacity::Capacity;
 use crate::health::{Availability, PartitionState, UnderWay};
 use crate::proto::{Change, ClusterView, NodeView};
@@ -67,7 +66,7 @@ impl Ring {
         capacity: &Capacity,
     ) -> Self {
         let (oldest, newest) = (&ring.oldest().placement, &ring.newest().placement);
-        let mut owners = BTreeMap::new();
+        let mut owners = SmallMap::new();
         add_owners(&mut owners, oldest, |owner| &mut owner.partitions_before);
         add_owners(&mut owners, newest, |owner| &mut owner.partitions);
         let change = UnderWay::in_view(view).filter(|_| ring.is_changing());
@@ -99,7 +98,7 @@ fn severity(state: PartitionState) -> u8 {
 }
 
 fn causes(availability: &Availability) -> Vec<Cause> {
-    let mut counts: BTreeMap<(u8, Vec<&str>), u32> = BTreeMap::new();
+    let mut counts: SmallMap<(u8, Vec<&str>), u32> = SmallMap::new();
     for (partition, &state) in availability.states().iter().enumerate() {
         if state != PartitionState::FullyReplicated {
             *counts.entry((severity(state), availability.missing(partition))).or_default() += 1;
@@ -111,13 +110,13 @@ fn causes(availability: &Availability) -> Vec<Cause> {
         partitions,
     };
     let mut causes: Vec<Cause> = counts.into_iter().map(cause).collect();
-    causes.sort_by_key(|cause| std::cmp::Reverse((cause.state, cause.partitions)));
+    causes.cold_sort_by_key(|cause| std::cmp::Reverse((cause.state, cause.partitions)));
     causes.truncate(CAUSES_MAX);
     causes
 }
 
 fn add_owners(
-    owners: &mut BTreeMap<NodeName, Owner>,
+    owners: &mut SmallMap<NodeName, Owner>,
     placement: &Placement,
     partitions: fn(&mut Owner) -> &mut u32,
 ) {
@@ -132,7 +131,7 @@ fn add_owners(
 impl Progress {
     fn new(change: &UnderWay, ring: &View, view: &ClusterView) -> Self {
         let moving = (0..ring.partitions()).map(Partition).filter(|at| !ring.is_unmoved(*at));
-        let mut by_sender: BTreeMap<&NodeName, u64> = BTreeMap::new();
+        let mut by_sender: SmallMap<&NodeName, u64> = SmallMap::new();
         for name in moving.flat_map(|partition| ring.oldest().home_names(partition)) {
             *by_sender.entry(name).or_default() += 1;
         }

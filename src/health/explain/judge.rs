@@ -8,6 +8,7 @@
 use serde::Serialize;
 
 use super::held::{Described, Held, Holding, Inspected, Writes};
+use crate::collections::ColdSort as _;
 use crate::health::view::Answer;
 use crate::proto::LocateResponse;
 use crate::types::Dot;
@@ -174,7 +175,7 @@ fn tell_bytes_apart(findings: &Findings, states: &mut [State]) {
     let current = |state: &State| *state == State::Current;
     let hashes = findings.homes.iter().zip(&*states).filter(|(_, state)| current(state));
     let mut hashes: Vec<_> = hashes.filter_map(|(home, _)| hash(home)).collect();
-    hashes.sort();
+    hashes.cold_sort();
     hashes.dedup();
     if hashes.windows(2).any(|pair| pair[0].0 == pair[1].0) {
         states.iter_mut().filter(|state| current(state)).for_each(|state| *state = State::Differs);

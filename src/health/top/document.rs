@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::details::{Details, Top};
 use super::traffic::WINDOW_SECONDS;
+use crate::collections::ColdSort as _;
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
 use crate::text::{count, put_bytes, some_of};
@@ -39,7 +40,7 @@ pub(crate) fn summary(top: &TopResponse) -> String {
 /// What the figures leave out.
 pub(crate) fn warnings(top: &TopResponse) -> Vec<String> {
     let mut missing: Vec<_> = top.missing.iter().collect();
-    missing.sort_by_key(|it| &it.reason);
+    missing.cold_sort_by_key(|it| &it.reason);
     let by_reason = missing.chunk_by(|a, b| a.reason == b.reason).map(|nodes| {
         let names: Vec<String> = nodes.iter().map(|it| it.name.clone()).collect();
         format!("the figures leave out {}: {}", some_of(&names, ", "), nodes[0].reason)

@@ -1,10 +1,11 @@
 //! Merges the reports of all nodes into what one caller may see.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use super::details::{Details, Scope, Top};
 use super::report::{NodeTop, Sampled};
+use crate::collections::{ColdSort as _, SmallSet};
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, MissingNode, SlowRequest, TopKey, TopResponse};
 use crate::protocol::placement::View;
@@ -50,7 +51,7 @@ pub(crate) fn merge(
     let all_large = reports.iter().flat_map(|it| it.largest.clone());
     let (own, hidden) = all_large.partition(|it| is_readable(&it.key));
     top.largest = [largest(own, limit), largest(hidden, 1)].concat();
-    top.largest.sort_by_key(|it| Reverse(it.bytes));
+    top.largest.cold_sort_by_key(|it| Reverse(it.bytes));
     for row in &mut top.largest {
         row.key = row.key.as_ref().and_then(shown);
     }
@@ -68,8 +69,8 @@ pub(crate) fn merge(
 
 /// The largest `limit` keys and as many groups. Of several copies, the largest counts.
 pub(crate) fn largest(mut all: Vec<LargeKey>, limit: usize) -> Vec<LargeKey> {
-    all.sort_by_cached_key(|it| (Reverse(it.bytes), it.at_least, it.key.as_ref().map(TopKey::id)));
-    let (mut seen, mut counts) = (BTreeSet::new(), [0; 2]);
+    all.cold_sort_by_key(|it| (Reverse(it.bytes), it.at_least, it.key.as_ref().map(TopKey::id)));
+    let (mut seen, mut counts) = (SmallSet::new(), [0; 2]);
     all.retain(|row| {
         row.key.as_ref().filter(|key| seen.insert(key.id())).is_some_and(|key| {
             let count = &mut counts[usize::from(key.kind() == Kind::Group)];
@@ -105,7 +106,7 @@ fn busiest(
     }
     rows.truncate(limit);
     rows.extend((hidden.share > 0.0).then_some(hidden));
-    rows.sort_by(|a, b| b.share.total_cmp(&a.share));
+    rows.cold_sort_by(|a, b| b.share.total_cmp(&a.share));
     rows
 }
 
@@ -118,9 +119,9 @@ fn slow(
     let served = reports.iter().flat_map(|it| &it.served);
     let served: HashMap<u64, _> = served.filter_map(|it| Some((it.call?, &it.request))).collect();
     let mut all: Vec<_> = reports.iter().flat_map(|it| &it.slow).collect();
-    all.sort_by_cached_key(|it| (!is_readable(&it.request.key), it.request.age_ms));
+    all.cold_sort_by_key(|it| (!is_readable(&it.request.key), it.request.age_ms));
     all.truncate(limit);
-    all.sort_by_key(|it| it.request.age_ms);
+    all.cold_sort_by_key(|it| it.request.age_ms);
     let newest = all.into_iter().map(|slow| {
         let there = slow.call.and_then(|call| served.get(&call).copied());
         let best = there.filter(|it| !it.waited_for.is_empty()).unwrap_or(&slow.request);

@@ -1,6 +1,7 @@
 //! What one node tells the node that was asked. It travels only between nodes.
 
 use super::details::Details;
+use crate::collections::ColdSort as _;
 use crate::proto::{LargeKey, SlowRequest, TopKey};
 
 /// The rows of a list, unless the caller asks for another number.
@@ -90,7 +91,7 @@ impl Sampled {
             sum.samples = one.samples.saturating_add(sum.samples);
         }
         let mut sums: Vec<Self> = sums.into_values().collect();
-        sums.sort_by(|a, b| b.rate().total_cmp(&a.rate()));
+        sums.cold_sort_by(|a, b| b.rate().total_cmp(&a.rate()));
         sums
     }
 }

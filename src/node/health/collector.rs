@@ -14,6 +14,7 @@ use crate::api::cache::Cache;
 use crate::api::node::NodeApi;
 use crate::api::operator::cluster;
 use crate::client::{Client, Options};
+use crate::collections::InsertAll as _;
 use crate::config::Config;
 use crate::config::budget::Files;
 use crate::gossip::Outlet;
@@ -164,7 +165,7 @@ pub(crate) fn vitals(node: &impl LocalNode) -> BTreeMap<String, Vitals> {
         }
     }
     let all = all.into_iter().chain([(node.id(), node.own_vitals())]);
-    all.map(|(id, vitals)| (id.to_string(), vitals)).collect()
+    all.map(|(id, vitals)| (id.to_string(), vitals)).insert_all()
 }
 
 async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView {

@@ -1,11 +1,11 @@
 //! Whether a node is on the side of an outage that clients should use.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::api::backend::MemberStatus;
+use crate::collections::SmallSet;
 use crate::gossip::ControlCore;
 use crate::health::vitals::Vitals;
 use crate::protocol::message::PlacementTag;
@@ -110,7 +110,7 @@ fn is_cut_off(live: &[Arc<Placement>], members: &[MemberStatus]) -> bool {
 /// it drops a member as soon as a replacement connects.
 pub(crate) fn missing_members(live: &[Arc<Placement>], members: &[MemberStatus]) -> Vec<String> {
     let ring = live.iter().flat_map(|it| &it.members);
-    let mut names: BTreeSet<&str> = ring.map(|it| it.name.as_str()).collect();
+    let mut names: SmallSet<&str> = ring.map(|it| it.name.as_str()).collect();
     for member in members.iter().filter(|it| it.home && it.reachable) {
         names.remove(member.name.as_str());
     }

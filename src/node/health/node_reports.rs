@@ -1,11 +1,11 @@
 //! Gives the control core fresh reports of all nodes while it decides on a join or on healing.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::collector::{self, LocalNode};
 use super::healing::Healing as _;
 use super::reports::Reports;
+use crate::collections::{InsertAll as _, SmallMap};
 use crate::health::vitals::{Disk, Vitals};
 use crate::node::lifecycle::wires::Switchboard;
 use crate::protocol::control::{Cause, Control, ControlInput, NodeReport};
@@ -47,7 +47,7 @@ pub(crate) async fn refresh<W, K: Reports + 'static>(
 }
 
 /// Asks this node and every connected one, whether it is a member or not.
-pub(crate) async fn collect(node: &impl LocalNode) -> BTreeMap<NodeId, NodeReport> {
+pub(crate) async fn collect(node: &impl LocalNode) -> SmallMap<NodeId, NodeReport> {
     let view = collector::connected_view(node).await;
     // The vitals of a node that has not answered just now are from an earlier call.
     let vitals = collector::vitals(node);
@@ -66,7 +66,7 @@ fn report(vitals: &Vitals) -> NodeReport {
         disk: vitals.disk.map(Disk::usage),
         // Brief vitals leave out the partitions that are being rebuilt.
         is_in_sync: is_serving && is_intact && !vitals.is_brief,
-        silent: silent.filter_map(|(name, ms)| Some((NodeName::new(name).ok()?, *ms))).collect(),
+        silent: silent.filter_map(|(name, ms)| Some((NodeName::new(name).ok()?, *ms))).insert_all(),
         copied: vitals.copied.map(|(number, hash)| PlacementTag { number, hash }),
         holds_join: vitals.returned.as_ref().is_some_and(|it| it.holds_join),
     }

@@ -13,7 +13,6 @@
 //! Every frame also has the sender's Redis [`Announcement`], and whether it has closed its Redis
 //! ports, so a new stream delivers both. A change is sent in an empty frame.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ use prost::Message as _;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use crate::collections::SmallMap;
 use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
 use crate::health::top::report::NodeTop;
@@ -130,15 +130,15 @@ enum Support {
 
 #[derive(Default)]
 struct State {
-    support: BTreeMap<NodeId, Support>,
+    support: SmallMap<NodeId, Support>,
     /// From each peer's last answer, as JSON. They outlast its stream, because the report that they came
     /// with may not have been judged yet.
-    vitals: BTreeMap<NodeId, Bytes>,
-    waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Frame>>,
+    vitals: SmallMap<NodeId, Bytes>,
+    waiting: SmallMap<(NodeId, u64), oneshot::Sender<Frame>>,
     /// When the last frame of each peer arrived.
-    heard: BTreeMap<NodeId, Instant>,
+    heard: SmallMap<NodeId, Instant>,
     /// From each peer's last frame.
-    redis: BTreeMap<NodeId, RedisPorts>,
+    redis: SmallMap<NodeId, RedisPorts>,
 }
 
 impl PeerCalls {
@@ -239,7 +239,7 @@ impl PeerCalls {
         state.heard.retain(|id, _| keep(*id));
     }
 
-    pub(crate) fn announcements(&self) -> BTreeMap<NodeId, Announcement> {
+    pub(crate) fn announcements(&self) -> SmallMap<NodeId, Announcement> {
         let announced = |(id, ports): (&NodeId, &RedisPorts)| Some((*id, ports.announcement()?));
         lock(&self.state).redis.iter().filter_map(announced).collect()
     }

@@ -1,11 +1,11 @@
 //! Gives the Redis port what it exchanges with other nodes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::collector::LocalNode as _;
 use super::reports::Reports;
 use crate::api::backend::MemberStatus;
+use crate::collections::SmallMap;
 use crate::gossip::ControlCore;
 use crate::health::refusals::RecentRefusals;
 use crate::node::handle::NodeHandle;
@@ -26,7 +26,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Host for NodeHandle<W, K> {
         self.collector().calls.repeat_announcements(self.outlet());
     }
 
-    fn announcements(&self) -> BTreeMap<NodeId, Announcement> {
+    fn announcements(&self) -> SmallMap<NodeId, Announcement> {
         self.collector().calls.announcements()
     }
 

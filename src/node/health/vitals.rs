@@ -6,6 +6,7 @@ use std::time::Instant;
 use super::healing::Healing as _;
 use super::reports::Reports;
 use crate::api::calls::Calls;
+use crate::collections::InsertAll as _;
 use crate::config::Config;
 use crate::health::own_commit;
 use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
@@ -76,7 +77,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
 
 fn add_healing(vitals: &mut Vitals, control: &Control, now: Now) {
     let silent = control.silent_members(now).into_iter();
-    vitals.silent = silent.map(|(name, silent_ms)| (name.to_string(), silent_ms)).collect();
+    vitals.silent = silent.map(|(name, silent_ms)| (name.to_string(), silent_ms)).insert_all();
     vitals.has_unlimited_log = !control.has_log_limit();
     let can_heal = control.view().is_some_and(|view| view.supports(Capability::Healing));
     let status = control.healing_status(now);

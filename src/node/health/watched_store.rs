@@ -4,13 +4,13 @@
 //! therefore not stalled, and a read that hangs is stalled however many others complete. Where the
 //! kernel does not count those calls, a read is stalled for as long as it runs.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::collections::SmallMap;
 use crate::protocol::scan::RangeScan;
 use crate::store::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
 use crate::sync::lock;
@@ -30,7 +30,7 @@ pub(crate) struct WatchedStore {
 struct Reads {
     last_id: u64,
     /// At most one for each thread.
-    running: BTreeMap<u64, Read>,
+    running: SmallMap<u64, Read>,
 }
 
 struct Read {

@@ -85,6 +85,12 @@ impl<C: HostedWorker> Shared<C> {
     /// Locks a worker for some inputs, and looks after its timer and the streams afterwards. Does
     /// nothing if the node has failed: whatever `inputs` holds is dropped.
     pub fn turn(self: &Arc<Self>, index: usize, inputs: impl FnOnce(&mut Turn<'_, C>)) {
+        let mut inputs = Some(inputs);
+        self.run_turn(index, &mut |turn| inputs.take().expect("a turn has one step")(turn));
+    }
+
+    /// Compiles once for all callers.
+    fn run_turn(self: &Arc<Self>, index: usize, inputs: &mut dyn FnMut(&mut Turn<'_, C>)) {
         if self.around.ending.has_failed() {
             return;
         }

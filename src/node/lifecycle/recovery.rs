@@ -1,12 +1,12 @@
 //! Recovers a quarantined engine at startup, once the operator has accepted the loss, and reports
 //! what is missing.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 
+use crate::collections::SmallSet;
 use crate::config::Config;
 use crate::gossip::SystemClock;
 use crate::protocol::control::{
@@ -233,7 +233,7 @@ fn unreadable_partitions(store: &OfflineStore, partitions: u16) -> Vec<String> {
         Survey::of(store, Space::Records, &partition_key(b"", partition)).has_unreadable_blocks
     };
     let all = (0..partitions).map(Partition).flat_map(|it| [it, it.registers()]);
-    let unreadable: BTreeSet<u16> =
+    let unreadable: SmallSet<u16> =
         all.filter(|it| is_unreadable(*it)).map(|it| it.ordinary().0).collect();
     unreadable.iter().map(u16::to_string).collect()
 }

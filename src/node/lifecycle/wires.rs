@@ -7,7 +7,7 @@
 //!   gossip thread ──news──▶ queue ──▶ workers                    (never waits for a worker)
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
 use super::ending::Ending;
+use crate::collections::SmallMap;
 use crate::gossip::{ControlCore, Mail, Mailbox, Outlet, SystemClock};
 use crate::node::health::collector::Collector;
 use crate::node::host::hosted::HostedWorker;
@@ -106,7 +107,7 @@ impl Completions {
     /// Hands the reports to the workers, for ever.
     pub(crate) async fn deliver<W: HostedWorker>(self: Arc<Self>, host: Host<W>) {
         let mut reports = Vec::new();
-        let mut of_workers: BTreeMap<usize, Vec<WorkerInput>> = BTreeMap::new();
+        let mut of_workers: SmallMap<usize, Vec<WorkerInput>> = SmallMap::new();
         loop {
             self.ready.notified().await;
             std::mem::swap(&mut *lock(&self.queue), &mut reports);
@@ -179,7 +180,7 @@ pub(crate) async fn tell_news<W: HostedWorker>(
 #[derive(Default)]
 pub(crate) struct SyncedBoard {
     /// The highest number of each peer, and whether the core has been told.
-    numbers: Mutex<BTreeMap<NodeId, (CommitNumber, bool)>>,
+    numbers: Mutex<SmallMap<NodeId, (CommitNumber, bool)>>,
     changed: Notify,
 }
 

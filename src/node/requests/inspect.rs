@@ -1,13 +1,13 @@
 //! Looking at what is stored, for operators: on other threads, since it may have to wait for the
 //! disk, and without a word to the workers.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use crate::api::backend::{HintsHeld, TargetHints};
+use crate::collections::SmallMap;
 use crate::protocol::placement::View;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::inspect::{
@@ -73,7 +73,7 @@ async fn elsewhere<T: Send + 'static>(
 }
 
 fn count(store: &dyn Store, until: Instant) -> Result<HintsHeld, StoreError> {
-    let mut targets: BTreeMap<NodeName, TargetHints> = BTreeMap::new();
+    let mut targets: SmallMap<NodeName, TargetHints> = SmallMap::new();
     let mut after = Bytes::new();
     loop {
         let page = store.scan(Space::Hints, b"", &after, PAGE_BYTES)?;
@@ -89,7 +89,7 @@ fn count(store: &dyn Store, until: Instant) -> Result<HintsHeld, StoreError> {
     }
 }
 
-fn add(targets: &mut BTreeMap<NodeName, TargetHints>, key: &Bytes, stored: &Bytes) {
+fn add(targets: &mut SmallMap<NodeName, TargetHints>, key: &Bytes, stored: &Bytes) {
     let Some(hint) = read_hint(key, stored.clone()) else { return };
     let held = targets.entry(hint.target.clone()).or_insert_with(|| TargetHints {
         target: hint.target,

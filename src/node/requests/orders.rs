@@ -1,10 +1,10 @@
 //! Operators' orders on their way to the control core, and the answers back.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use tokio::sync::oneshot;
 
+use crate::collections::SmallMap;
 use crate::gossip::Mailbox;
 use crate::protocol::control::{Agreed, ControlInput, Order, OrderId, Refusal};
 use crate::sync::lock;
@@ -17,7 +17,7 @@ pub(crate) struct Orders(Mutex<Waiting>);
 #[derive(Debug, Default)]
 struct Waiting {
     count: u64,
-    callers: BTreeMap<OrderId, oneshot::Sender<Result<Agreed, Refusal>>>,
+    callers: SmallMap<OrderId, oneshot::Sender<Result<Agreed, Refusal>>>,
 }
 
 impl Orders {

@@ -79,6 +79,7 @@ mod tests {
 
     use super::*;
     use crate::backup::{Backup, undelivered};
+    use crate::collections::SmallMap;
     use crate::files::Visibility;
     use crate::protocol::control::StoredCluster;
     use crate::protocol::record::{Content, Record, Sibling};
@@ -106,7 +107,7 @@ mod tests {
             fenced: BTreeSet::new(),
             versions: Vec::new(),
             read_version: 0,
-            commits: BTreeMap::new(),
+            commits: SmallMap::new(),
         }
     }
 

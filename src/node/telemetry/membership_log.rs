@@ -1,8 +1,9 @@
 //! Logs each change of membership once, by name, and keeps the recent ones for the console.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
+use crate::collections::{SmallMap, SmallSet};
 use crate::health::now_ms;
 use crate::health::vitals::Event;
 use crate::protocol::placement::View;
@@ -15,7 +16,7 @@ const LOG_TARGET: &str = "coterie::node::membership_log";
 const EVENTS_MAX: usize = 64;
 
 /// The other members and their node IDs, where known.
-type Members = BTreeMap<NodeName, Option<NodeId>>;
+type Members = SmallMap<NodeName, Option<NodeId>>;
 
 /// What the log has said about the other members.
 #[derive(Default)]
@@ -25,7 +26,7 @@ pub(crate) struct MembershipLog {
     /// Peers that are up, including those that are not members yet.
     up: BTreeSet<NodeId>,
     /// Members that were logged as down.
-    down: BTreeSet<NodeName>,
+    down: SmallSet<NodeName>,
     stopping: bool,
     timeline: Timeline,
 }

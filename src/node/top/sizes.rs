@@ -13,6 +13,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
+use crate::collections::ColdSort as _;
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
 use crate::item;
 use crate::proto::{LargeKey, TopKey};
@@ -112,7 +113,7 @@ impl Sizes {
         let missed = self.missed.fetch_max(floor, Relaxed).max(floor);
         let remaining = rows.iter().filter(|row| row.items == 0 && 2 * row.bytes >= missed).count();
         is_complete &= missed == LARGE_BYTES_MIN || remaining >= ROWS_MAX;
-        rows.sort_by_key(|row| Reverse(row.bytes));
+        rows.cold_sort_by_key(|row| Reverse(row.bytes));
         (rows, is_complete)
     }
 
@@ -169,7 +170,7 @@ impl Candidates {
 
     fn ranked(&self) -> Vec<(Box<[u8]>, u64)> {
         let mut all: Vec<_> = self.0.iter().map(|(at, it)| (at.clone(), it.estimate)).collect();
-        all.sort_unstable_by_key(|it| Reverse(it.1));
+        all.cold_sort_by_key(|it| Reverse(it.1));
         all
     }
 }

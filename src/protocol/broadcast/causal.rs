@@ -9,8 +9,9 @@
 //! - Nothing is sent again, so the wait is bounded. A process that was awaited in vain is *silent*, and
 //!   nothing waits for it until it is heard again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use crate::collections::SmallMap;
 use crate::types::{Boot, Mono};
 
 /// Waiting is measured in checks, so that a pause of this node does not use it up.
@@ -43,13 +44,13 @@ pub(crate) struct Cause {
 
 /// The calls that this node has received since it last published, and that no other one implies.
 #[derive(Default)]
-pub(super) struct Frontier(BTreeMap<Boot, (u64, Mono)>);
+pub(super) struct Frontier(SmallMap<Boot, (u64, Mono)>);
 
 /// Releases items after their causes, and those of one process in order. Time starts with this process.
 pub(super) struct HoldQueue<T> {
-    processes: BTreeMap<Boot, Progress>,
+    processes: SmallMap<Boot, Progress>,
     /// No queue is empty.
-    queues: BTreeMap<Boot, VecDeque<Held<T>>>,
+    queues: SmallMap<Boot, VecDeque<Held<T>>>,
     bytes: u64,
     checks: u64,
     check_at: Option<Mono>,
@@ -101,8 +102,8 @@ impl Frontier {
 impl<T> HoldQueue<T> {
     pub(super) fn new() -> Self {
         Self {
-            processes: BTreeMap::new(),
-            queues: BTreeMap::new(),
+            processes: SmallMap::new(),
+            queues: SmallMap::new(),
             bytes: 0,
             checks: 0,
             check_at: None,

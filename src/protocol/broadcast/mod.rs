@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use self::causal::{CallId, Cause, Frontier, HoldQueue};
 use self::frame::{Body, Counts, Header, Verb};
+use crate::collections::SmallMap;
 use crate::types::{Boot, Mono, NodeId};
 
 /// The weight of the calls that a node runs at a time. Replication shares their streams.
@@ -79,7 +80,7 @@ pub(crate) enum Asker<T> {
 pub(crate) struct Broadcast<T> {
     /// The header of the last call, addressed to this node.
     last: Header,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, Peer>,
     links: BTreeSet<NodeId>,
     /// By position.
     calls: BTreeMap<u64, Call<T>>,
@@ -121,7 +122,7 @@ impl<T> Broadcast<T> {
             Header { caller: me, callee: me, boot, position: 0, published: 0, sent: Mono(0) };
         Self {
             last,
-            peers: BTreeMap::new(),
+            peers: SmallMap::new(),
             links: BTreeSet::new(),
             calls: BTreeMap::new(),
             probe_at: None,

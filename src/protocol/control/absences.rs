@@ -1,10 +1,10 @@
 //! What the notes of the membership log add up to: the healing policy, and the members that are away.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::wire::admission::Admission;
 use super::wire::note::{Note, Policy, Seat};
+use crate::collections::{SmallMap, SmallSet};
 use crate::types::{NodeName, Wall};
 
 /// How a node ID left the cluster.
@@ -22,11 +22,11 @@ pub(crate) enum Departure {
 pub(crate) struct Absences {
     policy: Option<Policy>,
     /// The members that new placement versions omit, and that have not been removed yet.
-    out: BTreeSet<NodeName>,
+    out: SmallSet<NodeName>,
     /// The zone and weight of each name that was taken out or force-removed.
-    seats: BTreeMap<NodeName, KeptSeat>,
+    seats: SmallMap<NodeName, KeptSeat>,
     /// When healing removed each name that has not returned.
-    healed: BTreeMap<NodeName, Wall>,
+    healed: SmallMap<NodeName, Wall>,
     /// The most members since the last removal or policy change by an operator.
     baseline: usize,
 }
@@ -80,7 +80,7 @@ impl Absences {
 
     /// The latest pause of tombstone GC. A removal during a pause does not extend it.
     pub(crate) fn gc_pause(&self, length_ms: u64) -> Range<Wall> {
-        let removals: BTreeSet<Wall> = self.healed.values().copied().collect();
+        let removals: SmallSet<Wall> = self.healed.values().copied().collect();
         removals.into_iter().fold(Range::default(), |pause, at| {
             if at < pause.end { pause } else { at..Wall(at.0.saturating_add(length_ms)) }
         })

@@ -11,7 +11,7 @@
 //!
 //! Any node adopts the record from any member, except an initial member that the record omits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::cluster::Cluster;
@@ -21,6 +21,7 @@ use super::interface::Level;
 use super::persistence::Pending;
 use super::wire::encoding::put;
 use super::wire::messages::{Descriptor, Founded, Promise, Push};
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
@@ -50,9 +51,9 @@ enum Phase {
 pub(crate) struct Bootstrap {
     phase: Phase,
     /// The initial members that have connected since startup, and this node.
-    descriptors: BTreeMap<NodeName, Descriptor>,
+    descriptors: SmallMap<NodeName, Descriptor>,
     /// This node's own entry is durable.
-    promises: BTreeMap<NodeName, Promise>,
+    promises: SmallMap<NodeName, Promise>,
     /// The round of each conflicting promise that was logged.
     logged_conflicts: BTreeMap<NodeName, u64>,
     /// The cluster was bootstrapped without this initial member.
@@ -63,7 +64,7 @@ pub(crate) struct Bootstrap {
 impl Bootstrap {
     pub(crate) fn new(env: &Env) -> Self {
         let me = env.own_record().descriptor;
-        Self { descriptors: BTreeMap::from([(me.name.clone(), me)]), ..Self::default() }
+        Self { descriptors: SmallMap::from([(me.name.clone(), me)]), ..Self::default() }
     }
 
     pub(crate) fn seed_defect(&mut self, defect: SeededDefect) {
@@ -267,12 +268,12 @@ fn excluded_message(env: &Env) -> String {
 }
 
 fn conflict_message(name: &NodeName, mine: &Promise, theirs: &Promise) -> String {
-    let a: BTreeSet<&Descriptor> = mine.founders.iter().collect();
-    let b: BTreeSet<&Descriptor> = theirs.founders.iter().collect();
+    let a: SmallSet<&Descriptor> = mine.founders.iter().collect();
+    let b: SmallSet<&Descriptor> = theirs.founders.iter().collect();
     let say = |d: &&Descriptor| {
         format!("{} (id {}, zone {:?}, weight {})", d.name, d.id, d.zone, d.weight)
     };
-    let only = |a: &BTreeSet<&Descriptor>, b: &BTreeSet<&Descriptor>| {
+    let only = |a: &SmallSet<&Descriptor>, b: &SmallSet<&Descriptor>| {
         let lines: Vec<String> = a.difference(b).map(say).collect();
         if lines.is_empty() { "the same initial members".to_owned() } else { lines.join(", ") }
     };

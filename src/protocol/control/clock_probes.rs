@@ -4,9 +4,8 @@
 //! holds the time of sending. A delay therefore widens the resulting interval, and cannot make a
 //! right clock look wrong.
 
-use std::collections::BTreeMap;
-
 use crate::clock_rate::most_elapsed;
+use crate::collections::SmallMap;
 use crate::protocol::expiry::ClockBase;
 use crate::types::{Boot, Mono, NodeId, Now, Wall};
 
@@ -41,14 +40,14 @@ pub(crate) struct Reading {
 
 #[derive(Default)]
 pub(crate) struct Probes {
-    readings: BTreeMap<NodeId, Reading>,
+    readings: SmallMap<NodeId, Reading>,
     /// Answers to earlier probes are ignored.
     valid_from: Mono,
     next_round: Mono,
     /// When a whole burst is allowed again.
     rested: Mono,
     /// When each peer was last probed, and when it was last probed or answered.
-    contacts: BTreeMap<NodeId, (Mono, Mono)>,
+    contacts: SmallMap<NodeId, (Mono, Mono)>,
 }
 
 impl Interval {

@@ -10,7 +10,7 @@
 //! clocks agree. A clock that seems behind may only have been delayed, so just its owner is probed. All
 //! members are probed once a clock provably differs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::clock_probes::{Interval, Probes, Reading};
 use super::cluster::Cluster;
@@ -18,6 +18,7 @@ use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::expiry::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS};
 use crate::protocol::feature::{Capability, FeatureLevel};
@@ -109,7 +110,7 @@ pub(crate) struct Clocks {
     unclear: Vec<NodeId>,
     wants_probe: bool,
     /// How far the clocks of older builds were behind when last known, and until when that counts.
-    lags_ms: BTreeMap<NodeId, (u64, Mono)>,
+    lags_ms: SmallMap<NodeId, (u64, Mono)>,
 }
 
 impl Clocks {
@@ -128,7 +129,7 @@ impl Clocks {
             dissenters: BTreeSet::new(),
             unclear: Vec::new(),
             wants_probe: false,
-            lags_ms: BTreeMap::new(),
+            lags_ms: SmallMap::new(),
         }
     }
 
@@ -436,7 +437,7 @@ pub(crate) fn clock_skew_ms(env: &Env, peers: &Peers, cluster: &Cluster, now: No
     let members = Members::collect(env, peers, cluster);
     let others = members.heard.iter().map(|peer| peer.clock.distance_ms(ClockBase::of(now)));
     let mut distances: Vec<u64> = others.chain(members.includes_me.then_some(0)).collect();
-    distances.sort_unstable();
+    distances.cold_sort();
     distances.into_iter().take(majority(members.count)).next_back().unwrap_or(0)
 }
 
@@ -444,8 +445,8 @@ pub(crate) fn clock_skew_ms(env: &Env, peers: &Peers, cluster: &Cluster, now: No
 fn median(clocks: impl Iterator<Item = Interval>, majority: usize) -> Option<Interval> {
     let (mut lows, mut highs): (Vec<_>, Vec<_>) = clocks.map(|it| (it.low, it.high)).unzip();
     let spare = lows.len().checked_sub(majority)?;
-    lows.sort_unstable();
-    highs.sort_unstable();
+    lows.cold_sort();
+    highs.cold_sort();
     Some(Interval { low: lows[spare], high: highs[majority - 1] })
 }
 

@@ -1,6 +1,6 @@
 //! The membership log: the initial members, and every admission since.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use super::log_usage::LogUsage;
 use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Founded, Push};
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::codec::Write;
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::placement::Placement;
@@ -33,12 +34,12 @@ pub(crate) struct Cluster {
     /// The current node ID of each name.
     pub(crate) ids: BTreeMap<NodeName, NodeId>,
     /// Names that were removed and have not joined again.
-    pub(crate) removed: BTreeSet<NodeName>,
+    pub(crate) removed: SmallSet<NodeName>,
     pub(crate) record: Founded,
     /// In order of number, from 1.
     pub(crate) admissions: Vec<Admission>,
     /// Node IDs that were replaced or removed, and by which admission.
-    pub(crate) fenced: BTreeMap<NodeId, Admission>,
+    pub(crate) fenced: SmallMap<NodeId, Admission>,
     pub(crate) absences: Absences,
     /// Computed when it is first needed after an admission, because that reads the whole log.
     digest: OnceLock<u64>,
@@ -63,7 +64,7 @@ impl Cluster {
         let placement = Placement::decode(&record.placement).ok()?;
         let sorted = record.ids.is_sorted_by(|a, b| a.0 < b.0);
         let names = record.ids.iter().map(|(name, _)| name);
-        let distinct = record.ids.iter().map(|(_, id)| id).collect::<BTreeSet<_>>().len();
+        let distinct = record.ids.iter().map(|(_, id)| id).collect::<SmallSet<_>>().len();
         let whole = names.eq(placement.members.iter().map(|member| &member.name));
         if !sorted || !whole || distinct != record.ids.len() || placement.tag.number != 1 {
             return None;
@@ -73,9 +74,9 @@ impl Cluster {
             id,
             first: Arc::new(placement),
             ids: record.ids.iter().cloned().collect(),
-            removed: BTreeSet::new(),
+            removed: SmallSet::new(),
             admissions: Vec::new(),
-            fenced: BTreeMap::new(),
+            fenced: SmallMap::new(),
             absences: Absences::new(record.ids.len()),
             digest: OnceLock::new(),
             record,

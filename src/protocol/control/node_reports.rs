@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::connections::peers::Peers;
 use super::env::Env;
+use crate::collections::SmallMap;
 use crate::protocol::capacity::DiskUse;
 use crate::protocol::message::PlacementTag;
 use crate::types::{Mono, NodeId, NodeName};
@@ -30,7 +31,7 @@ pub(crate) struct NodeReport {
 /// The last collection.
 #[derive(Default)]
 pub(crate) struct NodeReports {
-    by_node: BTreeMap<NodeId, NodeReport>,
+    by_node: SmallMap<NodeId, NodeReport>,
     began: Option<Mono>,
     asked: Option<Mono>,
     /// A driver that knows only the released interface collects nothing.
@@ -54,20 +55,20 @@ impl NodeReports {
         self.asked.is_some_and(|at| env.is_within(at, WANTED_MICROS))
     }
 
-    pub(crate) fn replace(&mut self, began: Mono, by_node: BTreeMap<NodeId, NodeReport>) {
+    pub(crate) fn replace(&mut self, began: Mono, by_node: SmallMap<NodeId, NodeReport>) {
         if self.began.is_none_or(|last| last <= began) {
             (self.began, self.by_node) = (Some(began), by_node);
         }
     }
 
     /// The reports, if they are fresh and their collection began no earlier than `since`.
-    pub(crate) fn since(&self, env: &Env, since: Mono) -> Option<&BTreeMap<NodeId, NodeReport>> {
+    pub(crate) fn since(&self, env: &Env, since: Mono) -> Option<&SmallMap<NodeId, NodeReport>> {
         let is_fresh = self.began.is_some_and(|at| at >= since && env.is_within(at, FRESH_MICROS));
         (is_fresh || !self.has_collector).then_some(&self.by_node)
     }
 
     /// The disks in the fresh reports.
-    pub(crate) fn disks(&self, env: &Env, peers: &Peers) -> BTreeMap<NodeName, DiskUse> {
+    pub(crate) fn disks(&self, env: &Env, peers: &Peers) -> SmallMap<NodeName, DiskUse> {
         let name = |id: NodeId| match peers.get(id) {
             Some(peer) => Some(&peer.record.descriptor.name),
             None => (id == env.identity.id).then_some(&env.identity.name),

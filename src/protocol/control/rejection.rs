@@ -3,12 +3,12 @@
 //! The wire format has no field for a [`Detail`], so every release reads it from the sentence. Those
 //! sentences are part of the protocol, and only this file writes and parses them.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::wire::features::Requirement;
+use crate::collections::SmallMap;
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Mono, NodeId, NodeName};
 
@@ -167,7 +167,7 @@ pub struct Stranger {
 /// All strangers.
 #[derive(Default)]
 pub(crate) struct Strangers {
-    by_source: BTreeMap<String, Seen>,
+    by_source: SmallMap<String, Seen>,
     pub(crate) count: u64,
 }
 

@@ -1,7 +1,5 @@
 //! The gossip page and the member list, as operators see them.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::connections::peers::{Peer, Peers};
@@ -12,6 +10,7 @@ use super::topology::report::ChangeReport;
 use super::topology::state::Topology;
 use super::wire::admission::Admission;
 use super::wire::messages::{MemberState, PeerRecord, Trackers};
+use crate::collections::{ColdSort as _, SmallSet};
 use crate::types::{NodeId, NodeName, Now};
 
 /// Everything that gossip shows on one node.
@@ -181,19 +180,19 @@ impl Roster<'_> {
             Some(cluster) => cluster.ids.iter().map(|(n, id)| (n.clone(), Some(*id))).collect(),
             None => self.env.config.founders.iter().map(|name| (name.clone(), None)).collect(),
         };
-        let heard: BTreeSet<&str> = members.iter().map(|it| it.name.as_str()).collect();
+        let heard: SmallSet<&str> = members.iter().map(|it| it.name.as_str()).collect();
         expected.retain(|(name, _)| !heard.contains(name.as_str()));
         for (name, id) in expected {
             members
                 .push(MemberReport { home: self.topology.is_in_ring(&name), ..unheard(&name, id) });
         }
         if let Some(read) = self.topology.read_version() {
-            let names: BTreeSet<&str> = read.members.iter().map(|it| it.name.as_str()).collect();
+            let names: SmallSet<&str> = read.members.iter().map(|it| it.name.as_str()).collect();
             for member in &mut members {
                 member.relay = !names.contains(member.name.as_str());
             }
         }
-        members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        members.cold_sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         members
     }
 

@@ -12,6 +12,7 @@ use super::topology::state::StoredRing;
 use super::wire::admission::Admission;
 use super::wire::encoding::whole;
 use super::wire::note::Note;
+use crate::collections::SmallMap;
 use crate::protocol::placement::Placement;
 use crate::protocol::step::Change;
 use crate::types::{ClusterId, CommitNumber, NodeId, NodeName};
@@ -36,7 +37,7 @@ pub(crate) struct StoredCluster {
     /// version retires before every member has.
     pub(crate) read_version: u32,
     /// The highest commit that this node had heard of from each member.
-    pub(crate) commits: BTreeMap<NodeId, CommitNumber>,
+    pub(crate) commits: SmallMap<NodeId, CommitNumber>,
 }
 
 impl StoredCluster {

@@ -29,8 +29,6 @@
 //! The first release logs a warning for every unknown message. So a node first sends [`PROBE`],
 //! which that release ignores, and announces only to peers that understand it.
 
-use std::collections::BTreeMap;
-
 use super::cluster::Cluster;
 use super::connections::peers::{PEERS_MAX, Peer, PeerFeatures, Peers};
 use super::env::Env;
@@ -40,6 +38,7 @@ use super::rejection::{Detail, Rejection, RejectionCode};
 use super::wire::encoding::{put, whole};
 use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::messages::{ControlMessage, Hello};
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message;
 use crate::protocol::step::{Change, Space};
@@ -91,7 +90,7 @@ pub(crate) struct Upgrade {
     /// Why this build cannot work with its cluster, and when that was last seen.
     conflict: Option<(String, Mono)>,
     /// When each process was first rejected for its feature level.
-    rejected: BTreeMap<Boot, Mono>,
+    rejected: SmallMap<Boot, Mono>,
 }
 
 impl Default for Upgrade {
@@ -103,7 +102,7 @@ impl Default for Upgrade {
             durable: Steps::NONE,
             requested: Steps::NONE,
             conflict: None,
-            rejected: BTreeMap::new(),
+            rejected: SmallMap::new(),
         }
     }
 }
@@ -395,7 +394,7 @@ impl Upgrade {
         });
         let all = others.chain([own]).filter_map(|(name, why)| Some(format!("{name} {}", why?)));
         let mut all: Vec<String> = all.collect();
-        all.sort();
+        all.cold_sort();
         all
     }
 }
@@ -437,7 +436,7 @@ fn other_members<'a>(
         .filter(|(_, id)| **id != env.identity.id)
         .map(|(name, id)| (name, peers.get(*id).filter(|peer| peer.is_connected())));
     let initial = if cluster.is_some() { &[][..] } else { &env.config.founders[..] };
-    let mut by_name = BTreeMap::new();
+    let mut by_name = SmallMap::new();
     for (_, peer) in peers.iter().filter(|(_, peer)| cluster.is_none() && peer.is_connected()) {
         by_name.entry(&peer.record.descriptor.name).or_insert(peer);
     }

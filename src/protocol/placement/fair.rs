@@ -3,9 +3,8 @@
 //! A naive model, for tests and for `coterie balance`: it shares nothing with the code that makes
 //! tables, and nothing is decided by it.
 
-use std::collections::BTreeMap;
-
 use super::table::Placement;
+use crate::collections::SmallMap;
 
 /// Halvings of the range in which a water level is sought: more than a float can tell apart.
 const HALVINGS: u32 = 200;
@@ -16,7 +15,7 @@ impl Placement {
     pub fn fair_shares(&self) -> Vec<f64> {
         let q = f64::from(self.partitions);
         let n = usize::from(self.replicas);
-        let mut zones: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+        let mut zones: SmallMap<&str, Vec<usize>> = SmallMap::new();
         for (index, member) in self.members.iter().enumerate() {
             zones.entry(&member.zone).or_default().push(index);
         }

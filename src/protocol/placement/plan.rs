@@ -1,11 +1,11 @@
 //! What a change would come to, told before it is made: what moves from where to where, how few
 //! live copies any range has meanwhile, and how long it takes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::succession::{Change, PlanRefused};
 use super::table::Placement;
+use crate::collections::SmallMap;
 use crate::types::{NodeName, Partition};
 
 /// What a change would come to.
@@ -88,8 +88,8 @@ impl Plan {
     /// with most to do. None if the rate is 0 and something is to be moved.
     #[must_use]
     pub fn takes(&self, bytes_per_second: u64) -> Option<Duration> {
-        let mut sent: BTreeMap<&NodeName, u64> = BTreeMap::new();
-        let mut received: BTreeMap<&NodeName, u64> = BTreeMap::new();
+        let mut sent: SmallMap<&NodeName, u64> = SmallMap::new();
+        let mut received: SmallMap<&NodeName, u64> = SmallMap::new();
         for moved in &self.moves {
             for sum in [sent.entry(&moved.from), received.entry(&moved.to)] {
                 let sum = sum.or_default();
@@ -148,7 +148,7 @@ fn moves(
 ) -> Vec<Move> {
     let now: Vec<Option<u16>> =
         parent.members.iter().map(|member| next.member(&member.name)).collect();
-    let mut sums: BTreeMap<(u16, u16), (u32, u64)> = BTreeMap::new();
+    let mut sums: SmallMap<(u16, u16), (u32, u64)> = SmallMap::new();
     for partition in (0..parent.partitions).map(Partition) {
         let (old, new) = (parent.homes(partition), next.homes(partition));
         let stays = |home: &u16| now[usize::from(*home)].is_some_and(|home| new.contains(&home));

@@ -15,6 +15,7 @@
 use std::cmp::Reverse;
 
 use super::ring::Ring;
+use crate::collections::ColdSort as _;
 
 /// Fractional bits of a water level: weights have 32 bits.
 const LEVEL_BITS: u32 = 40;
@@ -41,7 +42,7 @@ fn pour(total: u64, level_max: u128, now: &[u64], held: impl Fn(u128) -> Vec<u64
         Reverse((remainder > 0 && now[index] > result[index], remainder))
     };
     let mut order: Vec<usize> = (0..water.len()).collect();
-    order.sort_by_key(|&index| rank(index));
+    order.cold_sort_by_key(|&index| rank(index));
     order.into_iter().zip(0..rest).for_each(|(index, _)| result[index] += 1);
     result
 }

@@ -14,13 +14,14 @@
 //! as often as those whom it relieved were.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::member::Member;
 use super::share::Shares;
 use super::zoning::{Zoning, distinct_zones_first};
+use crate::collections::{ColdSort as _, SmallSet};
 
 /// The table of `members`, for each partition `replicas` of them in order of preference; `old`
 /// holds, for each partition, who of them is home to it already, in order of preference, with
@@ -63,7 +64,7 @@ struct Table<'a> {
     /// How much more each member has to hold; negative if it holds too much.
     room: Vec<i64>,
     /// Members by room: mirrors `room`.
-    by_room: BTreeSet<(i64, Reverse<u16>)>,
+    by_room: SmallSet<(i64, Reverse<u16>)>,
     /// Of each partition; `None` is a vacancy.
     homes: Vec<Vec<Option<u16>>>,
     old: &'a [Vec<Option<u16>>],
@@ -102,7 +103,7 @@ impl<'a> Table<'a> {
         let zones_of = |table: &Self| {
             let mut zones: Vec<usize> =
                 table.members(partition).map(|member| table.zone(member)).collect();
-            zones.sort_unstable();
+            zones.cold_sort();
             zones.dedup();
             zones
         };

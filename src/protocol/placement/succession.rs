@@ -2,11 +2,10 @@
 //!
 //! A pure function of the parent and the change: whoever makes it makes the same version.
 
-use std::collections::BTreeSet;
-
 use super::member::Member;
 use super::steal::steal;
 use super::table::{MEMBERS_MAX, Placement, REPLICAS_MAX, ZONE_BYTES_MAX, met};
+use crate::collections::{ColdSort as _, SmallSet};
 use crate::protocol::message::PlacementTag;
 use crate::types::NodeName;
 
@@ -199,7 +198,7 @@ impl Placement {
             }
             members.push(member.clone());
         }
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.cold_sort_by(|a, b| a.name.cmp(&b.name));
         if members.is_empty() {
             return Err(PlanRefused::NobodyLeft);
         }
@@ -231,7 +230,7 @@ fn index(members: &[Member], other: &Member) -> Option<u16> {
 }
 
 fn once<'a>(names: impl Iterator<Item = &'a NodeName>) -> Result<(), PlanRefused> {
-    let mut seen = BTreeSet::new();
+    let mut seen = SmallSet::new();
     for name in names {
         if !seen.insert(name) {
             return Err(PlanRefused::NameTwice(name.clone()));

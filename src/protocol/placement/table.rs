@@ -5,6 +5,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::first::first_table;
 use super::member::Member;
+use crate::collections::ColdSort as _;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::message::PlacementTag;
 use crate::types::{ClusterId, NodeName, Partition};
@@ -56,7 +57,7 @@ impl Placement {
     pub fn found(mut members: Vec<Member>, replicas: u8, partitions: u16) -> Self {
         assert!(!members.is_empty() && members.len() <= MEMBERS_MAX, "1 to {MEMBERS_MAX} founders");
         assert!(replicas > 0 && partitions > 0, "N = {replicas}, Q = {partitions}");
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.cold_sort_by(|a, b| a.name.cmp(&b.name));
         for member in &mut members {
             member.weight = member.weight.max(1);
         }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::member::Member;
 use super::ring::Ring;
 use super::table::Placement;
+use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::message::PlacementTag;
@@ -66,8 +67,8 @@ pub struct View {
     /// The place of the version that reads ask.
     reads: usize,
     /// Members that were removed by force: no disk of theirs is waited for.
-    removed: Arc<BTreeSet<NodeName>>,
-    names: BTreeMap<NodeId, NodeName>,
+    removed: Arc<SmallSet<NodeName>>,
+    names: SmallMap<NodeId, NodeName>,
     feature_level: FeatureLevel,
     fingerprint: Option<u128>,
     expiry_clock: ExpiryClock,
@@ -212,7 +213,7 @@ impl View {
             live: Vec::new(),
             reads: 0,
             removed: Arc::default(),
-            names: BTreeMap::new(),
+            names: SmallMap::new(),
             // A driver that knows only the released effects cannot carry register messages.
             feature_level: FeatureLevel::WITHOUT_REGISTERS,
             fingerprint: None,
@@ -422,7 +423,7 @@ impl View {
     #[must_use]
     pub fn members(&self) -> BTreeSet<&NodeName> {
         let members = self.live.iter().flat_map(|version| &version.placement.members);
-        members.map(|member| &member.name).collect()
+        members.map(|member| &member.name).insert_all()
     }
 
     /// Whether a member was removed by force, and no new disk has taken its place.

@@ -2,6 +2,7 @@
 
 use super::member::Member;
 use super::share::{Shares, Zone};
+use crate::collections::ColdSort as _;
 
 /// Members by zone: zones are numbered in the order of their names.
 pub(super) struct Zoning {
@@ -14,7 +15,7 @@ pub(super) struct Zoning {
 impl Zoning {
     pub(super) fn new(members: &[Member]) -> Self {
         let mut names: Vec<&str> = members.iter().map(|member| member.zone.as_str()).collect();
-        names.sort_unstable();
+        names.cold_sort();
         names.dedup();
         let zone_of = |member: &Member| names.binary_search(&member.zone.as_str()).unwrap_or(0);
         let zone_of: Vec<usize> = members.iter().map(zone_of).collect();
@@ -51,6 +52,6 @@ pub(super) fn distinct_zones_first(homes: &[u16], zone_of: &[usize]) -> Vec<u16>
         homes[..at].iter().filter(|&&before| zone_of[usize::from(before)] == zone).count()
     };
     let mut order: Vec<usize> = (0..homes.len()).collect();
-    order.sort_by_key(|&at| round(at));
+    order.cold_sort_by_key(|&at| round(at));
     order.into_iter().map(|at| homes[at]).collect()
 }

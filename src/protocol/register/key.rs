@@ -1,11 +1,11 @@
 //! The keys of register partitions: the number of the register's database, and then its name.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 use crc::{CRC_16_XMODEM, Crc};
 
+use crate::collections::SmallMap;
 use crate::types::{KEY_BYTES_MAX, Key, Partition};
 
 /// The whole key of a partition's promise. As a record, the promise is copied by every repair,
@@ -55,7 +55,7 @@ impl RegisterKey {
     pub(crate) fn one_in_each(window: &Range<u16>, partitions: u16) -> Vec<Self> {
         let names = (0..=u16::MAX).map(u16::to_be_bytes);
         let placed = names.map(|name| (partition_of(&name, partitions).ordinary().0, name));
-        let found: BTreeMap<_, _> = placed.filter(|(index, _)| window.contains(index)).collect();
+        let found: SmallMap<_, _> = placed.filter(|(index, _)| window.contains(index)).collect();
         found.values().filter_map(|name| Self::new(name)).collect()
     }
 

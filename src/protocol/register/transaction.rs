@@ -9,6 +9,7 @@ use super::key::RegisterKey;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::result::{Answer, RegisterError, Status};
 use super::state::State;
+use crate::collections::InsertAll as _;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::codec::{DecodeError, Reader, Write as _, decode_listed, encode_listed};
 use crate::types::Stamp;
@@ -62,7 +63,7 @@ impl Transaction {
         let is_valid = has_body
             && keys.len() <= Self::KEYS_MAX
             && keys.iter().all(|key| key.own_slot() == slot)
-            && keys.iter().collect::<BTreeSet<_>>().len() == keys.len();
+            && keys.iter().insert_all::<BTreeSet<_>>().len() == keys.len();
         is_valid.then_some(Self { keys, body })
     }
 

@@ -4,11 +4,10 @@
 //! which a power cut leaves, unless durability is buffered. Damage is told, too, and starts no rebuilding: that is left to whoever reads the
 //! key.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::services::{RecordId, lost_record_marker};
+use crate::collections::SmallSet;
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::placement::View;
 use crate::protocol::record::{Record, Sealed};
@@ -84,7 +83,7 @@ pub(crate) fn inspect_in<E>(
     }
     let mut rebuilding = get(Space::Meta, &lost_record_marker(partition, key))?.is_some();
     // The marker of an ordinary partition also stands for its registers.
-    for marked in BTreeSet::from([partition.ordinary(), partition]) {
+    for marked in SmallSet::from([partition.ordinary(), partition]) {
         rebuilding |= get(Space::Meta, &lost_marker(marked))?.is_some_and(|it| Mark::is_loss(&it));
     }
     let home = view.is_home(partition);

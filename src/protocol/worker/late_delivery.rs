@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::continuation::Purpose;
 use super::interface::WorkerEffect;
 use super::services::{Context, Route, write_message};
+use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::late::{LateOutcome, LateWrite};
@@ -32,7 +33,7 @@ struct Offer {
     write: LateWrite,
     route: Arc<Route>,
     /// The replicas that were asked.
-    replicas: BTreeMap<NodeId, Replica>,
+    replicas: SmallMap<NodeId, Replica>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +58,7 @@ impl LateDelivery {
         let round = if is_relabelled { RoundNumber(u64::from(u32::MAX)) } else { write.round };
         // A node may have joined again before it has offered everything. It does not ask itself.
         let own = route.own_target.and_then(|at| route.targets[at].node);
-        let mut replicas: BTreeMap<_, _> = own.map(|id| (id, Replica::Lacks)).into_iter().collect();
+        let mut replicas: SmallMap<_, _> = own.map(|id| (id, Replica::Lacks)).into_iter().collect();
         for node in route.others().flatten() {
             if cx.rpc.peers.should_ask(node) {
                 let message =

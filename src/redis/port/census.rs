@@ -1,6 +1,5 @@
 //! Counts the cluster's keys for INFO. A count is a scan, so it is cached and its time is rationed.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -9,6 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::node::DataPath;
 use crate::api::scan::pager::{Order, Pager, Position, Selection};
+use crate::collections::SmallMap;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{RegisterKey, State};
 use crate::sync::lock;
@@ -35,7 +35,7 @@ pub(super) struct Census {
 
 #[derive(Clone)]
 pub(super) struct Count {
-    pub(super) databases: BTreeMap<u8, Database>,
+    pub(super) databases: SmallMap<u8, Database>,
     pub(super) began: Instant,
     pub(super) is_estimate: bool,
 }
@@ -103,7 +103,7 @@ async fn count(
     };
     let mut pager =
         Pager::new(backend, selection, Position::start_of(Partition(0))).within(wanted.clone());
-    let mut databases = BTreeMap::<u8, Database>::new();
+    let mut databases = SmallMap::<u8, Database>::new();
     while let Some(page) = pager.next().await.ok()? {
         for (key, record) in page.entries {
             let Some(key) = RegisterKey::from_stored(key) else { continue };

@@ -1,9 +1,9 @@
 //! Which node a cluster-mode client should use for each slot. A wrong guess costs only a hop.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::api::node::NodeApi;
+use crate::collections::SmallMap;
 use crate::protocol::placement::Version;
 use crate::protocol::register::RegisterKey;
 use crate::types::Partition;
@@ -68,7 +68,7 @@ impl SlotMap {
         let view = backend.view()?;
         let (status, vitals) = (backend.status(), backend.vitals());
         let mut servers = vec![Server { id: padded(&status.node_id), host, port }];
-        let mut candidates = BTreeMap::new();
+        let mut candidates = SmallMap::new();
         for member in
             status.members.iter().filter(|it| it.reachable || it.node_id == status.node_id)
         {

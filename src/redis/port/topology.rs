@@ -4,7 +4,6 @@
 //! has not found dead, and their announced addresses. A decommissioned node thus loses its slots when
 //! its handoff starts, and a slow node keeps them. Nothing is sent while the nodes agree.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +16,7 @@ use super::routing::{Routes, Routing, Shard};
 use super::slot_map::{Server, SlotMap, padded};
 use crate::api::backend::MemberStatus;
 use crate::api::node::NodeApi;
+use crate::collections::{SmallMap, SmallSet};
 use crate::health::refusals::RecentRefusals;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::PlacementTag;
@@ -37,7 +37,7 @@ pub(crate) trait Host: NodeApi {
     /// Sends this node's announcement again, and asks for those of its peers.
     fn repeat_announcements(&self);
     /// The last one of each peer, which may be dead.
-    fn announcements(&self) -> BTreeMap<NodeId, Announcement>;
+    fn announcements(&self) -> SmallMap<NodeId, Announcement>;
     fn refusals(&self) -> Arc<RecentRefusals>;
 }
 
@@ -137,7 +137,7 @@ impl<B: Host> Topology<B> {
         self.backend.announce(serves.then(|| self.own.clone()));
         let Layout { map, shard, digest, .. } = self.layout.as_ref()?;
         // A redirect to a shared address, such as a load balancer's, could come back here.
-        let mut addresses = BTreeSet::new();
+        let mut addresses = SmallSet::new();
         let shared = map.servers.iter().find(|it| !addresses.insert((&it.host, it.port)));
         if let Some(Server { host, port, .. }) = shared.filter(|_| !self.had_shared_address) {
             tracing::warn!(

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BinaryHeap};
 
+use crate::collections::ColdSort as _;
 use crate::linearizability::{self, Condition, Output, State, Verdict};
 
 /// Orders that the search may extend, beyond one for each call, before the history counts as undecided.
@@ -60,7 +61,7 @@ struct Position {
 pub(super) fn check(calls: &[Call], registers: usize) -> Verdict {
     let (mut pending, open): (Vec<_>, Vec<_>) =
         (0..calls.len()).partition(|&at| calls[at].is_answered);
-    pending.sort_by_key(|&at| std::cmp::Reverse(calls[at].end));
+    pending.cold_sort_by_key(|&at| std::cmp::Reverse(calls[at].end));
     let mut furthest = pending.clone();
     let position = Position { pending, states: vec![State::unused(); registers] };
     let mut queue = BinaryHeap::from([Order { score: 0, position, open }]);

@@ -1,7 +1,6 @@
 //! Healing acts only while one member is down, and fences it only after the copy.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SmallMap;
 use crate::protocol::control::{HealingState, HealingStep, healing_step};
 use crate::protocol::quorum::majority;
 use crate::protocol::record::Record;
@@ -91,15 +90,15 @@ impl World {
     }
 
     /// What the surviving replicas of a member's partitions hold, in both key spaces.
-    fn shared_records(&self, dead: usize) -> BTreeMap<(Partition, Key), Record> {
+    fn shared_records(&self, dead: usize) -> SmallMap<(Partition, Key), Record> {
         let mut records = self.surviving_records(dead);
         records.retain(|(partition, _), _| self.is_oldest_replica(dead, *partition));
         records
     }
 
     /// What the replicas of all partitions hold, without one member.
-    fn surviving_records(&self, dead: usize) -> BTreeMap<(Partition, Key), Record> {
-        let mut records = BTreeMap::new();
+    fn surviving_records(&self, dead: usize) -> SmallMap<(Partition, Key), Record> {
+        let mut records = SmallMap::new();
         for at in (0..self.config.nodes).filter(|at| *at != dead) {
             for (key, stored) in self.nodes[at].disk.entries(Space::Records) {
                 if let Some(place) = Place::of(Space::Records, key)

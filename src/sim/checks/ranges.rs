@@ -4,8 +4,7 @@
 //! - **C3:** A write in the range is gone if the range delete succeeded, and started after a majority of
 //!   the replicas had stored that write.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SmallMap;
 use crate::protocol::op::{Action, Put, ReadOutcome};
 use crate::sim::model::describe;
 use crate::sim::model::history::{End, OpRecord};
@@ -15,7 +14,7 @@ use crate::sim::world::state::World;
 use crate::types::{Dot, Key};
 
 impl Ranges {
-    pub(crate) fn judge(&self, world: &mut World, final_reads: &BTreeMap<Key, usize>) {
+    pub(crate) fn judge(&self, world: &mut World, final_reads: &SmallMap<Key, usize>) {
         for round in &self.rounds {
             for &(item, write) in &round.writes {
                 let write = &world.history.ops[write];

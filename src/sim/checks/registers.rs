@@ -1,10 +1,11 @@
 //! Judges the register calls of a run with the linearizability checkers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 pub(crate) use super::observed::Guarantees;
 use super::observed::Observed;
 use super::{pipelines, slots};
+use crate::collections::{InsertAll as _, SmallMap};
 use crate::linearizability::{self, Verdict};
 use crate::protocol::register::RegisterKey;
 use crate::sim::model::history::RegisterCall;
@@ -24,9 +25,9 @@ impl World {
         let observed = Observed { world: self, guarantees };
         let calls = self.history.registers.iter().enumerate().filter(|it| it.1.pipeline.is_none());
         let in_turns = calls.clone().filter(|it| it.1.request.operation.needs_turn());
-        let shared: BTreeSet<u32> = in_turns.map(|it| it.1.request.key.own_slot()).collect();
-        let mut by_slot = BTreeMap::<u32, Vec<usize>>::new();
-        let mut by_key = BTreeMap::<&RegisterKey, (Vec<usize>, Vec<_>)>::new();
+        let shared: BTreeSet<u32> = in_turns.map(|it| it.1.request.key.own_slot()).insert_all();
+        let mut by_slot = SmallMap::<u32, Vec<usize>>::new();
+        let mut by_key = SmallMap::<&RegisterKey, (Vec<usize>, Vec<_>)>::new();
         for (number, record) in calls {
             let slot = record.request.key.own_slot();
             if shared.contains(&slot) {

@@ -1,9 +1,8 @@
 //! Splits the transactions, queries and other calls of one slot into steps on its registers, and judges them.
 
-use std::collections::BTreeSet;
-
 use super::atomicity::{self, Call, Guard, Kind};
 use super::observed::{Observed, condition_of, output};
+use crate::collections::SmallSet;
 use crate::linearizability::{self, Change, Condition, Input, Output, Verdict};
 use crate::protocol::register::{
     Answer, Operation, Query, QueryPage, RegisterKey, Status, StepResults, TransactionBody,
@@ -27,7 +26,7 @@ struct Splitter<'a> {
 /// Judges the calls with these numbers. A violation has an index into them.
 pub(super) fn judge(observed: Observed<'_>, numbers: &[usize]) -> Verdict {
     let records = numbers.iter().map(|&number| &observed.world.history.registers[number]);
-    let keys: BTreeSet<&RegisterKey> = records.clone().flat_map(named_keys).collect();
+    let keys: SmallSet<&RegisterKey> = records.clone().flat_map(named_keys).collect();
     let keys: Vec<_> = keys.into_iter().collect();
     let mut indexes = Vec::new();
     let mut calls = Vec::new();
@@ -104,7 +103,7 @@ impl Splitter<'_> {
             Some(_) => return Err(Malformed),
         };
         let written = answers.iter().filter(|it| it.status == Status::Changed && it.version > 0);
-        if written.map(|it| it.version).collect::<BTreeSet<_>>().len() > 1 {
+        if written.map(|it| it.version).collect::<SmallSet<_>>().len() > 1 {
             return Err(Malformed);
         }
         let has_failed = answers.iter().any(|it| it.status == Status::ConditionFailed);

@@ -3,8 +3,9 @@
 //! Every checker works on what clients were told and on each replica's disk, read directly; none
 //! asks the system under test for its opinion.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::protocol::expiry::TOLERANCE_MS;
 use crate::protocol::op::{Action, Put};
 use crate::protocol::quorum::Consistency;
@@ -60,7 +61,7 @@ impl World {
     pub(crate) fn judge(
         &mut self,
         keys: &BTreeSet<Key>,
-        final_reads: &BTreeMap<Key, usize>,
+        final_reads: &SmallMap<Key, usize>,
     ) -> u64 {
         let mut found = Findings { time: self.time, list: Vec::new(), overwritten: 0 };
         let by_key = self.ops_by_key();
@@ -167,8 +168,8 @@ impl World {
         }
     }
 
-    fn ops_by_key(&self) -> BTreeMap<Key, Vec<usize>> {
-        let mut by_key: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
+    fn ops_by_key(&self) -> SmallMap<Key, Vec<usize>> {
+        let mut by_key: SmallMap<Key, Vec<usize>> = SmallMap::new();
         for (at, op) in self.history.ops.iter().enumerate() {
             by_key.entry(op.key().clone()).or_default().push(at);
         }
@@ -231,8 +232,8 @@ impl Findings {
     /// C1: no value is there, or was ever read, that nobody tried to write, or whose every
     /// attempt certainly failed.
     fn phantoms(&mut self, key: &Key, ops: &[&OpRecord], merged: &Record) {
-        let attempted: BTreeSet<&[u8]> = ops.iter().filter_map(|op| value_of(op)).collect();
-        let void: BTreeSet<&[u8]> =
+        let attempted: SmallSet<&[u8]> = ops.iter().filter_map(|op| value_of(op)).collect();
+        let void: SmallSet<&[u8]> =
             ops.iter().filter(|op| is_void(op)).filter_map(|op| value_of(op)).collect();
         let mut look = |value: &[u8], where_: &str| {
             let text = String::from_utf8_lossy(value);
@@ -327,7 +328,7 @@ impl Findings {
             _ => return,
         };
         let values = record.siblings().iter().filter_map(Sibling::value);
-        let held: BTreeSet<u32> = values.flat_map(|value| value_to_elements(value)).collect();
+        let held: BTreeSet<u32> = values.flat_map(|value| value_to_elements(value)).insert_all();
         for op in ops.iter().filter(|op| op.receipt().is_some()) {
             let Some(element) = added(&op.op.action) else { continue };
             // The observer has checked that a freed value had expired.

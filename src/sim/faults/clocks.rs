@@ -6,6 +6,7 @@ use rand::rngs::ChaCha8Rng;
 use super::inject::Fault;
 use super::plan::{Cast, Kind, Plan};
 use crate::clock_rate::SLEW_PPM_MAX;
+use crate::collections::ColdSort as _;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::tally::FaultKind;
 
@@ -33,7 +34,7 @@ impl Plan {
             self.push(at, Fault::Slew(node, if rng.random() { ppm } else { -ppm }));
             at = rng.random_range(at..self.span.heal);
         }
-        self.faults.sort_by_key(|fault| fault.0);
+        self.faults.cold_sort_by_key(|fault| fault.0);
     }
 
     pub(crate) fn changes_clocks(&self) -> bool {
@@ -66,7 +67,7 @@ impl Plan {
                 self.draw_paused_machine(first, rng.random_range(times.clone()), rng);
             }
         }
-        self.faults.sort_by_key(|fault| fault.0);
+        self.faults.cold_sort_by_key(|fault| fault.0);
     }
 
     /// All nodes stop. A minority returns first, with clocks that agree and are up to eight hours off.

@@ -5,6 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::inject::{Fault, Shape};
 use super::plan::{Kind, Plan};
+use crate::collections::ColdSort as _;
 use crate::protocol::defect::SeededDefect;
 use crate::sim::model::clock::SECOND;
 use crate::sim::model::lifecycle::Lifecycle;
@@ -60,7 +61,7 @@ impl Plan {
             for _ in 0..if rng.random_ratio(1, 4) { 2 } else { 1 } {
                 self.draw_death(rng.random_range(0..world.config.founders), nodes, world, &mut rng);
             }
-            self.faults.sort_by_key(|fault| fault.0);
+            self.faults.cold_sort_by_key(|fault| fault.0);
         }
         world.lifecycle = Some(lifecycle);
     }

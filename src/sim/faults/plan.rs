@@ -4,7 +4,6 @@
 //! random subset of the kinds of faults, each at a random rate. Runs with few kinds go deep
 //! where runs with all kinds would only make noise.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use rand::rngs::ChaCha8Rng;
@@ -13,6 +12,7 @@ use rand::{Rng, RngExt};
 
 use super::inject::{Fault, Shape};
 use super::sickness::Sickness;
+use crate::collections::{ColdSort as _, SmallSet};
 use crate::sim::model::clock::{NodeClock, SECOND, Time};
 use crate::sim::model::disk::DiskWeather;
 use crate::sim::model::event::Event;
@@ -98,7 +98,7 @@ pub(crate) struct Plan {
     pub(crate) victims: Vec<usize>,
     victims_max: usize,
     /// Nodes that are not started at the beginning: a fault starts them.
-    pub(crate) late: BTreeSet<usize>,
+    pub(crate) late: SmallSet<usize>,
     pub(super) kinds: Vec<Kind>,
     pub(crate) distances: Distances,
     /// How far the rate of a monotonic clock can be off, in parts per million.
@@ -177,7 +177,7 @@ impl Plan {
                 at += rng.random_range(mean / 4..=mean * 2);
             }
         }
-        plan.faults.sort_by_key(|fault| fault.0);
+        plan.faults.cold_sort_by_key(|fault| fault.0);
         plan
     }
 
@@ -187,7 +187,7 @@ impl Plan {
         span: Span,
         late: impl IntoIterator<Item = usize>,
     ) -> Self {
-        faults.sort_by_key(|fault| fault.0);
+        faults.cold_sort_by_key(|fault| fault.0);
         let (victims, late) = (Vec::new(), late.into_iter().collect());
         let (kinds, distances) = (Vec::new(), Distances::Any);
         Self { faults, span, victims, victims_max: 0, late, kinds, distances, drift_ppm: 10_000 }

@@ -8,6 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::inject::Fault;
 use super::plan::{Kind, Plan};
+use crate::collections::ColdSort as _;
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::sim::model::clock::SECOND;
 use crate::sim::model::event::{Event, News};
@@ -45,7 +46,7 @@ impl Plan {
             }
             self.push(at, Fault::Upgrade(node));
         }
-        self.faults.sort_by_key(|fault| fault.0);
+        self.faults.cold_sort_by_key(|fault| fault.0);
     }
 }
 

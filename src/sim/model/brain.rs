@@ -1,8 +1,9 @@
 //! A process's source of membership: the real control core, or an oracle.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use crate::collections::SmallMap;
 use crate::protocol::control::{ConnId, Control};
 use crate::protocol::step::{Conditions, Reach};
 use crate::types::{CommitNumber, Mono, NodeId};
@@ -18,11 +19,11 @@ pub(crate) struct Mind {
     pub(crate) control: Control,
     pub(crate) connect: BTreeSet<SocketAddr>,
     /// The last stream that it opened to each address.
-    pub(crate) dialled: BTreeMap<SocketAddr, u64>,
+    pub(crate) dialled: SmallMap<SocketAddr, u64>,
     /// The newest accepted stream of each peer.
-    pub(crate) streams: BTreeMap<NodeId, ConnId>,
+    pub(crate) streams: SmallMap<NodeId, ConnId>,
     /// The highest commit that each peer has said to have synced.
-    pub(crate) synced: BTreeMap<NodeId, CommitNumber>,
+    pub(crate) synced: SmallMap<NodeId, CommitNumber>,
 }
 
 /// What a process believes of its peers.

@@ -21,6 +21,7 @@ use rand::{Rng, RngExt};
 use super::clock::Time;
 use super::place::Place;
 use super::tally::{FaultCounts, FaultKind};
+use crate::collections::SmallMap;
 use crate::protocol::capacity::DiskUse;
 use crate::protocol::demand::Demand;
 use crate::protocol::scan::RangeScan;
@@ -129,7 +130,7 @@ pub(crate) struct Disk {
     /// It lies in the place of a disk that held commits, and no process has opened it.
     gone: bool,
     /// What is stored damaged, and has not been read since.
-    hurt: BTreeMap<(Space, Bytes), FaultKind>,
+    hurt: SmallMap<(Space, Bytes), FaultKind>,
     pub(crate) took_effect: FaultCounts,
 }
 
@@ -204,7 +205,7 @@ impl Disk {
             latest: None,
             torn: false,
             gone: false,
-            hurt: BTreeMap::new(),
+            hurt: SmallMap::new(),
             took_effect: FaultCounts::default(),
         }
     }

@@ -1,12 +1,12 @@
 //! What clients requested and what they were told.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::clock::Time;
 use super::pipeline::Pipeline;
+use crate::collections::SmallMap;
 use crate::protocol::op::{Failure, Op, ReadOutcome, Receipt};
 use crate::protocol::query::Query;
 use crate::protocol::quorum::Consistency;
@@ -105,7 +105,7 @@ pub(crate) struct History {
     pub(crate) attempts: Vec<Attempt>,
     pub(crate) scans: Vec<ScanRecord>,
     /// The pages that workloads have not taken yet, by turn.
-    pub(crate) pages: BTreeMap<usize, MergedPage>,
+    pub(crate) pages: SmallMap<usize, MergedPage>,
     pub(crate) registers: Vec<RegisterCall>,
     pub(crate) pipelines: Vec<Pipeline>,
     /// How many requests the clients of all workloads have wanted to send.

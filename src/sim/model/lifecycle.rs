@@ -1,9 +1,8 @@
 //! The state of a run with sized disks or healing.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::clock::Time;
 use super::disk::Disk;
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::late::LateWrite;
 use crate::protocol::record::Record;
 use crate::protocol::step::Ticket;
@@ -17,12 +16,12 @@ pub(crate) struct Lifecycle {
     /// Replaces the pause of tombstone GC after a removal.
     pub(crate) gc_pause_ms: Option<u64>,
     /// The nodes that nothing starts for now: spares, and those that have died.
-    pub(crate) held: BTreeSet<usize>,
+    pub(crate) held: SmallSet<usize>,
     /// The last nodes of the world. They have large disks, and join to relieve the others.
     pub(crate) spares: usize,
     /// When each node's driver last did its periodic work.
-    pub(crate) last_turn: BTreeMap<usize, Time>,
-    pub(crate) returning: BTreeMap<usize, Returning>,
+    pub(crate) last_turn: SmallMap<usize, Time>,
+    pub(crate) returning: SmallMap<usize, Returning>,
     pub(crate) delivered: u64,
     pub(crate) refused: u64,
 }
@@ -33,7 +32,7 @@ pub(crate) struct Returning {
     /// With their node IDs, until the membership log tells how each one left.
     pub(crate) disks: Vec<(NodeId, Disk)>,
     /// Each write, and the process that has offered it and has no answer yet.
-    pub(crate) writes: BTreeMap<Ticket, (LateWrite, Option<u64>)>,
+    pub(crate) writes: SmallMap<Ticket, (LateWrite, Option<u64>)>,
     pub(crate) last_ticket: u64,
 }
 
@@ -43,11 +42,11 @@ pub(crate) struct HealingChecks {
     /// The number of the last log entry that was checked.
     pub(crate) last_entry: u64,
     /// For each member that is out, the records that it shared with the survivors at that time.
-    pub(crate) to_copy: BTreeMap<NodeName, BTreeMap<(Partition, Key), Record>>,
+    pub(crate) to_copy: SmallMap<NodeName, SmallMap<(Partition, Key), Record>>,
     /// For each leaving member, the keys that the others held when it began to leave.
-    pub(crate) before_leave: BTreeMap<NodeName, BTreeSet<(Partition, Key)>>,
+    pub(crate) before_leave: SmallMap<NodeName, SmallSet<(Partition, Key)>>,
     /// When each node's last process ended.
-    pub(crate) stopped: BTreeMap<usize, Time>,
+    pub(crate) stopped: SmallMap<usize, Time>,
     /// The process that was last seen replacing a member.
     pub(crate) acting: Option<(usize, u64)>,
     pub(crate) taken_out: u64,

@@ -1,9 +1,10 @@
 //! Ring changes, and the oracle's record of their progress.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::tally::FaultKind;
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Change, Member as Named, Placement};
 use crate::types::{NodeId, NodeName};
@@ -74,11 +75,11 @@ pub(crate) struct Ring {
     pub(crate) live: Vec<Arc<Placement>>,
     /// What each node has told, by number.
     pub(crate) told: Vec<Told>,
-    pub(crate) removed: BTreeSet<NodeName>,
+    pub(crate) removed: SmallSet<NodeName>,
     /// The same, by place.
-    pub(crate) dead: BTreeSet<usize>,
+    pub(crate) dead: SmallSet<usize>,
     /// Who has left: it would have to come back as another.
-    pub(crate) left: BTreeSet<NodeName>,
+    pub(crate) left: SmallSet<NodeName>,
     pub(crate) fenced: BTreeSet<NodeId>,
     /// What processes were last told of: (oldest, read, acknowledged by all, newest).
     pub(crate) news: (u32, u32, u32, u32),
@@ -96,9 +97,9 @@ impl Ring {
         Self {
             live: vec![placement],
             told: vec![Told::default(); nodes],
-            removed: BTreeSet::new(),
-            dead: BTreeSet::new(),
-            left: BTreeSet::new(),
+            removed: SmallSet::new(),
+            dead: SmallSet::new(),
+            left: SmallSet::new(),
             fenced: BTreeSet::new(),
             news: (1, 1, 1, 1),
         }
@@ -121,7 +122,7 @@ impl Ring {
     /// Of the members of all live versions, the lowest number of what they have told.
     pub(crate) fn least(
         &self,
-        names: &BTreeMap<NodeName, usize>,
+        names: &SmallMap<NodeName, usize>,
         what: impl Fn(&Told) -> u32,
     ) -> u32 {
         let members = self.live.iter().flat_map(|version| &version.members);

@@ -131,9 +131,12 @@ impl Trace {
 
     /// A line for a reader. `who` is a node, or the world if none.
     pub(crate) fn say(&mut self, time: Time, who: Option<usize>, what: impl FnOnce() -> String) {
-        if self.mode == TraceMode::Hash || self.lines.len() >= LINES_MAX {
-            return;
+        if self.mode != TraceMode::Hash && self.lines.len() < LINES_MAX {
+            self.add_line(time, who, &what());
         }
+    }
+
+    fn add_line(&mut self, time: Time, who: Option<usize>, what: &str) {
         if self.lines.len().is_multiple_of(HEAD_EVERY) {
             let names: Vec<String> = (0..self.lanes.len()).map(|node| node.to_string()).collect();
             self.lines.push(format!("{:12}  {}", "", names.join("  ")));
@@ -150,7 +153,7 @@ impl Trace {
             });
             line.push_str("  ");
         }
-        line.push_str(&what());
+        line.push_str(what);
         self.lines.push(line);
     }
 

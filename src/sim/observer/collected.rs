@@ -6,8 +6,7 @@
 //! At the end no home may, and no read that began later may have shown it. What a disk has collected is
 //! remembered here: other checkers ask what a home *knows*, which is what it holds and what it collected.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SmallMap;
 use crate::protocol::record::{Content, Record, Sibling};
 use crate::sim::model::clock::Time;
 use crate::types::{Dot, Key};
@@ -16,9 +15,9 @@ use crate::types::{Dot, Key};
 #[derive(Debug, Default)]
 pub(crate) struct Collected {
     /// From each disk.
-    by_node: BTreeMap<(usize, Key), Record>,
+    by_node: SmallMap<(usize, Key), Record>,
     /// Of each key, everything that was collected anywhere. Every home held it when the round was opened.
-    by_key: BTreeMap<Key, Record>,
+    by_key: SmallMap<Key, Record>,
     /// Each one, and since when.
     pub(crate) records: Vec<(Time, Key, Record)>,
 }

@@ -1,7 +1,6 @@
 //! C1 for freed values: one wrong clock never frees a live value.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SmallMap;
 use crate::protocol::record::Record;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
@@ -10,7 +9,7 @@ use crate::types::{Dot, Key};
 
 /// When each value was first freed on any disk, and the record that it was freed from.
 #[derive(Debug, Default)]
-pub(crate) struct Freed(BTreeMap<Key, BTreeMap<Dot, (Time, Record)>>);
+pub(crate) struct Freed(SmallMap<Key, SmallMap<Dot, (Time, Record)>>);
 
 impl Freed {
     /// If values of the key were first freed at `time` or later, its record before that.

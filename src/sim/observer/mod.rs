@@ -19,7 +19,6 @@ pub(super) mod collected;
 mod freed;
 pub(super) mod violation;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +31,7 @@ use super::model::describe;
 use super::model::disk::Applied;
 use super::model::node::{SimNode, held_at};
 use super::model::place::Place;
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::meta::partition_key;
 use crate::protocol::op::{Action, Op, Receipt};
 use crate::protocol::placement::Placement;
@@ -54,36 +54,36 @@ pub(crate) struct Observer {
     /// How many nodes there are, beside a process on a copied folder.
     nodes: usize,
     /// Nodes that are no members any more: what is on their disks is of another time.
-    gone: BTreeSet<usize>,
-    contents: BTreeMap<(Key, Dot), (Fingerprint, Option<Wall>)>,
+    gone: SmallSet<usize>,
+    contents: SmallMap<(Key, Dot), (Fingerprint, Option<Wall>)>,
     /// The writes that were made for a request.
-    written: BTreeMap<RequestId, BTreeSet<Dot>>,
+    written: SmallMap<RequestId, SmallSet<Dot>>,
     /// A retry, and a write with a lower dot that had replaced an earlier attempt of its request.
-    replaced_retries: BTreeSet<(Dot, Dot)>,
+    replaced_retries: SmallSet<(Dot, Dot)>,
     /// How often a node retried a request, after an unanswered forward or offer.
-    passed_again: BTreeMap<RequestId, usize>,
+    passed_again: SmallMap<RequestId, usize>,
     /// The requests that had a second coordinator. Only such a retry excuses a late attempt.
-    pub(crate) forwarded_twice: BTreeSet<RequestId>,
+    pub(crate) forwarded_twice: SmallSet<RequestId>,
     /// The requests that were forwarded in the first release's format.
-    pub(crate) forwarded: BTreeSet<RequestId>,
+    pub(crate) forwarded: SmallSet<RequestId>,
     /// All that a node has ever durably held of a key for a home, or what superseded it.
-    held: BTreeMap<Key, BTreeMap<(NodeName, usize), VersionVector>>,
+    held: SmallMap<Key, SmallMap<(NodeName, usize), VersionVector>>,
     /// Writes that were acknowledged.
-    acked: BTreeSet<(Key, Dot)>,
+    acked: SmallSet<(Key, Dot)>,
     /// When a hint of a key was first durable.
-    hinted: BTreeMap<Key, Time>,
+    hinted: SmallMap<Key, Time>,
     /// Copies that the world has damaged: their past is no measure.
-    damaged: BTreeSet<(usize, Bytes)>,
+    damaged: SmallSet<(usize, Bytes)>,
     /// The same, for ever and by key.
-    ever_damaged: BTreeSet<(usize, Key)>,
+    ever_damaged: SmallSet<(usize, Key)>,
     /// Nodes whose disk was set back, since when, and until when nobody knew.
     set_back: Vec<(usize, Time, Option<Time>)>,
     /// Where a record is gone without a trace.
-    vanished: BTreeSet<(usize, Partition)>,
+    vanished: SmallSet<(usize, Partition)>,
     /// Nodes whose whole disk was lost: what they had acknowledged may be gone with it.
-    lost: BTreeSet<usize>,
+    lost: SmallSet<usize>,
     /// The late writes that were refused. A backup keeps them, and `status` reports it.
-    kept: BTreeMap<Key, Record>,
+    kept: SmallMap<Key, Record>,
     violations: Vec<Violation>,
     pub(crate) collected: Collected,
     pub(crate) freed: Freed,
@@ -96,22 +96,22 @@ impl Observer {
             live: vec![placement.clone()],
             ever: vec![placement],
             nodes,
-            gone: BTreeSet::new(),
-            contents: BTreeMap::new(),
-            written: BTreeMap::new(),
-            replaced_retries: BTreeSet::new(),
-            passed_again: BTreeMap::new(),
-            forwarded_twice: BTreeSet::new(),
-            forwarded: BTreeSet::new(),
-            held: BTreeMap::new(),
-            acked: BTreeSet::new(),
-            hinted: BTreeMap::new(),
-            damaged: BTreeSet::new(),
-            ever_damaged: BTreeSet::new(),
+            gone: SmallSet::new(),
+            contents: SmallMap::new(),
+            written: SmallMap::new(),
+            replaced_retries: SmallSet::new(),
+            passed_again: SmallMap::new(),
+            forwarded_twice: SmallSet::new(),
+            forwarded: SmallSet::new(),
+            held: SmallMap::new(),
+            acked: SmallSet::new(),
+            hinted: SmallMap::new(),
+            damaged: SmallSet::new(),
+            ever_damaged: SmallSet::new(),
             set_back: Vec::new(),
-            vanished: BTreeSet::new(),
-            lost: BTreeSet::new(),
-            kept: BTreeMap::new(),
+            vanished: SmallSet::new(),
+            lost: SmallSet::new(),
+            kept: SmallMap::new(),
             violations: Vec::new(),
             collected: Collected::default(),
             freed: Freed::default(),
@@ -212,7 +212,7 @@ impl Observer {
 
     /// How many writes were made for a request.
     pub(crate) fn writes_of(&self, request: RequestId) -> usize {
-        self.written.get(&request).map_or(0, BTreeSet::len)
+        self.written.get(&request).map_or(0, SmallSet::len)
     }
 
     /// The writes that were made for a request.
@@ -319,7 +319,7 @@ impl Observer {
         if self.vanished.contains(&(node, partition)) {
             return true;
         }
-        let mut of_node = self.damaged.range((node, Bytes::new())..(node + 1, Bytes::new()));
+        let mut of_node = self.damaged.iter().filter(|(owner, _)| *owner == node);
         of_node.any(|(_, stored)| stored.starts_with(&partition.0.to_be_bytes()))
     }
 
@@ -377,7 +377,7 @@ impl Observer {
         &mut self,
         time: Time,
         nodes: &[SimNode],
-        names: &BTreeMap<NodeName, usize>,
+        names: &SmallMap<NodeName, usize>,
         node: usize,
         applied: &Applied,
     ) {
@@ -465,7 +465,7 @@ impl Observer {
         &mut self,
         time: Time,
         nodes: &[SimNode],
-        names: &BTreeMap<NodeName, usize>,
+        names: &SmallMap<NodeName, usize>,
         node: usize,
         place: &Place,
         before: &Record,
@@ -481,7 +481,7 @@ impl Observer {
         if is_home(&nodes[node], place) && place.hint_for.as_ref().is_none_or(is_read) {
             return false;
         }
-        let homes: BTreeSet<&NodeName> = homes_up_to(u32::MAX).collect();
+        let homes: SmallSet<&NodeName> = homes_up_to(u32::MAX).collect();
         let knows = |&at: &usize| {
             let own = held_at(&nodes[at], &place.own());
             self.collected.known(at, &place.key, own)

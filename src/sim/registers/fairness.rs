@@ -1,6 +1,7 @@
 //! Scripts that run outside the worker, and requests that exceed their allowance.
 
 use super::script::{A, B, Kind, Script, add, get, set};
+use crate::collections::ColdSort as _;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::register::{Operation, RegisterError, Request, Write};
 use crate::protocol::step::Tuning;
@@ -26,7 +27,7 @@ fn only_its_key_waits_for_a_script() {
     assert!(!s.has_ended(script) && !s.has_ended(behind));
     s.release();
     let mut sums = [script, behind].map(|call| s.result(call).unwrap().unwrap().value);
-    sums.sort();
+    sums.cold_sort();
     assert_eq!((sums, s.violation()), (["2".into(), "3".into()], None));
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::collections::SmallMap;
 use crate::protocol::feature::FeatureLevel;
 use crate::sim::workload::sequential::Judged;
 
-pub(crate) type Counters = BTreeMap<&'static str, u64>;
+pub(crate) type Counters = SmallMap<&'static str, u64>;
 
 /// The runs that were at one feature level when their faults began.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -17,7 +18,7 @@ pub(crate) struct LevelRuns {
     pub(crate) rose: u64,
 }
 
-pub(crate) type Levels = BTreeMap<u16, LevelRuns>;
+pub(crate) type Levels = SmallMap<u16, LevelRuns>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Totals {

@@ -4,11 +4,10 @@
 //! join, and every ring change must end. No disk grows before that, except where the manual says that
 //! nothing else helps.
 
-use std::collections::BTreeMap;
-
 use rand::RngExt;
 
 use super::runner::Runner;
+use crate::collections::SmallMap;
 use crate::protocol::capacity::{DiskUse, low_receivers, sends_to_all};
 use crate::protocol::control::{Activity, HealingState};
 use crate::protocol::feature::Capability;
@@ -210,7 +209,7 @@ impl World {
 
     fn has_low_receiver(&self) -> bool {
         let nodes = self.nodes[..self.config.nodes].iter();
-        let disks: BTreeMap<NodeName, DiskUse> =
+        let disks: SmallMap<NodeName, DiskUse> =
             nodes.map(|it| (it.name.clone(), it.disk.usage())).collect();
         let live = self.observer.live();
         (1..live.len()).any(|at| {

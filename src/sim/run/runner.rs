@@ -10,13 +10,12 @@
 //! All times below are the nodes' own; in most worlds they live at twenty times the world's
 //! pace, so that a run of six hundred of their seconds takes thirty of the world's.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use rand::seq::SliceRandom;
 
 use super::draw::{Preset, ROUND, RunConfig};
 use super::script::{JUDGE, Script};
 use super::setup::{Clients, Setup};
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::feature::Capability;
 use crate::protocol::op::{Action, Op};
 use crate::protocol::quorum::Consistency;
@@ -68,7 +67,7 @@ pub(crate) struct Runner {
     clients: Clients,
     plan: Plan,
     /// The ALL read of each key that has been answered.
-    final_reads: BTreeMap<Key, usize>,
+    final_reads: SmallMap<Key, usize>,
     unread: Vec<Key>,
     /// The world had more events than any sound run: no further verdict means anything.
     exhausted: bool,
@@ -385,7 +384,7 @@ impl Runner {
         let until = self.world.time + self.world.paced(REPAIR_MAX);
         let keys = self.workload.keys.len();
         if !self.until(until, |runner| runner.final_reads.len() == keys) {
-            let unread: BTreeSet<_> = self.workload.keys.iter().collect();
+            let unread: SmallSet<_> = self.workload.keys.iter().collect();
             let first = unread.into_iter().find(|key| !self.final_reads.contains_key(*key));
             let what = format!("{first:?} could not be read at ALL after healing");
             self.world.observer.violate(Check::C6, self.world.time, what);

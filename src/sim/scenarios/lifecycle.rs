@@ -1,7 +1,6 @@
 //! Dead members, and a long membership log.
 
-use std::collections::BTreeSet;
-
+use crate::collections::SmallSet;
 use crate::protocol::control::{Control, PolicyChange};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
@@ -94,7 +93,7 @@ fn an_upgraded_cluster_does_not_heal() {
     let mut s = Scenario::in_made_world(world);
     s.world.upgrade_all();
     // The simulated operator turns healing on only for nodes that it knows to be upgraded.
-    (s.world.upgraded, s.world.config.level_limit) = (BTreeSet::new(), None);
+    (s.world.upgraded, s.world.config.level_limit) = (SmallSet::new(), None);
     s.run(10_000);
     assert!(s.world.feature_level().unwrap().supports(Capability::Healing));
     s.kill(DEAD);

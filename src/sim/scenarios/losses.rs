@@ -1,6 +1,7 @@
 //! More rules that were each found by a loss, as stories: see `docs/internals/losses.md` for the whole list.
 
 use super::support::{cluster_with_key, set, write};
+use crate::collections::ColdSort as _;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Outcome, Put};
 use crate::protocol::quorum::Consistency;
@@ -115,7 +116,7 @@ fn a_coordinator_that_is_no_home_keeps_its_actor_only_over_all_that_it_wrote() {
     assert_ne!(third.actor, second.actor, "it does not hold what that actor wrote before");
     s.settle();
     let mut left = s.get(0, &k, Consistency::All).unwrap();
-    left.sort();
+    left.cold_sort();
     assert_eq!(left, ["second", "third"], "neither had seen the other");
 }
 

@@ -1,11 +1,10 @@
 //! A snapshot that is older than all remembered GC rounds: its ghosts go, its space returns, and no
 //! last copy is destroyed.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::support::key;
+use crate::collections::SmallSet;
 use crate::protocol::control::Consent;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::quorum::Consistency;
@@ -100,7 +99,7 @@ impl Cluster {
     }
 
     /// The names of which node 0 has a quarantined record, in either key space.
-    fn quarantined(&self) -> BTreeSet<usize> {
+    fn quarantined(&self) -> SmallSet<usize> {
         let held = quarantined_keys(&self.s);
         let is_held = |key: &Bytes| held.iter().any(|it| it.ends_with(key));
         (0..self.names.len()).filter(|&name| self.store_keys(name).iter().any(is_held)).collect()

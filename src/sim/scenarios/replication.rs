@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::support::{cluster_with_key, key, set, values, write};
+use crate::collections::ColdSort as _;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, RegisterMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome, Put};
@@ -341,7 +342,7 @@ fn concurrent_writes_on_two_sides_of_a_partition_both_live() {
     assert!(matches!((left, right), (Outcome::Written(_), Outcome::Written(_))));
     s.settle();
     let mut shown = s.get(3, &k, Consistency::All).unwrap();
-    shown.sort();
+    shown.cold_sort();
     assert_eq!(shown, ["left", "right"]);
 }
 

@@ -1,10 +1,11 @@
 //! Ring changes that wait for the acknowledgement of a member.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::support::{key, set};
+use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::placement::{Change, Placement, View};
@@ -240,7 +241,7 @@ fn read_after_slow_write(defect: Option<SeededDefect>) -> (Vec<String>, Vec<Chec
     assert!(matches!(s.world.history.ops[write].end, Some(End::Written(_))));
     s.run(1_000);
     let read = s.get(3, "w", Consistency::All).unwrap();
-    s.world.judge(&BTreeSet::from([key("w")]), &BTreeMap::new());
+    s.world.judge(&BTreeSet::from([key("w")]), &SmallMap::new());
     (read, s.violations().iter().map(|it| it.check).collect())
 }
 

@@ -13,6 +13,7 @@
 
 use rand::seq::SliceRandom;
 
+use crate::collections::ColdSort as _;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op, Outcome, Put};
@@ -341,10 +342,10 @@ impl Scenario {
     #[must_use]
     pub fn key_of(&self, homes: &[usize]) -> String {
         let mut wanted = homes.to_vec();
-        wanted.sort_unstable();
+        wanted.cold_sort();
         let fits = |name: &String| {
             let mut homes = self.homes(name);
-            homes.sort_unstable();
+            homes.cold_sort();
             homes == wanted
         };
         let mut names = (0..10_000).map(|number| format!("k{number}"));

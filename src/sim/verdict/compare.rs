@@ -3,10 +3,9 @@
 //! A complete view must agree in both directions. A node that cannot query every peer must still
 //! report its own failed reads, and must not allow a restart that harms the nodes that it knows of.
 
-use std::collections::BTreeSet;
-
 use super::probe::{Failures, Kind};
 use super::reports::{Access, Collected};
+use crate::collections::SmallSet;
 use crate::health::{self, Health, PartitionState};
 
 /// Returns the case that was covered, or the disagreement.
@@ -14,7 +13,7 @@ pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'sta
     let Collected { view, availability, .. } = collected;
     let states = availability.states().iter().enumerate();
     let unavailable = states.filter(|(_, state)| **state == PartitionState::Unavailable);
-    let unavailable: BTreeSet<usize> = unavailable.map(|(partition, _)| partition).collect();
+    let unavailable: SmallSet<usize> = unavailable.map(|(partition, _)| partition).collect();
     let disagree = |partition: &usize| {
         let state = availability.states()[*partition];
         let truth = failures.describe(*partition);
@@ -27,7 +26,8 @@ pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'sta
         return missed.map_or(Ok("status from an incomplete view"), |it| Err(disagree(it)));
     }
     let failed = failures.partitions(|_| true);
-    if let Some(partition) = failed.symmetric_difference(&unavailable).next() {
+    let disputed = failed.difference(&unavailable).chain(unavailable.difference(&failed));
+    if let Some(partition) = disputed.min() {
         return Err(disagree(partition));
     }
     for name in availability.coordinators() {
@@ -65,7 +65,7 @@ pub(super) fn restart(
     if !is_informed || !collected.knows_ring || !answer.is_member || waits {
         return Ok("can-restart not compared for some view");
     }
-    let short: BTreeSet<usize> = availability.short_without(name).into_iter().collect();
+    let short: SmallSet<usize> = availability.short_without(name).into_iter().collect();
     let failed = failures.partitions(|it| availability.coordinators().any(|at| at == it.through));
     // A replica with pending hints or missed writes serves requests, but a restart must not rely on it.
     let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0);

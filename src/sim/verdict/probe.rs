@@ -1,8 +1,7 @@
 //! Finds out which partitions clients can use. It knows nothing of the verdict.
 
-use std::collections::BTreeSet;
-
 use super::reports::Reports;
+use crate::collections::SmallSet;
 use crate::protocol::op::{Op, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request};
@@ -103,7 +102,7 @@ fn await_failure(world: &mut World, call: usize, kind: Kind) -> Option<String> {
 
 impl Failures {
     /// The partitions in which one of the selected requests failed.
-    pub(super) fn partitions(&self, select: impl Fn(&Failed) -> bool) -> BTreeSet<usize> {
+    pub(super) fn partitions(&self, select: impl Fn(&Failed) -> bool) -> SmallSet<usize> {
         let failed = self.requests.iter().filter(|it| select(it)).map(|it| it.partition);
         failed.chain(0..self.unserved).collect()
     }

@@ -14,7 +14,7 @@
 //! In some worlds one more client scans the partitions of these keys, and queries them: see
 //! `world/scans.rs` and `world/queries.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
@@ -23,6 +23,7 @@ use rand::{Rng, RngExt};
 
 use super::ranges::{RANGES, Ranges};
 use super::sequential::SEQUENTIAL;
+use crate::collections::SmallMap;
 use crate::item;
 use crate::protocol::op::{Action, Op, Put, ReadOutcome};
 use crate::protocol::quorum::Consistency;
@@ -94,9 +95,9 @@ pub(crate) struct Workload {
     /// Writes are numbered: each value is unique.
     written: u32,
     /// What a client wants to write once its read is answered: by op.
-    after_read: BTreeMap<usize, Intent>,
+    after_read: SmallMap<usize, Intent>,
     /// What a client has read and means to write over, once it has thought about it.
-    thinking: BTreeMap<usize, Thought>,
+    thinking: SmallMap<usize, Thought>,
     pub(crate) ranges: Option<Ranges>,
     /// Every key that was ever named.
     pub(crate) keys: BTreeSet<Key>,
@@ -205,8 +206,8 @@ impl Workload {
             asked_max: OPS_MAX,
             scans_every: None,
             written: 0,
-            after_read: BTreeMap::new(),
-            thinking: BTreeMap::new(),
+            after_read: SmallMap::new(),
+            thinking: SmallMap::new(),
             ranges: None,
             keys: BTreeSet::new(),
             stopped: false,

@@ -8,6 +8,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::pipelines::Pipelines;
 use super::transactions::Transactions;
+use crate::collections::InsertAll as _;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::register::{Condition, Operation, RegisterKey, Request, Write};
 use crate::sim::faults::inject::Fault;
@@ -55,7 +56,7 @@ impl Registers {
             mix,
             pipelines: Pipelines::new(seed),
             transactions: Transactions::new(seed, span),
-            unread: seen.iter().map(|it| it.0.clone()).collect(),
+            unread: seen.iter().map(|it| it.0.clone()).insert_all(),
             seen,
         }
     }

@@ -5,13 +5,13 @@
 //! attempts arrive long after it has given up on them. The oracle is a map from each key to its last
 //! write. It knows nothing of dots.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::feature::Capability;
 use crate::protocol::op::{Action, Op, Put};
 use crate::protocol::quorum::Consistency;
@@ -49,9 +49,9 @@ pub(crate) struct Sequential {
     /// Each client's key, and how many more writes it gets.
     current: [Option<(Key, usize)>; CLIENTS],
     /// The writes of each key, in order, as places in the history.
-    writes: BTreeMap<Key, Vec<usize>>,
+    writes: SmallMap<Key, Vec<usize>>,
     /// The writes that began while some node may have been at feature level 0.
-    without_history: BTreeSet<usize>,
+    without_history: SmallSet<usize>,
 }
 
 /// What the oracle has judged, and the wrong final values that it excused, by documented limit.
@@ -97,8 +97,8 @@ impl Sequential {
             rng: ChaCha8Rng::seed_from_u64(seed ^ 0x5e9),
             think: length / WRITES,
             current: Default::default(),
-            writes: BTreeMap::new(),
-            without_history: BTreeSet::new(),
+            writes: SmallMap::new(),
+            without_history: SmallSet::new(),
         }
     }
 
@@ -148,7 +148,7 @@ impl Sequential {
     }
 
     /// C5: the final read of each key shows its last write, and nothing beside it.
-    pub(crate) fn judge(&self, world: &mut World, final_reads: &BTreeMap<Key, usize>) -> Judged {
+    pub(crate) fn judge(&self, world: &mut World, final_reads: &SmallMap<Key, usize>) -> Judged {
         let mut judged = Judged::default();
         for (key, ops) in &self.writes {
             let read = final_reads.get(key).and_then(|&read| world.history.ops[read].end.as_ref());
@@ -209,7 +209,7 @@ fn verdict(
 ) -> Result<Option<Excuse>, &'static str> {
     // Only the last write can be unacknowledged. It may or may not have been applied.
     let Some(last) = writes.iter().rposition(|write| write.acknowledged) else { return Ok(None) };
-    let values: BTreeSet<Option<&Bytes>> =
+    let values: SmallSet<Option<&Bytes>> =
         if shown.is_empty() { [None].into() } else { shown.iter().map(Some).collect() };
     let mut excused = None;
     for value in values {

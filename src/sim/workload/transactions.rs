@@ -8,6 +8,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt, SeedableRng};
 
 use super::pipelines;
+use crate::collections::InsertAll as _;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::feature::Capability;
 use crate::protocol::register::{
@@ -54,7 +55,7 @@ impl Transactions {
         let prefix = key(&format!("{{{tag}}}"));
         let sorts = &SORTS[..rng.random_range(2..=SORTS.len())];
         let seen: Vec<_> = sorts.iter().map(|sort| (key(&format!("{{{tag}}}{sort}")), 0)).collect();
-        let unread = seen.iter().map(|it| it.0.clone()).chain([prefix.clone()]).collect();
+        let unread = seen.iter().map(|it| it.0.clone()).chain([prefix.clone()]).insert_all();
         Self { span, rng, prefix, seen, neighbour: shares_slot.then(|| key(&tag)), unread }
     }
 

@@ -4,7 +4,7 @@
 //! and sees the truth about who can be reached, late. A kill is noticed at once by a broken
 //! connection; a cut link, a stopped process or a power loss only after some seconds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::state::World;
+use crate::collections::SmallMap;
 use crate::protocol::control::{Control, ControlConfig, ControlEffect, ControlInput, Identity};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Conditions, Reach, Space};
@@ -106,9 +107,9 @@ impl World {
         let mind = Mind {
             control,
             connect: BTreeSet::new(),
-            dialled: BTreeMap::new(),
-            streams: BTreeMap::new(),
-            synced: BTreeMap::new(),
+            dialled: SmallMap::new(),
+            streams: SmallMap::new(),
+            synced: SmallMap::new(),
         };
         if let Some(process) = &mut self.nodes[at].process {
             process.brain = Brain::Mind(Box::new(mind));

@@ -3,12 +3,11 @@
 //! Either is the loss of one disk: the claim allows W − 1 between two completed repairs. The node's
 //! next process is another disk in the same place; see the control core's admissions.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use rand::RngExt;
 
 use super::state::World;
+use crate::collections::SmallSet;
 use crate::protocol::control::{goes_on_as, was_removed};
 use crate::protocol::feature::Capability;
 use crate::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
@@ -125,7 +124,7 @@ impl World {
             let lost = marks.iter().filter(|(_, mark)| Mark::is_loss(mark));
             let arc =
                 |key: &Bytes| Some(Partition(u16::from_be_bytes(*key.last_chunk()?)).ordinary());
-            lost.map(|(key, _)| arc(key)).collect::<BTreeSet<_>>().len()
+            lost.map(|(key, _)| arc(key)).collect::<SmallSet<_>>().len()
         };
         let nodes = self.nodes[..self.config.nodes].iter();
         nodes.filter(|node| self.observer.is_member(&node.name)).map(lost).sum()

@@ -1,9 +1,8 @@
 //! Runs pipelines in rounds with reservations, as the Redis port does. Each is a new connection.
 
-use std::collections::BTreeMap;
-
 use super::registers::WAY;
 use super::state::World;
+use crate::collections::SmallMap;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::register::window::{Assignment, Fate, Step, Window, repeat_from};
 use crate::protocol::register::{
@@ -146,7 +145,7 @@ impl World {
         let Some(candidates) = kept.is_empty().then(|| window.select(steps)).flatten() else {
             return self.send_round(index, kept);
         };
-        let mut by_worker = BTreeMap::<usize, Vec<_>>::new();
+        let mut by_worker = SmallMap::<usize, Vec<_>>::new();
         for claim in &candidates.claims {
             let worker = claim.key.partition(self.config.partitions).worker(self.config.workers);
             by_worker.entry(worker).or_default().push(claim.clone());
@@ -164,7 +163,7 @@ impl World {
         if round.is_empty() {
             round.extend(commands.iter().position(|it| it.outcome.is_none()));
         }
-        let mut by_key = BTreeMap::<RegisterKey, Vec<usize>>::new();
+        let mut by_key = SmallMap::<RegisterKey, Vec<usize>>::new();
         for at in round {
             let command = &mut commands[at];
             command.outcome = (command.verb != Verb::Get).then_some(Outcome::Unknown);

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use rand::RngExt;
 
 use super::state::World;
+use crate::collections::InsertAll as _;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
@@ -137,7 +138,7 @@ impl World {
         let node = &self.nodes[at];
         let present = self.nodes[..self.config.nodes].iter();
         let present = present.filter(|node| !self.ring.removed.contains(&node.name));
-        let ids = present.map(|node| (node.name.clone(), node.id)).collect();
+        let ids = present.map(|node| (node.name.clone(), node.id)).insert_all();
         let boot = node.process.as_ref().map_or(Boot(0), |process| process.boot);
         let (reads, acked) = self.reached();
         let first = self.ring.live[0].clone();

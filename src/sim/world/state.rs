@@ -14,13 +14,14 @@
 //! mechanism only; what is asked of it and what is done to it comes from above (`run` for seeds,
 //! `scenarios` for scripts), which [`World::next`] tells what happened.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::control::{Consent, ControlEffect};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
@@ -159,8 +160,8 @@ pub(crate) struct World {
     pub(crate) rng: ChaCha8Rng,
     pub(crate) config: WorldConfig,
     pub(crate) nodes: Vec<SimNode>,
-    pub(crate) ids: BTreeMap<NodeId, usize>,
-    pub(crate) names: BTreeMap<NodeName, usize>,
+    pub(crate) ids: SmallMap<NodeId, usize>,
+    pub(crate) names: SmallMap<NodeName, usize>,
     pub(crate) network: Network,
     pub(crate) trace: Trace,
     pub(crate) observer: Observer,
@@ -174,7 +175,7 @@ pub(crate) struct World {
     /// `replication.min_zones` by node, for processes that start from now on. It is 1 for those left out.
     pub(crate) min_zones: Vec<MinZones>,
     /// The nodes to which `config.level_limit` no longer applies.
-    pub(crate) upgraded: BTreeSet<usize>,
+    pub(crate) upgraded: SmallSet<usize>,
     /// Why writes have failed because of that setting.
     pub(crate) zone_failures: Vec<ZoneShortage>,
     /// From a process of a node, to a node.
@@ -212,7 +213,7 @@ pub(super) struct Stream {
 /// All streams of the world.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
-    pub(super) open: BTreeMap<u64, Stream>,
+    pub(super) open: SmallMap<u64, Stream>,
     pub(super) count: u64,
     /// The pairs of nodes, the lower first, that have sent each other something since the last look.
     pub(super) used: BTreeSet<(usize, usize)>,
@@ -244,9 +245,9 @@ pub(crate) struct Orders {
 pub(crate) struct Views {
     pub(super) furthest: Option<Furthest>,
     /// Which versions each node has ever taken for live.
-    pub(super) taken: BTreeSet<(usize, PlacementTag)>,
+    pub(super) taken: SmallSet<(usize, PlacementTag)>,
     /// By number, the version that somebody reads, or has read.
-    pub(super) read: BTreeMap<u32, PlacementTag>,
+    pub(super) read: SmallMap<u32, PlacementTag>,
 }
 
 /// What who has come furthest has ever seen.
@@ -255,7 +256,7 @@ pub(super) struct Furthest {
     pub(super) far: Far,
     pub(super) live: Vec<Arc<Placement>>,
     /// Whose disks know it.
-    pub(super) nodes: BTreeSet<usize>,
+    pub(super) nodes: SmallSet<usize>,
 }
 
 /// How far a view is: what is the oldest live version, what is read, and the newest.
@@ -290,7 +291,7 @@ impl World {
             past_offers: Vec::new(),
             tap: None,
             min_zones: Vec::new(),
-            upgraded: BTreeSet::new(),
+            upgraded: SmallSet::new(),
             zone_failures: Vec::new(),
             parked: Vec::new(),
             streams: Streams::default(),

@@ -1,10 +1,9 @@
 //! What the control cores tell their workers of the ring, held against what must be true of it everywhere.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::state::{Far, Furthest, World};
-use crate::protocol::message::PlacementTag;
+use crate::collections::SmallSet;
 use crate::protocol::placement::{Placement, View};
 use crate::sim::model::tally::FaultKind;
 use crate::sim::observer::violation::Check;
@@ -57,7 +56,7 @@ impl World {
     fn judge_acked(&mut self, at: usize, view: &View) {
         let Some(acked) = view.all_acked.filter(|tag| *tag != view.oldest().tag()) else { return };
         let has_taken = |other: usize| {
-            let mut taken = self.views.taken.range((other, PlacementTag::default())..);
+            let mut taken = self.views.taken.iter();
             taken.any(|&(node, tag)| node == other && (tag == acked || tag.number > acked.number))
         };
         let has_not = |other: &usize| {
@@ -102,7 +101,7 @@ impl World {
     /// The live versions, as who has come furthest has seen them.
     fn furthest_view(&mut self, at: usize, new: &View) -> Vec<Arc<Placement>> {
         let live = || new.live().iter().map(|version| version.placement.clone()).collect();
-        let seen = || Furthest { far: far(new), live: live(), nodes: BTreeSet::new() };
+        let seen = || Furthest { far: far(new), live: live(), nodes: SmallSet::new() };
         let furthest = self.views.furthest.get_or_insert_with(seen);
         if far(new) > furthest.far {
             *furthest = seen();

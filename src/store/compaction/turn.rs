@@ -13,6 +13,7 @@ use lsm_tree::{InternalValue, Table};
 use super::filter::Filter;
 use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN, bytes_of};
 use super::strategies::{self, LEVEL_0_TABLES, Strategy};
+use crate::collections::InsertAll as _;
 use crate::store::space::{Reading, Reserve};
 use crate::store::trees::{ABSENT, Halt, Trees};
 use crate::store::{journal, layout, manifest};
@@ -164,7 +165,7 @@ impl<'a> Turn<'a> {
 
         let levels = self.levels();
         let listed: BTreeSet<u64> =
-            (0..=BOTTOM).flat_map(|at| levels.tables(at)).map(Table::id).collect();
+            (0..=BOTTOM).flat_map(|at| levels.tables(at)).map(Table::id).insert_all();
         let output =
             (1..=BOTTOM).flat_map(|at| levels.tables(at)).filter(|it| it.id() >= first_output);
         let replaced: Vec<Table> =
@@ -251,7 +252,8 @@ impl<'a> Turn<'a> {
         let (tree, directory) = (&self.keyspace.tree, self.keyspace.path());
         self.no_flush.set(None);
         let _no_flush = tree.get_flush_lock();
-        let listed: BTreeSet<u64> = tree.current_version().iter_tables().map(Table::id).collect();
+        let listed: BTreeSet<u64> =
+            tree.current_version().iter_tables().map(Table::id).insert_all();
         let stored = {
             let _no_change = tree.get_version_history_lock();
             manifest::tables(directory).map(BTreeSet::from_iter)

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::keyspace::{Entries, Keyspace};
 use super::replay::Replay;
+use crate::collections::ColdSort as _;
 use crate::store::engine::Space;
 use crate::store::folder::{self, FolderError};
 use crate::store::journal::{self, Journal};
@@ -290,6 +291,6 @@ fn list(path: &Path) -> Result<Vec<PathBuf>, OfflineError> {
         ErrorKind::PermissionDenied => OfflineError::Denied { path: path.into() },
         _ => OfflineError::Io { path: path.into(), source },
     })?;
-    children.sort_unstable();
+    children.cold_sort();
     Ok(children)
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table, ValueType};
 
+use crate::collections::InsertAll as _;
 use crate::store::fjall::{behind_prefix, to_bytes};
 use crate::store::manifest;
 use crate::store::tables::Tables;
@@ -160,7 +161,7 @@ impl Iterator for Entries<'_> {
 
 /// The table files in a keyspace's directory that are not `listed`.
 fn unlisted(directory: &Path, listed: &[u64]) -> impl Iterator<Item = u64> {
-    let listed: BTreeSet<u64> = listed.iter().copied().collect();
+    let listed: BTreeSet<u64> = listed.iter().copied().insert_all();
     let files = std::fs::read_dir(directory.join("tables")).into_iter().flatten().flatten();
     let tables = files.filter_map(|file| file.file_name().to_str()?.parse().ok());
     tables.filter(move |table| !listed.contains(table))

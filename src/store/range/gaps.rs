@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use lsm_tree::{SeqNo, Slice};
 
 use super::bounds::Bounds;
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::protocol::scan::Direction;
 use crate::sync::lock;
 
@@ -35,7 +36,7 @@ struct State {
     writers: usize,
     writing: Vec<Slice>,
     /// The reads in progress, by ID.
-    readers: BTreeMap<u64, Reader>,
+    readers: SmallMap<u64, Reader>,
     next_reader: u64,
 }
 
@@ -163,7 +164,7 @@ impl State {
             let map = Arc::make_mut(&mut self.map);
             let ages = map.by_start.iter().map(|(start, gap)| (gap.found_by, start.clone()));
             let mut ages: Vec<_> = ages.collect();
-            ages.sort_unstable();
+            ages.cold_sort();
             ages[..ages.len().div_ceil(2)].iter().for_each(|(_, start)| map.remove(start));
         }
     }

@@ -7,6 +7,7 @@ use anyhow::bail;
 use super::layout::{self, DELIMITERS};
 use super::rows::{Dialect, Row};
 use super::table::sep_line;
+use crate::collections::ColdSort as _;
 use crate::term;
 use crate::transfer::input::Sample;
 use crate::transfer::mapping::{Mapping, position};
@@ -115,7 +116,7 @@ pub fn delimiter(sample: Sample, dialect: Dialect, options: &InputOptions) -> Op
 fn best_fit(candidates: &mut [Candidate], width: usize) -> anyhow::Result<&Candidate> {
     // A row of one cell fits every delimiter that it does not contain.
     let fitting = |rows: &[Row]| if width > 1 { count_of_width(rows, width) } else { 0 };
-    candidates.sort_by_key(|(_, rows)| Reverse((fitting(rows), rows.first().map(Row::width))));
+    candidates.cold_sort_by_key(|(_, rows)| Reverse((fitting(rows), rows.first().map(Row::width))));
     if let [(one, best), (other, next), ..] = &*candidates
         && fitting(best) > 0
         && fitting(best) == fitting(next)

@@ -5,6 +5,7 @@
 use anyhow::{anyhow, bail};
 
 use super::rows::{Dialect, Row, Rows};
+use crate::collections::ColdSort as _;
 use crate::term;
 use crate::transfer::input::Sample;
 use crate::transfer::options::InputOptions;
@@ -183,7 +184,7 @@ pub fn guess_delimiter(sample: Sample, dialect: Dialect) -> anyhow::Result<u8> {
         ((rows.len(), rows.iter().filter(is_clean).count()), delimiter)
     };
     let mut scores: Vec<_> = DELIMITERS[..3].iter().map(score).collect();
-    scores.sort_by_key(|&(score, _)| std::cmp::Reverse(score));
+    scores.cold_sort_by_key(|&(score, _)| std::cmp::Reverse(score));
     let ((best, delimiter), (second, other)) = (scores[0], scores[1]);
     if best.0 > 0 && best == second {
         return Err(ambiguous_delimiter(delimiter, other));

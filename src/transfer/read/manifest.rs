@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
 
+use crate::collections::ColdSort as _;
 use crate::transfer::encoding::{BOM, verify_gzip};
 use crate::transfer::record::list;
 use crate::transfer::warnings::Warnings;
@@ -50,7 +51,7 @@ pub fn data_files(directory: &Path, warnings: &mut Warnings) -> anyhow::Result<V
         Some(export) => listed(&export)?,
         None => unlisted(directory, warnings)?,
     };
-    files.sort_by(|a, b| a.path.cmp(&b.path));
+    files.cold_sort_by(|a, b| a.path.cmp(&b.path));
     for DataFile { path, .. } in &files {
         ensure!(!path.to_string_lossy().ends_with(".ion.gz"), ION);
         let checked = File::open(path).and_then(|mut file| verify_gzip(&mut file));

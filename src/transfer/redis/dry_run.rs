@@ -1,12 +1,12 @@
 //! `import --from-redis --dry-run`: what would not work after a move. It reads as an import does.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use serde::Serialize;
 
 use super::info::Info;
 use super::keys::Keys;
+use crate::collections::SmallMap;
 use crate::protocol::register::Kind;
 use crate::redis::support::Support;
 use crate::term::{self, Progress};
@@ -15,12 +15,12 @@ use crate::transfer::skipped::Skipped;
 use crate::transfer::source::Source as _;
 
 /// Calls by the name of their command.
-type Calls = BTreeMap<String, u64>;
+type Calls = SmallMap<String, u64>;
 
 #[derive(Default, Serialize)]
 pub struct Report {
     /// The keys that an import would copy, by type.
-    types: BTreeMap<&'static str, u64>,
+    types: SmallMap<&'static str, u64>,
     bytes: u64,
     largest_value_bytes: usize,
     skipped: Skipped,
@@ -107,7 +107,7 @@ impl Report {
     fn add_keys(&mut self, keys: &mut Keys) -> io::Result<()> {
         let progress = Progress::start("dry run", keys.total(), "keys");
         // For each kind of problem, the number of keys and the first one.
-        let mut faults = BTreeMap::<&str, (u64, String)>::new();
+        let mut faults = SmallMap::<&str, (u64, String)>::new();
         let mut fault = |what, example| faults.entry(what).or_insert((0, example)).0 += 1;
         let outcome = loop {
             match keys.next() {

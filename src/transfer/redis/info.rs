@@ -6,6 +6,7 @@ use std::io;
 use anyhow::ensure;
 
 use super::resp::{Bounds, Connection, Reply};
+use crate::collections::SmallMap;
 
 /// Three times the default interval of a master's pings.
 const SILENCE_SECONDS_MAX: u64 = 30;
@@ -54,7 +55,7 @@ impl Info {
     }
 
     /// The non-zero `part` of each field that starts with `prefix`, by the rest of its name.
-    pub fn parts<T: std::str::FromStr + Ord>(&self, prefix: &str, part: &str) -> BTreeMap<T, u64> {
+    pub fn parts<T: std::str::FromStr + Ord>(&self, prefix: &str, part: &str) -> SmallMap<T, u64> {
         let found = self.0.keys().filter_map(|name| {
             Some((name.strip_prefix(prefix)?.parse::<T>().ok()?, self.part(name, part)))
         });

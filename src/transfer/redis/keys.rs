@@ -1,6 +1,5 @@
 //! Scans one database after the other. It holds one page of keys and one round of values.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use super::fetch::{Fetcher, Found, Results, Wanted, scan_keys};
 use super::resp::Reply;
 use super::server::Server;
 use super::survey::{Survey, select};
+use crate::collections::SmallMap;
 use crate::protocol::register::RegisterKey;
 use crate::transfer::record::{LineError, Parsed, Place, Record, Register, key_label};
 use crate::transfer::skipped::Skipped;
@@ -24,7 +24,7 @@ pub struct Keys {
     fetcher: Fetcher,
     pub(super) survey: Survey,
     /// The number of keys found in each database whose scan has begun.
-    seen: BTreeMap<u8, u64>,
+    seen: SmallMap<u8, u64>,
     database: u8,
     /// `None` once the current database has been scanned.
     cursor: Option<Bytes>,
@@ -56,7 +56,7 @@ impl Keys {
         })?;
         Ok(Self {
             fetcher: Fetcher { connection, value_bytes_max },
-            seen: BTreeMap::new(),
+            seen: SmallMap::new(),
             database: 0,
             cursor: None,
             retyped: Vec::new(),

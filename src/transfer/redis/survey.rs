@@ -1,6 +1,5 @@
 //! The state of the server before and after a scan, which shows whether the scan saw every key.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use anyhow::{bail, ensure};
@@ -9,6 +8,7 @@ use bytes::Bytes;
 use super::fetch::scan_keys;
 use super::info::Info;
 use super::resp::{Bounds, Connection, Reply};
+use crate::collections::SmallMap;
 use crate::protocol::register::RegisterKey;
 use crate::term;
 
@@ -24,9 +24,9 @@ pub struct Survey {
     /// The database that the URL names.
     pub only: Option<u8>,
     /// The reported size of each database to copy. Some servers report 0 although they have keys.
-    pub databases: BTreeMap<u8, u64>,
+    pub databases: SmallMap<u8, u64>,
     /// The same for those that have keys, but a number that Coterie lacks.
-    pub beyond: BTreeMap<u16, u64>,
+    pub beyond: SmallMap<u16, u64>,
     /// Whether SCAN and DBSIZE both leave out keys that the user may not read.
     hides_keys: bool,
 }
@@ -42,11 +42,11 @@ impl Survey {
         );
         // Coterie's INFO has only estimates, and its empty key needs a role without a prefix.
         let is_coterie = info.get("server_name") == "coterie";
-        let mut listed = if is_coterie { BTreeMap::new() } else { info.parts::<u16>("db", "keys") };
+        let mut listed = if is_coterie { SmallMap::new() } else { info.parts::<u16>("db", "keys") };
         let hides_keys = is_coterie
             && matches!(connection.call(&[b"TYPE", b""], Bounds::SMALL)?,
                 Reply::Error(error) if error.starts_with("NOPERM"));
-        let (mut databases, mut beyond) = (BTreeMap::new(), BTreeMap::new());
+        let (mut databases, mut beyond) = (SmallMap::new(), SmallMap::new());
         for number in only.map_or(0..DATABASES_MAX, |it| it.into()..u16::from(it) + 1) {
             // A user or a proxy without SELECT can still read database 0.
             if only != Some(0)
@@ -75,7 +75,7 @@ impl Survey {
     }
 
     /// Why a scan between this survey and `after` may have missed keys. `seen` has its counts.
-    pub fn doubt(&self, after: &Self, seen: &BTreeMap<u8, u64>) -> Option<String> {
+    pub fn doubt(&self, after: &Self, seen: &SmallMap<u8, u64>) -> Option<String> {
         let (old, new) = (&self.info, &after.info);
         if let Some(why) = old.staleness().or(new.staleness()) {
             return Some(why.to_owned());

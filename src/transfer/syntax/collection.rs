@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::fields::{Fields, text_of};
+use crate::collections::InsertAll as _;
 use crate::protocol::register::{Kind, RegisterKey, Score};
 use crate::transfer::record::{LineError, Register, stored_collection};
 
@@ -38,7 +39,7 @@ pub fn encode(kind: Kind, stored: &[u8]) -> (Option<Json>, Option<Json>) {
             return Json::Array(texts);
         }
         let mut texts = texts.into_iter();
-        Json::Object(std::iter::from_fn(|| texts.next().zip(texts.next())).collect())
+        Json::Object(std::iter::from_fn(|| texts.next().zip(texts.next())).insert_all())
     };
     match elements.iter().map(|it| String::from_utf8(it.to_vec())).collect() {
         Ok(texts) => (Some(shaped(texts)), None),

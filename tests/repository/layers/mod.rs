@@ -18,6 +18,7 @@ use crate::modules::Modules;
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
 const LAYERS: &[&[&str]] = &[
+    &["collections"],
     &[
         "types",
         "text",

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{parse_crate, paths};
+use super::paths;
 use crate::modules::Modules;
 
 /// Consecutive segments of a path. A final `*` stands for the rest of a name.
@@ -43,7 +43,8 @@ fn impurities(modules: &Modules) -> Vec<String> {
 
 #[test]
 fn the_core_is_pure() {
-    let wrong = impurities(&parse_crate("src", Modules::parse));
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let wrong = impurities(&Modules::parse("mod protocol;", &directory));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

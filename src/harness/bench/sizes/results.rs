@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
+use crate::collections::ColdSort as _;
 use crate::harness::bench::outcome::Outcome;
 use crate::harness::bench::table::{self, sentence};
 use crate::harness::chart;
@@ -72,7 +73,7 @@ impl Results {
     pub fn markdown(&self) -> String {
         let mut outcomes: Vec<&Outcome> = self.latest.iter().collect();
         let first = |it: &Outcome| self.latest.iter().position(|at| at.workload == it.workload);
-        outcomes.sort_by_key(|outcome| (first(outcome), outcome.size));
+        outcomes.cold_sort_by_key(|outcome| (first(outcome), outcome.size));
         let mut text = table::render(&outcomes) + "\n";
         if outcomes.iter().any(|it| it.peak_memory_bytes.is_some()) {
             text.push_str(

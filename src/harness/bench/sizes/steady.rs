@@ -12,7 +12,6 @@
 //! systems span the same time. No run ends during a compaction, unless the system never rests.
 //! Compactions outside the runs are charged to them, by their CPU time.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -24,6 +23,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::options::Options;
+use crate::collections::SmallMap;
 use crate::harness::bench::link::Link;
 use crate::harness::bench::outcome::Compactions;
 use crate::harness::bench::request::Workload;
@@ -47,7 +47,7 @@ const SNAPSHOT_WRITES: u64 = 100_000;
 const BUSY_WRITE: (usize, Duration) = (96 << 10, Duration::from_secs(2));
 
 /// Files and their sizes.
-type Files = BTreeMap<PathBuf, u64>;
+type Files = SmallMap<PathBuf, u64>;
 
 /// Follows the compactions of one system.
 pub struct Cycles<'a> {
@@ -107,7 +107,7 @@ impl<'a> Cycles<'a> {
         term::note(format_args!("overwriting the data of {name} until it compacts …"));
         let (started, began, keys) =
             (Instant::now(), target.data().writes(), target.data().len() as u64);
-        let (files, progress, row) = (BTreeMap::new(), (began, started), Row::default());
+        let (files, progress, row) = (SmallMap::new(), (began, started), Row::default());
         let cpu = Duration::ZERO;
         let mut cycles =
             Self { target, options, length: keys, began, files, history: None, cpu, progress, row };

@@ -1,7 +1,6 @@
 //! The state of single-decree Paxos: an acceptor's vote and a proposer's round.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SmallMap;
 use crate::protocol::codec::{DecodeError, Reader};
 use crate::protocol::control::wire::admission::{
     Admission, Ballot, Claim, Ruling, decode_voted, encode_voted,
@@ -50,7 +49,7 @@ pub(crate) struct Bid {
     /// What members would not vote for a moment ago: not put to the vote while it may still be ruled out.
     vetoed: Option<Admission>,
     /// What members answered: the votes that they gave before.
-    promised: BTreeMap<NodeId, Option<(Ballot, Admission)>>,
+    promised: SmallMap<NodeId, Option<(Ballot, Admission)>>,
     /// What is put to the vote, and who has voted for it.
     vote: Option<(Admission, Vec<NodeId>)>,
 }
@@ -67,7 +66,7 @@ pub(crate) enum Progress {
 
 impl Bid {
     pub(crate) fn new(ballot: Ballot, own: Admission, vetoed: Option<Admission>) -> Self {
-        Self { ballot, own, vetoed, promised: BTreeMap::new(), vote: None }
+        Self { ballot, own, vetoed, promised: SmallMap::new(), vote: None }
     }
 
     pub(crate) fn number(&self) -> u64 {

@@ -4,12 +4,12 @@
 //! Invariant: at most one round and one write of admissions are in progress.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use rand::seq::IndexedRandom;
 
 use super::acceptor::Acceptor;
 use super::paxos::{ADMISSION_PREFIX, Bid, Progress};
+use crate::collections::SmallMap;
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::{Env, Timer};
@@ -50,7 +50,7 @@ const STAND_IN_ROUND: u64 = 1 << 32;
 #[derive(Default)]
 pub(crate) struct Admissions {
     acceptor: Acceptor,
-    proposals: BTreeMap<NodeName, Proposal>,
+    proposals: SmallMap<NodeName, Proposal>,
     /// The member that an admin command on this node is removing, and its `accept_loss`.
     forced_removal: Option<(NodeName, bool)>,
     round: Option<Bid>,

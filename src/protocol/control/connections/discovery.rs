@@ -13,10 +13,11 @@
 //! addresses, because one DNS name can mean different nodes in different environments. A copy that
 //! still advertises the original's address stops, because the other copies would dial that address.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::peers::Peers;
+use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::env::Env;
@@ -84,11 +85,11 @@ pub(crate) struct Discovery {
     seed_kind: SeedKind,
     seeds: Vec<SocketAddr>,
     /// Seed addresses that lead to a node which advertises another address.
-    aliases: BTreeMap<SocketAddr, NodeId>,
+    aliases: SmallMap<SocketAddr, NodeId>,
     /// The addresses that the driver was last told to dial.
     targets: BTreeSet<SocketAddr>,
     /// Names whose records are still to be stored.
-    unsaved: BTreeSet<NodeName>,
+    unsaved: SmallSet<NodeName>,
     site: Site,
     recorded: Option<Location>,
     /// This process started at another address than the recorded one, or none was recorded.
@@ -98,7 +99,7 @@ pub(crate) struct Discovery {
     /// Names whose stored records are still to be deleted.
     obsolete: Vec<NodeName>,
     /// The former peers, if this node has moved to the address of one. They still dial it.
-    former_peers: BTreeSet<(NodeId, SocketAddr)>,
+    former_peers: SmallSet<(NodeId, SocketAddr)>,
 }
 
 impl Discovery {
@@ -267,7 +268,7 @@ impl Discovery {
         let is_known = |id: &NodeId| *id == env.identity.id || peers.get(*id).is_some();
         let seeds = self.seeds.iter().filter(|seed| !self.aliases.get(*seed).is_some_and(is_known));
         let mut targets: BTreeSet<_> =
-            known.chain(unmet.map(|who| who.addr)).chain(seeds.copied()).collect();
+            known.chain(unmet.map(|who| who.addr)).chain(seeds.copied()).insert_all();
         targets.remove(&env.config.internal);
         if targets != self.targets {
             self.targets.clone_from(&targets);

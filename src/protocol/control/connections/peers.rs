@@ -2,11 +2,11 @@
 //!
 //! Invariant: all streams of a peer belong to one process, which its boot identifies.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ConnId, ControlEffect};
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
@@ -36,7 +36,7 @@ const PROBE_MICROS: u64 = 3_000_000;
 pub(crate) struct Peer {
     pub(crate) record: PeerRecord,
     /// Accepted streams. The newest has the greatest ID.
-    pub(crate) conns: BTreeSet<ConnId>,
+    pub(crate) conns: SmallSet<ConnId>,
     pub(crate) clock: Option<PeerClock>,
     pub(crate) sight: Option<GossipState>,
     pub(crate) features: PeerFeatures,
@@ -113,7 +113,7 @@ impl Peer {
     fn new(record: PeerRecord) -> Self {
         Self {
             record,
-            conns: BTreeSet::new(),
+            conns: SmallSet::new(),
             clock: None,
             sight: None,
             features: PeerFeatures::default(),
@@ -175,10 +175,10 @@ impl Peer {
 /// All nodes except this one. Iteration is in order of node ID.
 #[derive(Default)]
 pub(crate) struct Peers {
-    map: BTreeMap<NodeId, Peer>,
-    owners: BTreeMap<ConnId, NodeId>,
+    map: SmallMap<NodeId, Peer>,
+    owners: SmallMap<ConnId, NodeId>,
     /// The addresses of the streams that this node opened.
-    dialled: BTreeMap<ConnId, SocketAddr>,
+    dialled: SmallMap<ConnId, SocketAddr>,
     /// The failure detector's states must be read again.
     liveness_changed: bool,
     /// The addresses to dial must be computed again.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Control;
+use crate::collections::SmallMap;
 use crate::protocol::control::absences::Departure;
 use crate::protocol::control::healing::healer::silent_members;
 use crate::protocol::control::healing::policy::{PolicyChange, PolicyRefused};
@@ -31,7 +32,7 @@ impl Control {
     }
 
     /// Takes the reports of this node and of all peers that have answered since `began`.
-    pub(crate) fn on_node_reports(&mut self, began: Mono, reports: BTreeMap<NodeId, NodeReport>) {
+    pub(crate) fn on_node_reports(&mut self, began: Mono, reports: SmallMap<NodeId, NodeReport>) {
         self.membership.reports.replace(began, reports);
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Control;
 use super::pacing::Pacing;
+use crate::collections::ColdSort as _;
 use crate::protocol::control::admission::acceptor::Acceptor;
 use crate::protocol::control::admission::log_pages::LogPages;
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};
@@ -51,7 +52,7 @@ impl Control {
         now: Now,
     ) -> Result<Self, ControlError> {
         let mut config = config;
-        config.founders.sort();
+        config.founders.cold_sort();
         config.founders.dedup();
         check_config(&config)?;
         let mut env = Env::new(config, identity, seed, now);

@@ -13,6 +13,7 @@ use rand::RngExt;
 use super::link_check::LinkCheck;
 use super::swim::{DatagramHeader, Sighting, Swim, Wish};
 use super::views::Views;
+use crate::collections::ColdSort as _;
 use crate::protocol::control::connections::peers::{GossipState, Peer, Peers};
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::ControlEffect;
@@ -227,7 +228,7 @@ impl FailureDetector {
             let state = MemberState::Unknown;
             sights.push(Sight { id, state, incarnation: 0, epoch: 0, reachable: false });
         }
-        sights.sort_by_key(|sight| sight.id);
+        sights.cold_sort_by_key(|sight| sight.id);
         self.views.see(sights);
     }
 

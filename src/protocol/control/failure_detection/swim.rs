@@ -28,6 +28,7 @@ use rand::rngs::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::oversized;
+use crate::collections::ColdSort as _;
 use crate::protocol::codec::{DecodeError, Reader};
 use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
 use crate::protocol::control::wire::messages::MemberState;
@@ -273,7 +274,7 @@ impl Swim {
         let me = self.me().id;
         let mut members: Vec<Sighting> = self.foca.iter_membership_state().map(each).collect();
         members.retain(|sighting| sighting.who.id != me);
-        members.sort_by_key(|sighting| sighting.who.id);
+        members.cold_sort_by_key(|sighting| sighting.who.id);
         members
     }
 

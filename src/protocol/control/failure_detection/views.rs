@@ -6,10 +6,11 @@
 //! From feature level 5, a view omits the members that are alive and reachable. Its size then follows
 //! the number of faults, and not that of the members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::{ColdSort as _, InsertAll as _, SmallMap};
 use crate::protocol::control::wire::messages::{
     MemberState, NodeView, Sight, ViewVersion, encode_version, section_hash,
 };
@@ -24,7 +25,7 @@ pub(crate) struct Views {
     /// What this node sees, including what its view omits. Sorted by ID.
     sights: Vec<Sight>,
     pub(crate) lists_healthy: bool,
-    others: BTreeMap<NodeId, HeardView>,
+    others: SmallMap<NodeId, HeardView>,
 }
 
 pub(crate) struct HeardView {
@@ -63,7 +64,7 @@ impl Views {
     pub(crate) fn new(observer: NodeId, generation: Generation) -> Self {
         let version = ViewVersion { observer, generation, count: 0 };
         let mine = NodeView { version, entries: Vec::new() };
-        Self { mine, sights: Vec::new(), lists_healthy: true, others: BTreeMap::new() }
+        Self { mine, sights: Vec::new(), lists_healthy: true, others: SmallMap::new() }
     }
 
     /// What this node sees now.
@@ -107,7 +108,7 @@ impl Views {
     pub(crate) fn versions(&self) -> Vec<ViewVersion> {
         let mut versions: Vec<_> = self.others.values().map(|held| held.view.version).collect();
         versions.push(self.mine.version);
-        versions.sort_by_key(|version| version.observer);
+        versions.cold_sort_by_key(|version| version.observer);
         versions
     }
 
@@ -142,14 +143,14 @@ impl Views {
             .filter(|(view, _)| !gone(view.version.observer))
             .collect();
         let listed: BTreeSet<NodeId> =
-            views.iter().flat_map(|(view, _)| &view.entries).map(|sight| sight.id).collect();
+            views.iter().flat_map(|(view, _)| &view.entries).map(|sight| sight.id).insert_all();
         let says = |id| -> Vec<(Sight, NodeId, u64)> {
             let say = |&(view, age): &(&NodeView, u64)| {
                 Some((self.sight_in(view, id)?, view.version.observer, age / 1000))
             };
             views.iter().filter_map(say).collect()
         };
-        let mut by_member: BTreeMap<_, _> = listed.into_iter().map(|id| (id, says(id))).collect();
+        let mut by_member: SmallMap<_, _> = listed.into_iter().map(|id| (id, says(id))).collect();
         let differ = |says: &Vec<(Sight, NodeId, u64)>| {
             let state = |(sight, ..): &(Sight, NodeId, u64)| (sight.state, sight.reachable);
             says.iter().any(|say| state(say) != state(&says[0]))

@@ -3,9 +3,10 @@
 //! The survivors cannot tell a dead member from one that is cut off. A single node can acknowledge
 //! only writes at ONE, but two can form a sloppy quorum, so healing needs all other members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::collections::{ColdSort as _, SmallMap, SmallSet};
 use crate::protocol::capacity::{Forecast, forecast, low_copy_receiver};
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::wire::note::Policy;
@@ -36,7 +37,7 @@ pub(crate) struct Facts<'a> {
     /// The most members since an operator last removed one or changed the policy.
     pub baseline: usize,
     /// Fresh reports, of the members that have answered.
-    pub reports: Option<BTreeMap<&'a NodeName, &'a NodeReport>>,
+    pub reports: Option<SmallMap<&'a NodeName, &'a NodeReport>>,
     pub defects: Defects,
 }
 
@@ -114,13 +115,13 @@ fn judge_locally(facts: &Facts<'_>) -> Result<Verdict, Guard> {
 
 fn judge_reports(
     facts: &Facts<'_>,
-    reports: &BTreeMap<&NodeName, &NodeReport>,
+    reports: &SmallMap<&NodeName, &NodeReport>,
 ) -> Result<Verdict, Guard> {
     let Facts { policy, dead, .. } = *facts;
     let newest = &facts.live[facts.live.len() - 1];
     let ignores_others = facts.defects.has(SeededDefect::HealWithTwoDown);
     let members = facts.live.iter().flat_map(|version| &version.members).map(|it| &it.name);
-    let survivors: BTreeSet<&NodeName> =
+    let survivors: SmallSet<&NodeName> =
         members.filter(|name| *name != dead && !facts.others_down.contains(name)).collect();
     let mut silences = Vec::new();
     for &name in &survivors {
@@ -135,7 +136,7 @@ fn judge_reports(
         }
     }
     // A member's count starts over when it restarts, so the shortest ones must not decide.
-    silences.sort_unstable_by(|a, b| b.cmp(a));
+    silences.cold_sort_by(|a, b| b.cmp(a));
     let agreed = silences.get(majority(survivors.len() + 1) - 1).copied().unwrap_or(0);
     if agreed < policy.after_ms {
         return Ok(Verdict::Wait(policy.after_ms - agreed));
@@ -185,6 +186,8 @@ fn check_ring(facts: &Facts<'_>, newest: &Placement) -> Result<(), Guard> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::protocol::capacity::DiskUse;
     use crate::protocol::control::tests::fixtures::name;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::guards::{Facts, Verdict, judge, needs_reports};
 use super::policy::PolicyRequests;
 use super::status::{Activity, HealingState};
+use crate::collections::InsertAll as _;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -83,7 +84,7 @@ impl Healer {
         let is_due = policy.after_ms > 0 && silent_ms >= policy.after_ms;
         let unreplaced = cluster.removed.iter().filter(|name| cx.topology.is_in_ring(name));
         let reports = cx.reports.since(cx.env, Mono::default()).map(|reports| {
-            cluster.ids.iter().filter_map(|(name, id)| Some((name, reports.get(id)?))).collect()
+            cluster.ids.iter().filter_map(|(name, id)| Some((name, reports.get(id)?))).insert_all()
         });
         let facts = Facts {
             policy,
@@ -140,5 +141,5 @@ pub(crate) fn silent_members(
     members
         .filter(|(name, _)| !topology.is_reachable(peers, name) && topology.is_in_ring(name))
         .map(|(name, id)| (name.clone(), now.micros_since(peers.last_heard(env, *id, now)) / 1000))
-        .collect()
+        .insert_all()
 }

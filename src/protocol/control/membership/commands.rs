@@ -6,6 +6,7 @@
 use std::task::Poll;
 
 use super::changes::ChangeContext;
+use crate::collections::ColdSort as _;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::command::{Agreed, Order, Refusal};
 use crate::protocol::control::connections::peers::Peers;
@@ -172,7 +173,7 @@ fn validate_removal(
     let earlier = cx.topology.check_earlier_removals(&name, accept_loss)?;
     let gone = earlier.into_iter().chain([name.clone()]);
     let mut leaves: Vec<NodeName> = gone.filter(|gone| newest.member(gone).is_some()).collect();
-    leaves.sort();
+    leaves.cold_sort();
     leaves.dedup();
     // No node can join before a blocking removal, so that may leave too few replicas.
     if !leaves.is_empty() && !is_blocking {

@@ -3,6 +3,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::collections::ColdSort as _;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::failure_detection::views::Views;
@@ -103,7 +104,7 @@ impl Sections<'_> {
     fn records(&self) -> Vec<&PeerRecord> {
         let others = self.peers.iter().map(|(_, peer)| &peer.record);
         let mut records: Vec<_> = others.chain([&self.own_record]).collect();
-        records.sort_by_key(|record| record.descriptor.id);
+        records.cold_sort_by_key(|record| record.descriptor.id);
         records
     }
 }

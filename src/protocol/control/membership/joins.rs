@@ -1,8 +1,7 @@
 //! Adds new nodes to the ring, once each has room for its share.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::changes::ChangeContext;
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::capacity::forecast;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::interface::Level;
@@ -19,11 +18,11 @@ const REPORT_MICROS: u64 = 30_000_000;
 #[derive(Default)]
 pub(crate) struct Joins {
     /// Since when each node with a removed name has been reachable again.
-    returned: BTreeMap<NodeId, Mono>,
+    returned: SmallMap<NodeId, Mono>,
     /// Why each node waits, apart from the settle time.
-    waiting: BTreeMap<NodeName, String>,
+    waiting: SmallMap<NodeName, String>,
     /// The waiting nodes that have been logged. Their reasons change with every byte on a disk.
-    logged: BTreeSet<NodeName>,
+    logged: SmallSet<NodeName>,
 }
 
 /// A connected node that may become a member.

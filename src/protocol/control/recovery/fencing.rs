@@ -7,13 +7,13 @@
 //! Invariant: a member gives up its ID only if a majority rejects it, on streams that it dialled.
 //! Otherwise one node from another cluster, or anyone who can reach the port, could stop every node.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use rand::RngExt;
 
 use super::marks::Marks;
+use crate::collections::SmallMap;
 use crate::protocol::codec::{DecodeError, Reader};
 use crate::protocol::control::cluster::{Cluster, Standing, why_fenced};
 use crate::protocol::control::connections::discovery::Discovery;
@@ -165,7 +165,7 @@ pub(crate) struct Fencing {
     /// Set once this node has left the ring and has asked to be removed.
     leaving: Option<AfterLeaving>,
     /// When each address last rejected this node ID, and the member count that it reported.
-    rejections: BTreeMap<SocketAddr, (Mono, Option<usize>)>,
+    rejections: SmallMap<SocketAddr, (Mono, Option<usize>)>,
 }
 
 impl Fencing {

@@ -14,6 +14,7 @@ use std::fmt;
 use super::consent::Consent;
 use super::fencing::Origin;
 use super::lost_majority::advice_without_majority;
+use crate::collections::SmallSet;
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -41,7 +42,7 @@ pub(crate) struct LastCopy {
 struct Exposure {
     partitions: u64,
     /// Their other replicas.
-    replicas: BTreeSet<NodeName>,
+    replicas: SmallSet<NodeName>,
 }
 
 impl LastCopy {

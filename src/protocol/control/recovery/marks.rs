@@ -15,10 +15,11 @@
 //! two idle nodes would keep each other awake for ever. Hence `ControlEffect::Note`: a
 //! commit that holds only notes does not move the announced number.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::collections::SmallMap;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::control::wire::encoding::{put, whole};
 use crate::protocol::control::wire::messages::Mark;
@@ -62,7 +63,7 @@ impl Confirmed {
 /// Marks of all peers, and which peers have answered this process.
 #[derive(Default)]
 pub(crate) struct Marks {
-    of: BTreeMap<NodeId, Mark>,
+    of: SmallMap<NodeId, Mark>,
     dirty: BTreeSet<NodeId>,
     /// None: this disk was never confirmed, and has nothing to forget.
     confirmed: Option<Confirmed>,

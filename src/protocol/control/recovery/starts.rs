@@ -12,9 +12,9 @@
 //! The present end of the disk proves nothing: it may have been set back while the peer that knows better was away, and have
 //! grown since.
 
-use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
+use crate::collections::SmallMap;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::control::interface::Identity;
 use crate::protocol::control::wire::encoding::{put, put_u64};
@@ -38,13 +38,13 @@ struct Start {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Starts {
     of: NodeId,
-    by_generation: BTreeMap<Generation, Start>,
+    by_generation: SmallMap<Generation, Start>,
 }
 
 impl Starts {
     /// Of a disk on which nothing was started yet.
     pub(crate) fn new(of: NodeId) -> Self {
-        Self { of, by_generation: BTreeMap::new() }
+        Self { of, by_generation: SmallMap::new() }
     }
 
     /// These, if the disk is still the one that noted them.

@@ -374,6 +374,11 @@ impl World {
 
     /// Runs until the condition holds, or the time is over; says how many milliseconds it took.
     pub fn run_until(&mut self, ms: u64, done: impl Fn(&Self) -> bool) -> Option<u64> {
+        self.run_until_dyn(ms, &done)
+    }
+
+    /// Compiles once for all conditions.
+    fn run_until_dyn(&mut self, ms: u64, done: &dyn Fn(&Self) -> bool) -> Option<u64> {
         let (start, end) = (self.now, self.now + ms * 1000);
         loop {
             if done(self) {

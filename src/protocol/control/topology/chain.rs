@@ -1,8 +1,8 @@
 //! The versions that a node holds, and the one chain of them that is live.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement};
 
@@ -14,9 +14,9 @@ const RIVALS_MAX: usize = 32;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
     /// Versions that somebody reads from.
-    pub(super) sync_acked: BTreeSet<PlacementTag>,
+    pub(super) sync_acked: SmallSet<PlacementTag>,
     /// Versions whose homes have merged what somebody held.
-    pub(super) synced: BTreeSet<PlacementTag>,
+    pub(super) synced: SmallSet<PlacementTag>,
 }
 
 /// Why a version was not taken. Nothing changed.
@@ -45,7 +45,7 @@ pub(super) enum Taken {
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
     /// Held versions by tag: the oldest live one, and its descendants.
-    held: BTreeMap<PlacementTag, Arc<Placement>>,
+    held: SmallMap<PlacementTag, Arc<Placement>>,
     /// Oldest first, never empty.
     live: Vec<Arc<Placement>>,
     /// What a member said is the oldest live version, where it is none that is held.
@@ -55,7 +55,7 @@ pub(super) struct Chain {
 impl Chain {
     /// The chain of one version.
     pub(super) fn new(oldest: Arc<Placement>) -> Self {
-        let held = BTreeMap::from([(oldest.tag, Arc::clone(&oldest))]);
+        let held = SmallMap::from([(oldest.tag, Arc::clone(&oldest))]);
         Self { held, live: vec![oldest], told_oldest: None }
     }
 
@@ -210,7 +210,7 @@ impl Chain {
             version.tag.number.checked_sub(1) == Some(parent.number)
                 && version.parent == parent.hash
         };
-        let found = |tags: &BTreeSet<PlacementTag>, version: PlacementTag| {
+        let found = |tags: &SmallSet<PlacementTag>, version: PlacementTag| {
             let told = self.told_oldest.is_some_and(|tag| self.descends(tag, version));
             told || tags.iter().any(|tag| self.descends(*tag, version))
         };

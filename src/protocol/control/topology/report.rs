@@ -1,11 +1,10 @@
 //! The progress of a ring change, as operators see it.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::ring::Stage;
 use super::state::Topology;
+use crate::collections::SmallSet;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::not_ready::{HAS_LEFT, JOINING, NOT_A_MEMBER, WAS_REMOVED};
@@ -89,7 +88,7 @@ pub(crate) fn change_report(
             remedy: remedy(name, *stage, reachable),
         }
     });
-    let members: BTreeSet<&NodeName> =
+    let members: SmallSet<&NodeName> =
         live.iter().flat_map(|version| &version.members).map(|member| &member.name).collect();
     let reached = |stage| {
         let newest = |name: &&&NodeName| ring.reached(name, stage, disks) >= live.len() - 1;
@@ -168,7 +167,7 @@ pub(crate) fn check_zone(
     zone: &str,
 ) -> Option<String> {
     let newest = topology.newest()?;
-    let zones: BTreeSet<&str> = newest.members.iter().map(|m| m.zone.as_str()).collect();
+    let zones: SmallSet<&str> = newest.members.iter().map(|m| m.zone.as_str()).collect();
     if zone.is_empty() || zones.contains("") || zones.contains(zone) {
         return None;
     }

@@ -1,10 +1,11 @@
 //! What follows from the trackers of all members: what is acked, read, and retires.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::chain::{Chain, Evidence};
 use super::trackers::Heard;
+use crate::collections::SmallSet;
 use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::message::PlacementTag;
@@ -34,7 +35,7 @@ impl Stage {
 #[derive(Clone, Copy)]
 pub(super) struct Disks<'a> {
     pub(super) ids: &'a BTreeMap<NodeName, NodeId>,
-    pub(super) removed: &'a BTreeSet<NodeName>,
+    pub(super) removed: &'a SmallSet<NodeName>,
 }
 
 /// Versions and trackers, as one node knows them. See the module above.
@@ -51,7 +52,7 @@ pub(super) struct Ring {
     /// The version that it was last decided to read from for good: it is durable soon, if not yet.
     pub(super) pledged: PlacementTag,
     /// Versions that were heard and are on their way to the disk.
-    pub(super) incoming: BTreeSet<PlacementTag>,
+    pub(super) incoming: SmallSet<PlacementTag>,
     /// The incoming version whose write makes it the oldest, and deletes all that are held. Until
     /// that write is durable, no other one may name an oldest version.
     pub(super) skips_to: Option<PlacementTag>,
@@ -71,7 +72,7 @@ impl Ring {
             progress: Progress::default(),
             writing: false,
             pledged: none,
-            incoming: BTreeSet::new(),
+            incoming: SmallSet::new(),
             skips_to: None,
             defects: Defects::default(),
         }
@@ -210,6 +211,7 @@ impl Ring {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::protocol::placement::{Change, Member};
 
@@ -244,7 +246,7 @@ mod tests {
     #[test]
     fn trackers_of_a_rival_acknowledge_nothing_and_as_bare_numbers_they_would() {
         let (mut ring, winner, loser, ids) = ring();
-        let removed = BTreeSet::new();
+        let removed = SmallSet::new();
         let disks = Disks { ids: &ids, removed: &removed };
         ring.own = trackers("a", 1, winner.tag);
         ring.heard.hear(&trackers("b", 2, winner.tag));
@@ -259,7 +261,7 @@ mod tests {
         let (mut ring, winner, _, mut ids) = ring();
         ring.own = trackers("a", 1, winner.tag);
         ring.heard.hear(&trackers("b", 2, winner.tag));
-        let (none, gone) = (BTreeSet::new(), BTreeSet::from([name("c")]));
+        let (none, gone) = (SmallSet::new(), SmallSet::from([name("c")]));
         ids.remove(&name("c"));
         let disks = |removed| Disks { ids: &ids, removed };
         assert_eq!(ring.all_acked(disks(&none)), 0, "nobody has said what disk c is");
@@ -281,7 +283,7 @@ mod tests {
         ring.chain.take(Arc::clone(&next));
         ring.chain.choose(&Evidence::default());
         let (here, gone) = (BTreeMap::from([(name("a"), NodeId(1))]), BTreeMap::new());
-        let removed = BTreeSet::new();
+        let removed = SmallSet::new();
         let disks = |ids| Disks { ids, removed: &removed };
         assert_eq!(ring.leaves(next.tag, disks(&here)), None, "it has not come so far");
         ring.own = trackers("a", 1, next.tag);
@@ -292,7 +294,7 @@ mod tests {
     #[test]
     fn a_node_that_turns_to_a_rival_takes_back_what_it_had_acknowledged() {
         let (mut ring, winner, loser, ids) = ring();
-        let removed = BTreeSet::new();
+        let removed = SmallSet::new();
         let disks = Disks { ids: &ids, removed: &removed };
         ring.own = trackers("a", 1, loser.tag);
         let next = ring.advance(disks, usize::MAX).unwrap();

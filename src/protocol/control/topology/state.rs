@@ -2,13 +2,14 @@
 //!
 //! Invariant: the log, the versions and this node's trackers change only after they are durable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::chain::{Chain, NotTaken, Taken};
 use super::ring::{Disks, Ring, Stage};
+use crate::collections::{ColdSort as _, InsertAll as _, SmallMap};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
 use crate::protocol::control::connections::peers::Peers;
@@ -76,7 +77,7 @@ impl StoredRing {
     /// do not descend from that one were let go.
     fn ring(self, cluster: &Cluster, name: &NodeName, id: NodeId) -> Option<Ring> {
         let Self { mut versions, oldest, trackers } = self;
-        versions.sort_by_key(|version| version.tag);
+        versions.cold_sort_by_key(|version| version.tag);
         let first = cluster.first.tag;
         let oldest = match oldest.filter(|oldest| *oldest != first) {
             None => Arc::clone(&cluster.first),
@@ -85,7 +86,7 @@ impl StoredRing {
                 Arc::new(versions.swap_remove(at))
             }
         };
-        versions.sort_by_key(|version| version.tag);
+        versions.cold_sort_by_key(|version| version.tag);
         let mut ring = Ring::new(oldest, name.clone(), id);
         versions.into_iter().for_each(|version| ring.chain.take(Arc::new(version)));
         // Those of a disk that was replaced are not this one's.
@@ -107,9 +108,9 @@ pub(crate) struct Topology {
     /// None until the cluster is bootstrapped.
     state: Option<(Cluster, Ring)>,
     /// Node IDs that were only in retired versions, and since when. They may not have said so yet.
-    leavers: BTreeMap<NodeId, Mono>,
+    leavers: SmallMap<NodeId, Mono>,
     /// The members that the current ring change waits for: at which version and stage, since when.
-    stragglers: BTreeMap<NodeName, (PlacementTag, Stage, Mono)>,
+    stragglers: SmallMap<NodeName, (PlacementTag, Stage, Mono)>,
     defects: Defects,
 }
 
@@ -149,7 +150,7 @@ impl Topology {
         self.state.as_ref().map(|(cluster, ring)| (ring, disks_of(cluster)))
     }
 
-    pub(super) fn stragglers(&self) -> &BTreeMap<NodeName, (PlacementTag, Stage, Mono)> {
+    pub(super) fn stragglers(&self) -> &SmallMap<NodeName, (PlacementTag, Stage, Mono)> {
         &self.stragglers
     }
 
@@ -284,7 +285,7 @@ impl Topology {
         let Some((_, ring)) = &self.state else { return Vec::new() };
         let own = Some(&ring.own).filter(|own| own.count > 0);
         let mut all: Vec<Trackers> = ring.heard.all().chain(own).cloned().collect();
-        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all.cold_sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
@@ -429,7 +430,7 @@ impl Topology {
         let Some((cluster, ring)) = &mut self.state else { return };
         let ids = |ring: &Ring| -> BTreeSet<NodeId> {
             let members = ring.chain.live().iter().flat_map(|version| &version.members);
-            members.filter_map(|member| cluster.ids.get(&member.name).copied()).collect()
+            members.filter_map(|member| cluster.ids.get(&member.name).copied()).insert_all()
         };
         let before = ids(ring);
         ring.writing = false;
@@ -522,6 +523,8 @@ fn retire(oldest: PlacementTag, gone: Vec<PlacementTag>) -> impl Iterator<Item =
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::protocol::control::interface::ControlEffect;
     use crate::protocol::control::tests::fixtures;

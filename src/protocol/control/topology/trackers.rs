@@ -1,14 +1,13 @@
 //! What other members have published of how far they have come.
 
-use std::collections::BTreeMap;
-
+use crate::collections::SmallMap;
 use crate::protocol::control::wire::messages::Trackers;
 use crate::protocol::placement::MEMBERS_MAX;
 use crate::types::{NodeId, NodeName};
 
 /// By name: the newest trackers of the disk that it was when they were heard.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Heard(BTreeMap<NodeName, Trackers>);
+pub(super) struct Heard(SmallMap<NodeName, Trackers>);
 
 impl Heard {
     /// Takes trackers of the present disk of their name; says whether they are news. Those of a disk

@@ -1,10 +1,10 @@
 //! Merges the records of one page, and reports when all of them are durable.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::page::Received;
 use super::room::{Intake, intake};
+use crate::collections::SmallMap;
 use crate::protocol::message::{CallId, PeerMessage, SyncAnswer};
 use crate::protocol::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
 use crate::protocol::worker::services::Context;
@@ -13,7 +13,7 @@ use crate::types::{NodeId, Partition, RoundNumber};
 /// The batches in progress: at most one for each session, and one for each push being served.
 #[derive(Debug, Default)]
 pub struct Batches {
-    open: BTreeMap<BatchId, Progress>,
+    open: SmallMap<BatchId, Progress>,
     last_id: u64,
 }
 

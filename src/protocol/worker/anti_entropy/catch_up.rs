@@ -8,11 +8,12 @@
 //!
 //! Invariant: a comparison clears only the marks that were last set before it began.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::referrals::Referrals;
 use super::schedule::Schedule;
 use super::trees::MerkleTrees;
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::feature::Capability;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Goal, Timer};
@@ -45,7 +46,7 @@ pub struct ReplicaLag {
 pub struct CatchUp {
     pub referrals: Referrals,
     /// Each key space has its own passes, so that a long repair of one does not delay the other.
-    peers: BTreeMap<(NodeId, KeySpace), Peer>,
+    peers: SmallMap<(NodeId, KeySpace), Peer>,
     is_armed: bool,
     scope: Scope,
     /// Until when hints count as arriving.
@@ -297,13 +298,13 @@ impl Peer {
             self.backoff_ms = (self.backoff_ms * 2).clamp(2 * PASS_EVERY_MS, BACKOFF_MS_MAX);
         }
         let lanes = self.marks.keys().copied().map(lane_of);
-        self.pass.extend(lanes.collect::<BTreeSet<_>>());
+        self.pass.extend(lanes.collect::<SmallSet<_>>());
         self.pass.sort_by_cached_key(|_| env.random());
     }
 
     fn limit_pass_to_missed(&mut self) {
         let missed = self.marks.iter().filter(|(_, mark)| mark.is_missed);
-        let lanes: BTreeSet<u16> = missed.map(|(partition, _)| lane_of(*partition)).collect();
+        let lanes: SmallSet<u16> = missed.map(|(partition, _)| lane_of(*partition)).collect();
         self.pass.retain(|lane| lanes.contains(lane));
     }
 

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 
+use crate::collections::ColdSort as _;
 use crate::protocol::change_log::{Entry, Position, Slot, Stream};
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{Reading, RecordId, Timer, Waiter};
@@ -190,7 +191,7 @@ impl ChangeLog {
             return false;
         }
         let mut left: Vec<Partition> = self.unsaved.keys().copied().collect();
-        left.sort_unstable_by(|a, b| b.cmp(a));
+        left.cold_sort_by(|a, b| b.cmp(a));
         self.state = State::Saving(left);
         true
     }

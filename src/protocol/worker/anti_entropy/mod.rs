@@ -45,8 +45,6 @@ mod trees;
 mod walk;
 mod width;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 
 use self::batch::{Batches, Owner};
@@ -70,6 +68,7 @@ use super::continuation::{
     BatchId, Goal, Purpose, Reading, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
 use super::services::Context;
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::message::{CallId, PeerMessage, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::interface::WorkerEvent;
@@ -82,7 +81,7 @@ pub struct AntiEntropy {
     schedule: Schedule,
     limit: RateLimit,
     congestion: Congestion,
-    sessions: BTreeMap<SessionId, Session>,
+    sessions: SmallMap<SessionId, Session>,
     last_session: u64,
     batches: Batches,
     responder: Responder,
@@ -184,7 +183,7 @@ impl AntiEntropy {
     /// Starts waiting exchanges while there is room.
     pub fn start_sessions(&mut self, trees: &MerkleTrees, cx: &mut Context) {
         while self.has_room() {
-            let running: BTreeSet<Goal> = self.sessions.values().map(Session::goal).collect();
+            let running: SmallSet<Goal> = self.sessions.values().map(Session::goal).collect();
             // On a full disk, most rebuilds fail. They must not starve the transfers that make room.
             let is_rebuilding = running.iter().any(|goal| matches!(goal, Goal::Rebuild(_)));
             let next = if cx.store.is_full && is_rebuilding {
@@ -216,7 +215,7 @@ impl AntiEntropy {
 
     /// Extra sessions start only while the local disk keeps up, and the peers would not refuse them.
     fn has_room(&self) -> bool {
-        let peers = || self.sessions.values().map(Session::peer).collect::<BTreeSet<_>>().len();
+        let peers = || self.sessions.values().map(Session::peer).collect::<SmallSet<_>>().len();
         let running = self.sessions.len();
         running < SESSIONS_MIN
             || (running < self.schedule.width.sessions()

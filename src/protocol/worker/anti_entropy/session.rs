@@ -25,6 +25,7 @@ use super::schedule::Schedule;
 use super::search::Search;
 use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
+use crate::collections::InsertAll as _;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{
@@ -159,7 +160,7 @@ impl Session {
 
     /// Limits a catch-up, before it starts, to the shared partitions that `select` returns.
     pub fn claim(&mut self, select: impl FnOnce(&[Partition]) -> Vec<Partition>) {
-        self.claims = select(&self.todo).into_iter().map(|it| (it, false)).collect();
+        self.claims = select(&self.todo).into_iter().map(|it| (it, false)).insert_all();
     }
 
     pub fn claims(&self) -> &BTreeMap<Partition, bool> {

@@ -5,12 +5,12 @@
 //! request counts no hints, and no request counts a hint while its replica is still awaited. Both
 //! tallies count distinct nodes in distinct slots. Every stored copy counts toward `min_zones`.
 
-use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
+use crate::collections::{ColdSort as _, SmallSet};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Versions;
@@ -213,7 +213,7 @@ impl Acks {
                 self.total
             } else if env.has(SeededDefect::CountHomeAndHint) {
                 let counted = self.stored_asks().filter(|ask| !(ask.hint && self.strict));
-                counted.map(|ask| ask.node).collect::<BTreeSet<_>>().len()
+                counted.map(|ask| ask.node).collect::<SmallSet<_>>().len()
             } else {
                 self.counted[place].count(|slot| self.route.targets[slot].node)
             }
@@ -285,7 +285,7 @@ impl Acks {
         let asks = self.stored_asks().filter(|ask| include(ask));
         let mut names: Vec<_> =
             asks.filter_map(|ask| self.route.view.name_of(ask.node).cloned()).collect();
-        names.sort();
+        names.cold_sort();
         names.dedup();
         names
     }

@@ -10,6 +10,7 @@ use super::origin::Origin;
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, Status};
+use crate::collections::ColdSort as _;
 use crate::protocol::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
@@ -234,7 +235,7 @@ impl GetRequest {
     fn fail(&mut self, env: &mut Env) {
         let mut failure = self.read.failure();
         for names in [&mut failure.reached, &mut failure.missing] {
-            names.sort();
+            names.cold_sort();
             names.dedup();
         }
         self.reply(Outcome::Failed(failure), env);

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
@@ -149,7 +150,7 @@ impl Probes {
 impl Probe {
     /// Decides the partitions that can be decided, and asks more replicas about the others.
     fn advance(&mut self, partitions: &[Partition], cx: &mut Context) {
-        let mut asks: BTreeMap<(u16, NodeId), Vec<Partition>> = BTreeMap::new();
+        let mut asks: SmallMap<(u16, NodeId), Vec<Partition>> = SmallMap::new();
         for &partition in partitions {
             let Some(tally) = self.undecided.get_mut(&partition) else { continue };
             if tally.needed == 0 {

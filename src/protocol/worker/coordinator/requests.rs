@@ -15,6 +15,7 @@ use super::replication::Replication;
 use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
+use crate::collections::ColdSort as _;
 use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
@@ -425,7 +426,7 @@ impl Coordinator {
     pub fn on_replica_loss(&mut self, node: NodeId, partition: Partition, cx: &mut Context) {
         let requests = self.requests.iter().filter(|(_, it)| it.route().partition == partition);
         let mut ops: Vec<OpId> = requests.map(|(op, _)| *op).collect();
-        ops.sort_unstable();
+        ops.cold_sort();
         for op in ops {
             match self.requests.get_mut(&op) {
                 Some(Request::Get(get)) => get.on_replica_loss(node, cx),
@@ -507,7 +508,7 @@ impl Coordinator {
 
     fn sorted_ops(&self) -> Vec<OpId> {
         let mut ops: Vec<OpId> = self.requests.keys().copied().collect();
-        ops.sort_unstable();
+        ops.cold_sort();
         ops
     }
 
@@ -525,7 +526,7 @@ impl Coordinator {
             let asks = request.replication_mut().map(|it| it.take_behind(&include));
             behind.extend(asks.into_iter().flatten().map(|ask| (op, ask)));
         }
-        behind.sort_unstable();
+        behind.cold_sort();
         behind
     }
 

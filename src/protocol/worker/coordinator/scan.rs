@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::page_merge::{Corrupt, ReplicaPage, common_end, is_well_formed, merge_pages};
 use super::timing::{RequestTimer, Status};
+use crate::collections::ColdSort as _;
 use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
@@ -312,8 +313,8 @@ impl PageScan {
             let list = if answered { &mut failure.reached } else { &mut failure.missing };
             list.push(name.clone());
         }
-        failure.reached.sort();
-        failure.missing.sort();
+        failure.reached.cold_sort();
+        failure.missing.cold_sort();
         self.reply(Err(failure), env)
     }
 

@@ -1,10 +1,9 @@
 //! Read-only questions: those of the drivers, and those that one component has about others.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::Worker;
+use crate::collections::SmallSet;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::tree::Tree;
 use crate::protocol::worker::anti_entropy::{MerkleTrees, ReplicaLag};
@@ -58,7 +57,7 @@ impl Worker {
     /// The partitions in which this worker's copy of some key does not count toward a read quorum,
     /// or would not after a restart.
     pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
-        let all: BTreeSet<_> =
+        let all: SmallSet<_> =
             self.cx.rebuilding().chain(self.rebuild.partitions.unmarking()).collect();
         all.into_iter().filter(|&it| self.cx.env.is_replica(it)).collect()
     }
@@ -154,7 +153,7 @@ impl LocalData for Holders<'_> {
         self.hints.is_replaying(partition)
     }
 
-    fn hint_targets(&self) -> BTreeSet<NodeName> {
+    fn hint_targets(&self) -> SmallSet<NodeName> {
         self.hints.targets()
     }
 

@@ -1,7 +1,8 @@
 //! Sends single hints and collects their acknowledgements.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::{Versions, View};
 use crate::protocol::quorum::majority;
@@ -54,7 +55,7 @@ impl Delivery {
 /// The hints in flight: at most one replay window for each target.
 #[derive(Debug, Default)]
 pub struct Deliveries {
-    in_flight: BTreeMap<DeliveryId, Delivery>,
+    in_flight: SmallMap<DeliveryId, Delivery>,
     last_id: u64,
 }
 

@@ -1,7 +1,6 @@
 //! The number and size of the hints that are stored or queued for commit, by target.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use crate::collections::{SmallMap, SmallSet};
 use crate::types::NodeName;
 
 /// A number of hints and their total size.
@@ -14,9 +13,9 @@ pub struct Usage {
 /// Accounts for hints by target.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    usage: BTreeMap<NodeName, Usage>,
+    usage: SmallMap<NodeName, Usage>,
     /// Targets whose count may be wrong, because a commit was refused or a hint was corrupt.
-    uncertain: BTreeSet<NodeName>,
+    uncertain: SmallSet<NodeName>,
 }
 
 impl Ledger {
@@ -37,7 +36,7 @@ impl Ledger {
     }
 
     /// Every target for which hints may be stored.
-    pub fn targets(&self) -> BTreeSet<NodeName> {
+    pub fn targets(&self) -> SmallSet<NodeName> {
         self.usage.keys().chain(&self.uncertain).cloned().collect()
     }
 

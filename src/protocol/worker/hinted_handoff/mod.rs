@@ -16,8 +16,6 @@ mod ledger;
 mod replay;
 mod transfer;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 
 use self::delivery::{Answer, Deliveries, Delivery};
@@ -26,6 +24,7 @@ use self::replay::{PAGE_BYTES, Replay};
 use self::transfer::HintTransfer;
 use super::continuation::{DeliveryId, HintChange, Incoming, Reading, Task, Timer};
 use super::services::{Context, RecordId};
+use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::message::{Refusal, WriteAnswer};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::{Page, ReadFailed, Space};
@@ -38,7 +37,7 @@ pub struct HintedHandoff {
     ledger: Ledger,
     /// Whether a hint was refused for lack of space, and usage has not dropped below half since.
     is_full: bool,
-    replays: BTreeMap<NodeName, Replay>,
+    replays: SmallMap<NodeName, Replay>,
     deliveries: Deliveries,
     transfer: HintTransfer,
 }
@@ -61,7 +60,7 @@ impl HintedHandoff {
     }
 
     /// Every target for which hints may be stored.
-    pub fn targets(&self) -> BTreeSet<NodeName> {
+    pub fn targets(&self) -> SmallSet<NodeName> {
         self.ledger.targets()
     }
 
@@ -341,7 +340,7 @@ impl HintedHandoff {
     }
 
     pub fn end_early_copy(&mut self) {
-        self.transfer.set_early(BTreeSet::new());
+        self.transfer.set_early(SmallSet::new());
     }
 
     /// Schedules the passes that the transfer still waits for, and returns their number.

@@ -1,7 +1,6 @@
 //! Which targets' hints a rebalancing transfer still waits for.
 
-use std::collections::BTreeSet;
-
+use crate::collections::SmallSet;
 use crate::types::NodeName;
 
 /// Identifies a transfer within the worker.
@@ -14,15 +13,15 @@ pub struct HintTransfer {
     last: TransferId,
     /// Targets for which a full pass, started during the transfer, reached all replicas. `None`
     /// while no transfer runs.
-    done: Option<BTreeSet<NodeName>>,
+    done: Option<SmallSet<NodeName>>,
     /// Targets whose hints an early copy sends to the reachable replicas.
-    early: BTreeSet<NodeName>,
+    early: SmallSet<NodeName>,
 }
 
 impl HintTransfer {
     pub fn begin(&mut self) {
         self.last.0 += 1;
-        self.done = Some(BTreeSet::new());
+        self.done = Some(SmallSet::new());
     }
 
     pub fn end(&mut self) {
@@ -44,7 +43,7 @@ impl HintTransfer {
         self.done.as_ref().is_some_and(|done| !done.contains(target))
     }
 
-    pub fn set_early(&mut self, targets: BTreeSet<NodeName>) {
+    pub fn set_early(&mut self, targets: SmallSet<NodeName>) {
         self.early = targets;
     }
 

@@ -47,6 +47,7 @@ use super::continuation::{Purpose, Timer};
 use super::coordinator::Coordinator;
 use super::registers::Registers;
 use super::services::Context;
+use crate::collections::ColdSort as _;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Version, View};
@@ -90,7 +91,7 @@ impl Rebalance {
         let has_moved =
             |&partition: &Partition| before.is_home(partition) != view.is_home(partition);
         let mut moved: Vec<Partition> = cx.epochs.partitions().filter(has_moved).collect();
-        moved.sort_unstable();
+        moved.cold_sort();
         for partition in moved {
             cx.epochs.end(partition, "the partition's replicas changed", &mut cx.env);
         }

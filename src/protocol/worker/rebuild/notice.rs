@@ -11,8 +11,9 @@
 //! needs every other replica, and of the remaining members only those that answer. It remembers who
 //! has answered, so the members need not be reachable at the same time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::collections::{InsertAll as _, SmallMap};
 use crate::protocol::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Route};
@@ -26,7 +27,7 @@ const CALLS_MAX: u32 = 3;
 pub struct LossNotice {
     answered: BTreeSet<NodeId>,
     /// How often each member was called.
-    calls: BTreeMap<NodeId, u32>,
+    calls: SmallMap<NodeId, u32>,
     /// Calls that have not ended.
     pending: usize,
 }
@@ -80,6 +81,6 @@ impl LossNotice {
             .chain(route.others().flatten())
             .filter(|node| *node != view.me && !self.answered.contains(node))
             .filter(|&node| cx.rpc.peers.should_ask(node))
-            .collect()
+            .insert_all()
     }
 }

@@ -4,10 +4,10 @@
 //! each other replica was seen to hold the same data. Hints are not covered, because that requires
 //! asking all nodes. Agreement with other replicas is kept in memory, and resets at each start.
 
-use std::collections::BTreeSet;
 use std::iter;
 
 use super::partitions::{PartitionRebuild, lost_arcs};
+use crate::collections::SmallSet;
 use crate::protocol::feature::Capability;
 use crate::protocol::step::RepairReport;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
@@ -26,7 +26,7 @@ pub fn repair_report(
     let has_registers = cx.env.supports(Capability::Registers);
     let spaces = |arc: Partition| iter::once(arc).chain(has_registers.then(|| arc.registers()));
     for arc in lost_arcs(cx) {
-        let awaited: BTreeSet<_> = spaces(arc).flat_map(|it| awaited_replicas(it, cx)).collect();
+        let awaited: SmallSet<_> = spaces(arc).flat_map(|it| awaited_replicas(it, cx)).collect();
         for replica in awaited {
             *report.waits_for.entry(replica).or_default() += 1;
         }

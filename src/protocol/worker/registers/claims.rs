@@ -3,10 +3,9 @@
 //! The claims for one worker of a proposer share a message. Nothing is sent again, because a missing
 //! answer only shortens the connection's round.
 
-use std::collections::BTreeMap;
-
 use rustc_hash::FxHashMap;
 
+use crate::collections::SmallMap;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, RegisterMessage};
 use crate::protocol::register::{Claim, Place, Reservation};
@@ -51,7 +50,7 @@ impl Claims {
         // A slow coordinator would hold its places for long.
         let may_claim = cx.env.supports(Capability::Reservations) && !cx.env.conditions.draining;
         let view = cx.env.view().filter(|it| may_claim && !cx.rpc.peers.should_avoid(it.me));
-        let mut groups = BTreeMap::<(NodeId, usize), (Vec<_>, Vec<_>)>::new();
+        let mut groups = SmallMap::<(NodeId, usize), (Vec<_>, Vec<_>)>::new();
         if let Some(partitions) = view.map(|it| it.partitions()) {
             for (at, claim) in claims.into_iter().enumerate() {
                 let partition = claim.key.partition(partitions);

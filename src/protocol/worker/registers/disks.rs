@@ -3,9 +3,8 @@
 //! It decides which replica should be the proposer, and lets a write to full disks fail with a known
 //! outcome. Safety does not depend on it.
 
-use std::collections::BTreeMap;
-
 use super::round::{is_majority, is_quorum};
+use crate::collections::SmallMap;
 use crate::protocol::message::Disk;
 use crate::protocol::worker::services::{Context, Env, Route};
 use crate::types::{Mono, NodeId};
@@ -20,7 +19,7 @@ pub struct Disks {
     refused_until: Mono,
     faulty_until: Mono,
     /// What each node's last vote said, unless its disk was good.
-    reported: BTreeMap<NodeId, Disk>,
+    reported: SmallMap<NodeId, Disk>,
 }
 
 impl Disks {

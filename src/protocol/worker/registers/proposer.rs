@@ -5,7 +5,7 @@
 //! does so for a better replica, at shutdown and when its node leaves the ring. It ends at once if a round
 //! is lost, if the local copy has lost data, or if reads have moved to other replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
@@ -20,6 +20,7 @@ use super::shared::{Lost, Results, Shared};
 use super::stats::RegisterStats;
 use super::takeover::{Progress, Takeover, rank};
 use super::term::Term;
+use crate::collections::{ColdSort as _, SmallSet};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
@@ -397,7 +398,7 @@ impl Proposer {
     /// The partitions that have a term, in order.
     fn partitions(&self) -> Vec<Partition> {
         let mut partitions: Vec<Partition> = self.terms.keys().copied().collect();
-        partitions.sort_unstable();
+        partitions.cold_sort();
         partitions
     }
 
@@ -564,7 +565,7 @@ fn is_leaving(route: &Route, env: &Env) -> bool {
 /// Whether votes that were counted under one route may be wrong under the other.
 fn has_moved(before: &Route, after: &Route, env: &Env) -> bool {
     let tags = |route: &Route| route.view.live().iter().map(Version::tag).collect::<Vec<_>>();
-    let disks = |route: &Route| route.targets.iter().map(|it| it.node).collect::<BTreeSet<_>>();
+    let disks = |route: &Route| route.targets.iter().map(|it| it.node).collect::<SmallSet<_>>();
     if tags(before) == tags(after) {
         disks(before) != disks(after) && !env.has(SeededDefect::FencedVoteCounts)
     } else {

@@ -12,6 +12,7 @@ use super::line;
 use super::loading::{Loading, keys_of};
 use super::shared::{Lost, Results};
 use super::turn::{Progress, Surroundings, Turn};
+use crate::collections::InsertAll as _;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::register::{Journal, Refusal, RegisterError, RegisterKey, State, Transaction};
 use crate::protocol::worker::continuation::OpId;
@@ -152,7 +153,7 @@ impl Turns {
         if taken.is_empty() {
             return false;
         }
-        self.closed = Closed::Slots(taken.iter().map(|it| it.slot).collect());
+        self.closed = Closed::Slots(taken.iter().map(|it| it.slot).insert_all());
         let needs_zones = taken.iter().any(|it| it.request.min_zones == MinZones::Two);
         let conditions = Conditions {
             gc_round: cx.gc.own_round(around.route.partition),

@@ -7,6 +7,7 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::peers::Peers;
+use crate::collections::ColdSort as _;
 use crate::protocol::message::{CallId, PeerMessage};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{Purpose, Timer};
@@ -93,7 +94,7 @@ impl Rpc {
     pub fn calls_to(&self, node: NodeId) -> Vec<CallId> {
         let to_node = self.calls.iter().filter(|(_, call)| call.to == node);
         let mut calls: Vec<CallId> = to_node.map(|(id, _)| *id).collect();
-        calls.sort_unstable();
+        calls.cold_sort();
         calls
     }
 

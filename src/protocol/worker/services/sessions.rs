@@ -14,12 +14,13 @@
 //! the error grows with the reading's age. For most requests, that costs at most a refusal. A register write
 //! must never start after its sender has given up, so it gets a [bounded](OutboundSessions::acquire_bounded) deadline.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::context::Context;
 use super::env::Env;
 use super::peers::{DISTANT_WITNESSES, ping};
 use crate::clock_rate::{least_elapsed, most_elapsed};
+use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{
@@ -52,7 +53,7 @@ pub type Link = (NodeId, u16);
 
 /// The sessions that this node has issued to peers.
 #[derive(Debug, Default)]
-pub struct InboundSessions(BTreeMap<Link, Inbound>);
+pub struct InboundSessions(SmallMap<Link, Inbound>);
 
 #[derive(Debug)]
 struct Inbound {
@@ -116,9 +117,9 @@ impl InboundSessions {
 /// The sessions that this node has requested from peers.
 #[derive(Debug, Default)]
 pub struct OutboundSessions {
-    links: BTreeMap<Link, Outbound>,
+    links: SmallMap<Link, Outbound>,
     /// When the last renewal was sent to each peer. No write waits for one, so it needs no timeout.
-    renewals: BTreeMap<NodeId, Mono>,
+    renewals: SmallMap<NodeId, Mono>,
     /// Counts the pings to distant peers, which go to each in turn.
     pings: usize,
     warm_until: Mono,

@@ -1,12 +1,12 @@
 //! Measures the response times of a few peers while the cluster has clients or a slow node.
 
-use std::collections::BTreeMap;
 use std::mem;
 
 use super::history::History;
 use super::reports::Reports;
 use super::verdict::slow_nodes;
 use super::watch_list::WatchList;
+use crate::collections::{ColdSort as _, SmallMap};
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{Gossip, Heartbeat, PeerMessage, Pong};
 use crate::protocol::placement::View;
@@ -36,7 +36,7 @@ const CALM_SAMPLES: usize = 12;
 #[derive(Debug, Default)]
 pub struct Monitor {
     /// This node is among them.
-    members: BTreeMap<NodeId, Member>,
+    members: SmallMap<NodeId, Member>,
     watched: WatchList,
     reports: Reports,
     /// See [`Gossip`].
@@ -231,7 +231,7 @@ impl Monitor {
             rank(&judged, |history| history.at_best(CALM_SAMPLES).or_else(|| history.tail()));
         let mut distances: Vec<u64> =
             judged.iter().filter_map(|it| peers.baseline(it.0, env)).collect();
-        distances.sort_unstable();
+        distances.cold_sort();
         let detour = distances.get(distances.len() / 2).copied().unwrap_or(0);
         self.suspects.clear();
         for (node, member) in judged {
@@ -296,7 +296,7 @@ fn rank(
 ) -> Vec<(u64, NodeId)> {
     let times = members.iter().filter_map(|(id, it)| Some((statistic(&it.history)?, *id)));
     let mut times: Vec<_> = times.collect();
-    times.sort_unstable();
+    times.cold_sort();
     times
 }
 

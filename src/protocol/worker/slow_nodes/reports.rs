@@ -1,8 +1,7 @@
 //! Each member's latest list of suspects. The lists spread by gossip, on pings and their answers.
 
-use std::collections::BTreeMap;
-
 use super::verdict::Suspicion;
+use crate::collections::SmallMap;
 use crate::protocol::message::Report;
 use crate::types::{Mono, NodeId, Now};
 
@@ -14,7 +13,7 @@ const MEMORY_MS: u64 = 30_000;
 const SPREAD_MAX: usize = 32;
 
 #[derive(Debug, Default)]
-pub struct Reports(BTreeMap<NodeId, (Report, Mono)>);
+pub struct Reports(SmallMap<NodeId, (Report, Mono)>);
 
 impl Reports {
     /// Records what a member suspects now. A member without suspects reports only that change.

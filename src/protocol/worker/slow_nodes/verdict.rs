@@ -1,5 +1,6 @@
 //! Derives the slow nodes from the suspects of all members, so that all reach the same verdict.
 
+use crate::collections::ColdSort as _;
 use crate::types::NodeId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,13 +23,13 @@ pub fn slow_nodes(mut all: Vec<Suspicion>, members: usize) -> Vec<NodeId> {
         }
         all.retain(|it| it.by != node && it.of != node);
     }
-    slow.sort_unstable();
+    slow.cold_sort();
     slow
 }
 
 fn most_suspected(all: &[Suspicion]) -> Option<NodeId> {
     let mut suspects: Vec<NodeId> = all.iter().map(|it| it.of).collect();
-    suspects.sort_unstable();
+    suspects.cold_sort();
     let is_mutual =
         |it: &&Suspicion| it.by != it.of && all.contains(&Suspicion { by: it.of, of: it.by });
     match suspects.chunk_by(PartialEq::eq).max_by_key(|same| same.len())? {

@@ -4,6 +4,7 @@
 //! It also *visits* the other peers, one at a time. The visits give every link a baseline, find single bad
 //! links, and carry gossip across the ring.
 
+use crate::collections::ColdSort as _;
 use crate::protocol::placement::View;
 use crate::protocol::worker::services::Peers;
 use crate::types::NodeId;
@@ -41,7 +42,7 @@ impl WatchList {
         let is_peer = |&node: &NodeId| node != view.me && peers.should_send(node);
         self.nodes.clear();
         self.nodes.extend(view.ids.values().copied().filter(is_peer));
-        self.nodes.sort_unstable_by_key(offset);
+        self.nodes.cold_sort_by_key(offset);
         let mut others = self.nodes.split_off(SUCCESSORS.min(self.nodes.len()));
         let has_room = |nodes: &[NodeId]| nodes.len() < SUCCESSORS + VISITS_MAX;
         for node in wanted {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collections::SmallMap;
 use crate::protocol::record::Record;
 use crate::protocol::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
 use crate::protocol::step::Tuning;
@@ -46,7 +47,7 @@ pub struct Candidates {
     /// The size of the dead records themselves.
     record_bytes: usize,
     /// The least recently written live records, by the time of their last write.
-    live: BTreeMap<(Stamp, Key), RecordHash>,
+    live: SmallMap<(Stamp, Key), RecordHash>,
 }
 
 impl Candidates {

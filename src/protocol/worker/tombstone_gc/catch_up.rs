@@ -25,13 +25,14 @@
 //! It has forgotten nothing since, and all other replicas may be in the same position. It waits for
 //! every unreachable member. If none knows, or none replies within 30 s, it keeps its data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::local_data::LocalData;
 use super::members::other_members;
 use super::quarantine::{Quarantine, Sift};
 use super::stored::{commit, state_changes};
+use crate::collections::SmallMap;
 use crate::protocol::lost::Mark;
 use crate::protocol::message::RoundMessage;
 use crate::protocol::rounds::{Missed, PastCut, Rounds};
@@ -57,9 +58,9 @@ pub struct CatchUp {
     /// Members that do not know the first cut after `after`.
     unaware: BTreeSet<NodeId>,
     /// The last round that each other replica has closed. None if it is late or rolled back too.
-    reported: BTreeMap<NodeId, Option<RoundNumber>>,
+    reported: SmallMap<NodeId, Option<RoundNumber>>,
     /// The round that the data of each replica that is being rebuilt dates from. Overrides `reported`.
-    rebuilding: BTreeMap<NodeId, RoundNumber>,
+    rebuilding: SmallMap<NodeId, RoundNumber>,
     /// Replicas that have reported a copy that is no newer. Their later state is only what they learned.
     not_newer: BTreeSet<NodeId>,
     /// Requests sent since the last reply.
@@ -100,7 +101,7 @@ impl CatchUp {
         }
         cx.gc.set_late(partition, true);
         let (stage, unaware, due) = (Stage::Asking, BTreeSet::new(), cx.env.now.mono);
-        let (reported, rebuilding) = (BTreeMap::new(), BTreeMap::new());
+        let (reported, rebuilding) = (SmallMap::new(), SmallMap::new());
         let mut catch_up = Self {
             partition,
             closed,

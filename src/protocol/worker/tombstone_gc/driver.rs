@@ -14,6 +14,7 @@ use super::outage::{Outage, is_paused};
 use super::round::{Ack, Round, Stage};
 use super::source::Found;
 use super::sweep::{Scan, Sweep};
+use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::Reached;
 use crate::protocol::placement::View;
@@ -31,7 +32,7 @@ const LIVE_EVERY: u64 = 4;
 
 #[derive(Debug, Default)]
 pub struct Driver {
-    rounds: BTreeMap<Partition, Round>,
+    rounds: SmallMap<Partition, Round>,
     /// The highest round number that a member has refused.
     refused: BTreeMap<Partition, RoundNumber>,
     /// Partitions with a round that some members opened and others never will. They need another

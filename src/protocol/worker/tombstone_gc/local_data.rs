@@ -1,7 +1,6 @@
 //! What tombstone GC reads from other components.
 
-use std::collections::BTreeSet;
-
+use crate::collections::SmallSet;
 use crate::protocol::worker::services::Context;
 use crate::types::{NodeName, Partition, RoundNumber};
 
@@ -14,14 +13,14 @@ pub trait LocalData {
     fn is_replaying(&self, partition: Partition) -> bool;
 
     /// The nodes for which hints may be stored.
-    fn hint_targets(&self) -> BTreeSet<NodeName>;
+    fn hint_targets(&self) -> SmallSet<NodeName>;
 
     /// Whether records may remain of a partition that this node no longer replicates.
     fn has_leftovers(&self, partition: Partition) -> bool;
 }
 
 /// The hint targets and all members, for scans that must not rely on the hint counters.
-pub fn possible_hint_targets(data: &impl LocalData, cx: &Context) -> BTreeSet<NodeName> {
+pub fn possible_hint_targets(data: &impl LocalData, cx: &Context) -> SmallSet<NodeName> {
     let mut targets = data.hint_targets();
     targets.extend(cx.env.view().into_iter().flat_map(|view| view.members()).cloned());
     targets
@@ -41,8 +40,8 @@ impl LocalData for Idle {
         false
     }
 
-    fn hint_targets(&self) -> BTreeSet<NodeName> {
-        BTreeSet::new()
+    fn hint_targets(&self) -> SmallSet<NodeName> {
+        SmallSet::new()
     }
 
     fn has_leftovers(&self, _: Partition) -> bool {

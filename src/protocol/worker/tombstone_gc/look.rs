@@ -1,9 +1,8 @@
 //! Looks: checks of which records of a cut the local replica holds unchanged, collectable and
 //! durable.
 
-use std::collections::BTreeMap;
-
 use super::candidates::collectable;
+use crate::collections::SmallMap;
 use crate::protocol::record::Record;
 use crate::protocol::rounds::{Cut, Ghosts};
 use crate::protocol::worker::continuation::{LookId, RecordId, Task};
@@ -17,7 +16,7 @@ const LOOKS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct Looks {
     /// Each running look, with the number of records still to check.
-    running: BTreeMap<LookId, (Look, usize)>,
+    running: SmallMap<LookId, (Look, usize)>,
     last: LookId,
 }
 

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::other_members;
+use crate::collections::SmallMap;
 use crate::protocol::message::RoundMessage;
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::services::{Context, RETRY_MS};
@@ -39,7 +40,7 @@ impl StateQueries {
         let unknown: Vec<_> =
             owned.filter(|&it| view.is_home(it) && cx.lacks_gc_state(it)).collect();
         // A joining node asks about thousands of partitions, so each lane shares one message.
-        let mut queries: BTreeMap<(NodeId, u16), Vec<Partition>> = BTreeMap::new();
+        let mut queries: SmallMap<(NodeId, u16), Vec<Partition>> = SmallMap::new();
         let is_alone = other_members(&view).next().is_none();
         for &partition in &unknown {
             if is_alone {

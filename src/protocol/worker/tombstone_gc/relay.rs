@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::members::round_members;
+use crate::collections::SmallMap;
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     GcBatch, GcEntry, GcRequest, GcStep, Hop, PeerMessage, RoundMessage,
@@ -35,7 +36,7 @@ pub struct Relay {
     /// The last unanswered request for each partition, and the relay that brought it.
     unanswered: BTreeMap<Partition, (NodeId, GcRequest)>,
     /// The number of workers of each peer that has another number than this node.
-    workers: BTreeMap<NodeId, usize>,
+    workers: SmallMap<NodeId, usize>,
 }
 
 /// Entries by destination, partition, driver and hop. A timer is armed unless it is empty.
@@ -129,7 +130,7 @@ impl Relay {
     /// Sends one batch to each worker that has entries. Returns the batch for this one.
     pub fn flush(&mut self, outbox: Outbox, env: &mut Env) -> GcBatch {
         let workers = env.config.workers;
-        let mut batches: BTreeMap<(NodeId, usize), Vec<GcEntry>> = BTreeMap::new();
+        let mut batches: SmallMap<(NodeId, usize), Vec<GcEntry>> = SmallMap::new();
         for ((to, partition, ..), entry) in std::mem::take(self.queue_of(outbox)) {
             let worker = partition.worker(self.workers.get(&to).copied().unwrap_or(workers));
             batches.entry((to, worker)).or_default().push(entry);

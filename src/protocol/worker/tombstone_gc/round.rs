@@ -1,9 +1,8 @@
 //! One round, as its driver sees it: the current stage and the members that have yet to reply.
 
-use std::collections::BTreeSet;
-
 use super::members::round_members;
 use super::relay;
+use crate::collections::SmallSet;
 use crate::protocol::message::{GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
 use crate::protocol::placement::View;
 use crate::protocol::rounds::{Cut, CutId};
@@ -56,7 +55,7 @@ pub struct Round {
     /// When the relay may be asked again.
     relay_due: Mono,
     /// The members that have not replied in this stage.
-    waiting: BTreeSet<NodeName>,
+    waiting: SmallSet<NodeName>,
     /// For each entry of the cut, whether every replica that has replied holds it.
     held: Vec<bool>,
 }
@@ -70,7 +69,7 @@ impl Round {
         cx: &mut Context,
     ) -> Self {
         let (id, held) = (cut.id(), vec![true; cut.entries().len()]);
-        let (started, due, waiting) = (cx.env.now.mono, cx.env.now.mono, BTreeSet::new());
+        let (started, due, waiting) = (cx.env.now.mono, cx.env.now.mono, SmallSet::new());
         let mut round = Self {
             partition,
             number,
@@ -201,7 +200,7 @@ impl Round {
     }
 
     /// Stops waiting for nodes that are no longer members. Returns true if no other is awaited.
-    pub fn retain_members(&mut self, members: &BTreeSet<NodeName>) -> bool {
+    pub fn retain_members(&mut self, members: &SmallSet<NodeName>) -> bool {
         self.waiting.retain(|name| members.contains(name));
         self.waiting.is_empty()
     }

@@ -3,13 +3,13 @@
 //! Messages are those that the nodes send on their streams. Packets are those of the loopback device,
 //! so they include gossip, clients, and every other process in the network namespace.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use tokio::time::sleep;
 
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET, Samples};
+use crate::collections::SmallMap;
 use crate::harness::bench::outcome::Bound::{AtLeast, AtMost};
 use crate::harness::bench::request::{Call, Workload};
 use crate::harness::bench::system::{Running, System};
@@ -44,7 +44,7 @@ pub async fn measure(lab: &mut Lab<'_>) -> anyhow::Result<()> {
     if loopback_packets()? > before {
         term::note("warning: the packets include other processes; use a network namespace");
     }
-    let mut costs = BTreeMap::new();
+    let mut costs = SmallMap::new();
     for &size in &lab.rows.options.nodes {
         let mut running = started(lab, size).await?;
         costs.insert(size, run(lab, &running).await?);

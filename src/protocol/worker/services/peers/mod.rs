@@ -7,13 +7,12 @@
 mod decisions;
 mod latency;
 
-use std::collections::BTreeSet;
-
 use rustc_hash::FxHashMap;
 
 pub use self::decisions::{DISTANT_WITNESSES, Prefer};
 use self::latency::{Latency, OwnDelay};
 use super::env::Env;
+use crate::collections::SmallSet;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::{OpenSession, PeerMessage};
 use crate::protocol::step::Reach;
@@ -48,7 +47,7 @@ pub struct Peers {
     started: Option<Mono>,
     /// Reads that must pass before the hedge budget is full again.
     hedge_debt: u32,
-    warned: BTreeSet<(NodeId, &'static str)>,
+    warned: SmallSet<(NodeId, &'static str)>,
 }
 
 #[derive(Debug, Default)]
