@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::ensure;
+use regex_lite::Regex;
 
 use crate::cluster::Cluster;
 use crate::common::{PATIENCE, eventually, is_free};
@@ -187,8 +188,10 @@ pub fn check_verbatim(name: &str, text: &str) {
 
 #[track_caller]
 fn check(name: &str, text: &str, filters: &[(&str, &str)]) {
+    let text = filters.iter().fold(text.to_owned(), |text, (pattern, replacement)| {
+        Regex::new(pattern).unwrap().replace_all(&text, *replacement).into_owned()
+    });
     let mut settings = insta::Settings::clone_current();
-    settings.set_filters(filters.to_vec());
     settings.set_prepend_module_to_snapshot(false);
     settings.set_omit_expression(true);
     settings.bind(|| insta::assert_snapshot!(name, text));
