@@ -10,8 +10,10 @@ use std::path::Path;
 use commands::Program;
 use markdown::{Page, assert_no_problems, pages};
 
+use crate::program::harness;
+
 fn chaos() -> Program {
-    Program::new("coterie-chaos", env!("CARGO_BIN_EXE_coterie-chaos"))
+    Program::new("coterie-chaos", harness())
 }
 
 #[test]

@@ -4,4 +4,5 @@
 mod docs;
 mod image;
 mod k3d;
+mod program;
 mod runs;

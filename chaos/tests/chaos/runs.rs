@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use loop_devices::can_test_power_cuts;
 
+use crate::program::harness;
+
 const POWER_CUT: &str = include_str!("../../scenarios/power-cut.toml");
 
 /// A kubectl for a cluster with one pod, which is a process here. The first forward of a run starts it, on the
@@ -43,11 +45,9 @@ case "$*" in
 esac
 "#;
 
-const HARNESS: &str = env!("CARGO_BIN_EXE_coterie-chaos");
-
 /// The binary under test, which `cargo test --workspace` has built beside this one.
 fn coterie() -> PathBuf {
-    let program = Path::new(HARNESS).with_file_name("coterie");
+    let program = harness().with_file_name("coterie");
     if !program.is_file() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mut build = Command::new(env!("CARGO"));
@@ -82,7 +82,7 @@ impl Run {
 
     fn command(&self, text: &str) -> Command {
         std::fs::write(self.path("scenario.toml"), text).unwrap();
-        let mut command = Command::new(HARNESS);
+        let mut command = Command::new(harness());
         command.arg("run").arg(self.path("scenario.toml")).args(["--seed", "7"]);
         command.arg("--report").arg(self.path("report.html"));
         command.arg("--history").arg(self.path("history.ndjson"));
@@ -99,7 +99,7 @@ impl Run {
     }
 
     fn check(&self) -> Output {
-        let mut command = Command::new(HARNESS);
+        let mut command = Command::new(harness());
         command.arg("check").arg(self.path("history.ndjson"));
         command.arg("--report").arg(self.path("again.html")).output().unwrap()
     }

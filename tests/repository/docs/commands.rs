@@ -1,6 +1,7 @@
 //! Checks documented command lines against a program's `--help`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::process::Command;
 
 use super::markdown::Page;
@@ -30,13 +31,13 @@ impl Help {
 /// A binary, and the help of each command that was looked up.
 pub struct Program {
     name: &'static str,
-    binary: &'static str,
+    binary: PathBuf,
     helps: BTreeMap<Vec<String>, Option<Help>>,
 }
 
 impl Program {
-    pub fn new(name: &'static str, binary: &'static str) -> Self {
-        Self { name, binary, helps: BTreeMap::new() }
+    pub fn new(name: &'static str, binary: impl Into<PathBuf>) -> Self {
+        Self { name, binary: binary.into(), helps: BTreeMap::new() }
     }
 
     /// The unknown commands and flags in the page's invocations of this program.
@@ -92,7 +93,7 @@ impl Program {
 
     fn help(&mut self, command: &[String]) -> Option<&Help> {
         let run = || {
-            let output = Command::new(self.binary).args(command).arg("--help").output().unwrap();
+            let output = Command::new(&self.binary).args(command).arg("--help").output().unwrap();
             output.status.success().then(|| Help::parse(&String::from_utf8_lossy(&output.stdout)))
         };
         self.helps.entry(command.to_vec()).or_insert_with(run).as_ref()
