@@ -391,6 +391,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "soak: exhausts the search"]
     fn many_equal_unknown_writes_are_decided_and_a_hard_history_is_not_guessed() {
         let history = |delta: fn(i64) -> i64| {
             let add = |n| unknown((1, 2), Input::Write(Change::Increment(delta(n)), None));

@@ -196,6 +196,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "soak: computes the placements of every size"]
     fn no_table_is_less_even_or_moves_more_than_the_design_allows() {
         let mut seen = 0;
         for line in document().unwrap().lines().filter(|line| line.starts_with("| ")) {

@@ -22,8 +22,9 @@ fn trace_hashes_match_the_baseline() {
     let mut lines = Vec::new();
     for (preset, story, seeds) in RUNS {
         for seed in 1..=seeds {
-            let hash = run(seed, &RunConfig { story, ..RunConfig::of(preset, None) }).0.trace_hash;
-            lines.push(format!("{preset:?} {story:?} {seed} {hash:016x}\n"));
+            let report = run(seed, &RunConfig { story, ..RunConfig::of(preset, None) }).0;
+            assert!(report.violations.is_empty(), "{preset:?} {story:?}: {report}");
+            lines.push(format!("{preset:?} {story:?} {seed} {:016x}\n", report.trace_hash));
         }
     }
     if std::env::var_os("RECORD_TRACE_HASHES").is_some() {

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use super::presets::run;
 use super::registers::{schedules, turns};
 use super::{Check, Preset, RunConfig, Story};
+use crate::collections::ColdSort as _;
 use crate::protocol::defect::SeededDefect;
 
 /// Seeds that a mistake may survive.
@@ -126,7 +127,7 @@ fn hunt(defect: SeededDefect) -> Option<(u64, Vec<Check>)> {
     (first..BUDGET).chain(0..first).find_map(|seed| {
         let violations = run(seed, &options).0.violations;
         let mut checks: Vec<Check> = violations.iter().map(|violation| violation.check).collect();
-        checks.sort_unstable();
+        checks.cold_sort();
         checks.dedup();
         let caught = checks.iter().any(|check| meant_for(defect).contains(check));
         caught.then_some((seed, checks))
@@ -134,7 +135,7 @@ fn hunt(defect: SeededDefect) -> Option<(u64, Vec<Check>)> {
 }
 
 #[test]
-#[ignore = "soak: up to 1,500 simulation runs for each seeded defect"]
+#[ignore = "long soak: up to 1,500 simulation runs for each seeded defect"]
 fn every_mistake_is_caught() {
     let left =
         Mutex::new(SeededDefect::ALL.iter().copied().filter(|&it| !meant_for(it).is_empty()));
@@ -153,34 +154,44 @@ fn every_mistake_is_caught() {
     assert!(missed.is_empty(), "nobody noticed {missed:?}");
 }
 
-/// One of the seeds must report a violation that contains `text`.
+/// One of the seeds must report a violation that contains `text`. The search starts at `recorded`, and
+/// wraps around, so a stale seed only costs time. Run the test with `--nocapture` to see the current one.
 #[track_caller]
 pub(super) fn assert_caught(
     seeds: impl Iterator<Item = u64>,
+    recorded: u64,
     preset: Preset,
     defect: SeededDefect,
     text: &str,
 ) {
     let options = RunConfig::of(preset, Some(defect));
-    let mut violations = seeds.flat_map(|seed| run(seed, &options).0.violations);
-    assert!(violations.any(|it| it.what.contains(text)), "{preset:?} missed {defect:?}: {text}");
+    let (earlier, later): (Vec<u64>, Vec<u64>) = seeds.partition(|seed| *seed < recorded);
+    let catches =
+        |seed: &u64| run(*seed, &options).0.violations.iter().any(|it| it.what.contains(text));
+    match later.into_iter().chain(earlier).find(catches) {
+        Some(seed) => println!("{preset:?} caught {defect:?} at seed {seed}: {text}"),
+        None => panic!("{preset:?} missed {defect:?}: {text}"),
+    }
 }
 
 #[test]
 fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
-    for text in ["a key expired early", "a register expired early"] {
-        assert_caught((5..200).step_by(6), Preset::Sick, SeededDefect::TrustLocalClock, text);
-        assert_caught(0..200, Preset::Mixed, SeededDefect::TrustLocalClock, text);
+    let defect = SeededDefect::TrustLocalClock;
+    for (text, sick, mixed) in
+        [("a key expired early", 41, 173), ("a register expired early", 125, 68)]
+    {
+        assert_caught((5..200).step_by(6), sick, Preset::Sick, defect, text);
+        assert_caught(0..200, mixed, Preset::Mixed, defect, text);
     }
 }
 
 #[test]
 fn a_range_delete_that_deletes_too_much_or_too_little_is_caught() {
-    for (defect, text) in [
-        (SeededDefect::RepeatDeleteRange, "started after the range delete had returned"),
-        (SeededDefect::DeletePastRange, "outside the deleted range"),
-        (SeededDefect::DeleteOnePage, "has survived a successful range delete"),
+    for (defect, recorded, text) in [
+        (SeededDefect::RepeatDeleteRange, 0, "started after the range delete had returned"),
+        (SeededDefect::DeletePastRange, 0, "outside the deleted range"),
+        (SeededDefect::DeleteOnePage, 0, "has survived a successful range delete"),
     ] {
-        assert_caught(0..100, Preset::Keys, defect, text);
+        assert_caught(0..100, recorded, Preset::Keys, defect, text);
     }
 }

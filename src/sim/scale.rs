@@ -140,6 +140,7 @@ fn a_node_sends_no_more_in_a_cluster_three_times_as_large() {
 }
 
 #[test]
+#[ignore = "soak: simulates 24 nodes twice"]
 fn distant_zones_do_not_make_all_pairs_talk() {
     compare([8, 24], 64, 125, separate_zones);
 }

@@ -232,6 +232,7 @@ fn an_emptied_or_deleted_journal_is_a_loss_although_the_tables_have_the_last_com
 
 /// Merges may drop a keyspace's newest entries, or all of them, and a note may be out of date.
 #[test]
+#[ignore = "soak: copies and reopens a store 40 times"]
 fn no_sequence_of_flushes_and_merges_looks_like_a_loss() {
     let mut rng = rand::rngs::ChaCha8Rng::seed_from_u64(1);
     let (_, mut node) = two_moments(true);

@@ -106,6 +106,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "soak: 16 simulation runs"]
     fn runs_are_held_at_the_previous_level_and_some_rise_during_faults() {
         let levels = assert_hold(0..16, Preset::Mixed).levels;
         let previous = levels[&(FeatureLevel::NEWEST.0 - 1)];

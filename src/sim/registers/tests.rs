@@ -4,6 +4,7 @@ use crate::sim::batch::assert_hold;
 use crate::sim::defects::assert_caught;
 
 #[test]
+#[ignore = "soak: 40 long simulation runs"]
 fn histories_are_linearizable_under_random_faults() {
     let runs = assert_hold(0..40, Preset::Registers).registers;
     assert!(runs["undecided"] * 100 <= runs["histories"], "{runs:?}");
@@ -15,20 +16,20 @@ fn histories_are_linearizable_under_random_faults() {
 
 #[test]
 fn random_runs_catch_a_proposer_that_trusts_its_old_copy() {
-    assert_caught(0..40, Preset::Registers, SeededDefect::TrustColdCopy, "no order explains");
+    assert_caught(0..40, 5, Preset::Registers, SeededDefect::TrustColdCopy, "no order explains");
 }
 
 #[test]
 fn random_runs_catch_a_request_that_passes_a_place() {
-    assert_caught(0..40, Preset::Registers, SeededDefect::PlaceIgnored, "out of order");
+    assert_caught(0..40, 0, Preset::Registers, SeededDefect::PlaceIgnored, "out of order");
 }
 
 #[test]
 fn random_runs_catch_a_set_that_passes_a_turn() {
-    assert_caught(0..40, Preset::Registers, SeededDefect::SetPassesTurn, "no order explains");
+    assert_caught(0..40, 38, Preset::Registers, SeededDefect::SetPassesTurn, "no order explains");
 }
 
 #[test]
 fn mixed_runs_catch_a_write_that_runs_twice() {
-    assert_caught(0..40, Preset::Mixed, SeededDefect::ResendUnknown, "no order explains");
+    assert_caught(0..40, 0, Preset::Mixed, SeededDefect::ResendUnknown, "no order explains");
 }

@@ -104,6 +104,7 @@ fn an_upgraded_cluster_does_not_heal() {
 fn random_runs_find_a_change_that_waits_for_a_full_disk() {
     assert_caught(
         0..60,
+        0,
         Preset::Keys,
         SeededDefect::WaitForFullDisks,
         "a ring change does not end",
@@ -146,7 +147,7 @@ fn a_new_node_fetches_a_long_membership_log_in_pages() {
 }
 
 #[test]
-#[ignore = "soak: hours of simulated time"]
+#[ignore = "long soak: hours of simulated time"]
 fn the_membership_log_holds_ten_thousand_changes() {
     change_membership(10_000);
 }

@@ -127,12 +127,6 @@ fn a_rival_version_that_only_the_fenced_member_holds_needs_no_copies() {
     assert_eq!(run(9_520_651, &RunOptions::default()).violations, []);
 }
 
-#[test]
-fn a_few_seeds_lose_nothing() {
-    let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
-    assert!(summary.failures.is_empty(), "{summary}");
-}
-
 /// Enough seeds for every kind of fault to take effect. `coterie sim` runs the rest.
 const SOAK_SEEDS: u64 = 300;
 
@@ -147,10 +141,11 @@ fn seeds_lose_nothing_and_every_kind_of_fault_takes_effect() {
     assert!(idle.is_empty(), "{idle:?} took no effect in {SOAK_SEEDS} seeds: {summary}");
 }
 
-/// Few enough for a test that runs with every change.
+/// Few enough for every run of CI.
 const SEEDS: u64 = 12;
 
 #[test]
+#[ignore = "soak: 12 long simulation runs"]
 fn two_nodes_join_and_leave_under_forty_clients_and_no_addition_is_lost() {
     let options = RunOptions { story: Some(Story::Riak1754), ..RunOptions::default() };
     let summary = run_many(0, SEEDS, 2, &options, &|_, _| {});
@@ -204,6 +199,7 @@ fn values_expire_on_time_once_disputed_clocks_are_repaired() {
 }
 
 #[test]
+#[ignore = "soak: 48 simulation runs"]
 fn rings_change_under_all_other_faults_and_nothing_is_lost() {
     let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
     let summary = run_many(0, 4 * SEEDS, 2, &options, &|_, _| {});

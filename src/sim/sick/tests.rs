@@ -39,6 +39,7 @@ fn replicas_and_other(run: &Run) -> (Vec<usize>, usize) {
 }
 
 #[test]
+#[ignore = "soak: 48 simulation runs"]
 fn one_sick_node_hurts_no_more_than_a_dead_one() {
     assert_hold(0..48, Preset::Sick);
 }
@@ -50,7 +51,7 @@ fn a_forwarded_write_does_not_outlast_its_deadline_in_a_paused_machine() {
 
 #[test]
 fn a_slow_node_that_keeps_its_work_is_caught() {
-    assert_caught(0..20, Preset::Sick, SeededDefect::SlowNodeKeepsWork, "with the node dead");
+    assert_caught(0..20, 0, Preset::Sick, SeededDefect::SlowNodeKeepsWork, "with the node dead");
 }
 
 #[test]

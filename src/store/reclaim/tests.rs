@@ -119,6 +119,7 @@ fn garbage_is_reported_while_there_is_no_room_to_reclaim_it() {
 }
 
 #[test]
+#[ignore = "soak: reclaims space under a write load"]
 fn passes_finish_under_steady_writes_within_the_reserve_and_change_no_entry() {
     const KEYS: u32 = 8_000;
     let volume = Volume::new(1 << 40);

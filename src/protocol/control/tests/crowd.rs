@@ -174,7 +174,7 @@ impl Crowd {
 }
 
 #[test]
-#[ignore = "soak: simulates 1,000 members"]
+#[ignore = "long soak: simulates 1,000 members"]
 fn a_thousand_members_learn_of_a_join_and_of_a_death_soon_and_say_little_when_idle() {
     let mut crowd = Crowd::of(MEMBERS, 1);
     crowd.run(10 * SECOND);
