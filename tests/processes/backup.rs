@@ -75,6 +75,7 @@ pub async fn write_siblings(client: &Client, key: String, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: backs up and restores 24 MB several times"]
 async fn killed_backups_and_restores_are_repeated_without_loss_or_extra_siblings() {
     let mut source = Cluster::start(3).await;
     let (client, dir) = (source.client_of(0), folder());
@@ -174,7 +175,7 @@ async fn replace_disk(cluster: &mut Cluster, node: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 async fn a_cluster_is_the_same_to_its_backups_after_every_disk_was_replaced() {
     const SMALL: &str = "partitions = 16\n";
     let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, folder());
@@ -228,6 +229,7 @@ async fn only_the_owner_reads_the_new_files_of_a_secured_cluster() {
         let mut plan = Plan::new(2, dir.to_owned(), 7400, Durability::Buffered).unwrap();
         (plan.first, plan.program, plan.secure) = (address(2), PROGRAM.into(), secure);
         let mut cluster = Launcher::new(plan).unwrap();
+        (0..2).for_each(|node| cluster.place_mut(node).more.insert_str(0, "partitions = 16\n"));
         let [new, mounted] = [0, 1].map(|node| cluster.place(node).data.clone());
         for mount_point in [&mounted, &dir.join("volume")] {
             std::fs::create_dir_all(mount_point).unwrap();

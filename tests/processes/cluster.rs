@@ -34,6 +34,10 @@ pub const NO_EARLY_HINTS: &str = "[timeouts]\nreplica = \"5s\"\n";
 const HANDOFF_WITHIN: Duration = Duration::from_secs(60);
 /// Nodes join once nobody has come or gone for this long: the least that can be configured.
 const SETTLE: &str = "[membership]\nsettle = \"2s\"\n";
+/// Scans, backups, rebuilds and ring changes take time for each partition.
+const FEW_PARTITIONS: &str = "64";
+/// A cluster whose settings mention partitions gets no [`FEW_PARTITIONS`]. This fits into any section.
+pub const FULL_SIZE: &str = "# The default number of partitions.\n";
 /// Of each log, so many last lines are shown when a test fails.
 const LOG_LINES: usize = 40;
 
@@ -49,7 +53,7 @@ pub enum Threads {
     Mixed,
 }
 
-/// A cluster with its own directory and address.
+/// A cluster with its own directory and address. It has few partitions, unless its test chooses.
 pub struct Cluster {
     nodes: launcher::Cluster,
     dir: TempDir,
@@ -254,7 +258,13 @@ impl Cluster {
     }
 
     pub fn spawn(&mut self, node: usize) {
-        fix_budget(self.place_mut(node));
+        const VARIABLE: &str = "COTERIE__REPLICATION__PARTITIONS";
+        let place = self.nodes.place_mut(node);
+        fix_budget(place);
+        place.environment.retain(|(name, _)| *name != VARIABLE);
+        if !place.more.contains("partitions") {
+            place.environment.push((VARIABLE, FEW_PARTITIONS.into()));
+        }
         self.nodes.spawn(node).unwrap();
     }
 

@@ -138,7 +138,7 @@ async fn assert_node_2_is_missed(cluster: &Cluster, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 async fn nodes_join_without_a_warning_and_depart_from_every_view() {
     let mut cluster = Cluster::start_part(3, 5, Threads::One, "").await;
     status_until(&cluster, |status| is_healthy(status, 3)).await;

@@ -16,6 +16,7 @@ async fn total(cluster: &Cluster, series: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: counts the messages of an import"]
 async fn an_import_goes_to_the_replicas_although_its_batches_are_small() {
     const RECORDS: u32 = 12_000;
     let mut cluster = Cluster::start(5).await;
@@ -31,6 +32,7 @@ async fn an_import_goes_to_the_replicas_although_its_batches_are_small() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: counts the messages of a load"]
 async fn a_set_takes_six_messages_and_a_get_two() {
     const KEYS: u32 = 2_000;
     const MESSAGES: &str = "coterie_stream_messages_total{direction=\"in\"}";

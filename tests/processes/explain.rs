@@ -8,7 +8,7 @@ use coterie::store::{self, Space, Store as _, StoreOptions};
 use coterie::types::{Key, NodeName};
 use serde_json::Value;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, FULL_SIZE};
 use crate::common::{PATIENCE, eventually, wait_until};
 use crate::process::{Said, Signal, coterie};
 
@@ -92,7 +92,7 @@ async fn set(cluster: &Cluster, node: usize, value: &str) {
 async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     // A comparison would repair the stale replica before it is seen. From feature level 5, a restart starts one.
     let settings = "[anti_entropy]\ninterval = \"24h\"\n[upgrade]\nmax_feature_level = 4\n";
-    let mut cluster = Cluster::start_with(3, settings).await;
+    let mut cluster = Cluster::start_with(3, &format!("{settings}{FULL_SIZE}")).await;
     let explained = explain(&cluster, &[0]).await;
     assert_eq!(explained.code, Some(3), "{}", explained.verdict());
 

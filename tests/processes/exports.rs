@@ -115,6 +115,7 @@ async fn metrics_are_sent_as_they_are_scraped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: writes for 5 s without a pause"]
 async fn a_collector_that_is_down_is_spoken_of_once_and_missed_by_no_request() {
     let collector = Collector::start();
     let mut cluster = telling_cluster(&collector).await;

@@ -231,6 +231,7 @@ impl Captured {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: sends garbage for 8 s"]
 async fn a_node_under_garbage_on_every_port_stays_up_and_serves() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(2);

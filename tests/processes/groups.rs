@@ -251,6 +251,7 @@ async fn one_replica_lists_a_group_at_one_but_fails_reads_by_default() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: waits for many timeouts"]
 async fn every_cart_stays_writable_with_two_of_five_nodes_dead() {
     let mut cluster = Cluster::start_with(5, SMALL).await;
     let client = cluster.client_of(0);
@@ -288,6 +289,7 @@ async fn every_cart_stays_writable_with_two_of_five_nodes_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: waits 15 s for dead replicas"]
 async fn an_update_that_read_no_replica_makes_a_sibling_but_does_not_delete() {
     let mut cluster = Cluster::start_with(5, &format!("partitions = 1\n{NO_EARLY_HINTS}")).await;
     let mut admin = AdminClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();

@@ -97,6 +97,7 @@ async fn a_dead_member_is_replaced_and_returns_with_its_weight_and_its_unsent_wr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: waits for the delay of healing several times"]
 async fn healing_waits_while_it_is_off_or_held_and_goes_on_when_it_is_resumed() {
     let mut cluster = start().await;
     assert_eq!(heal(&cluster, "--off").await["after_ms"], 0);

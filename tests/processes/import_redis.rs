@@ -264,6 +264,7 @@ async fn a_dry_run_reports_what_would_not_work_without_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: a variation, with a kill"]
 async fn an_import_from_redis_survives_the_loss_of_the_node_that_it_was_given() {
     const KEYS: usize = 1500;
     let keys = (0..KEYS).map(|number| key(0, &format!("k{number}"), "string", &["v"])).collect();

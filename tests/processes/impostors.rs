@@ -24,6 +24,7 @@ pub async fn stops(process: &mut Process, place: &Place, parts: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: waits for gossip under load"]
 async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
     let mut cluster = Cluster::start(3).await;
     let load = Load::warm(&cluster, "copied", 100).await;
@@ -63,6 +64,7 @@ async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: waits for gossip under load"]
 async fn a_node_brought_from_another_cluster_of_one_name_stops_and_no_other_node_does() {
     let turn = turn::shared().await;
     let mut elsewhere = Cluster::plan(None, 3).run().await;

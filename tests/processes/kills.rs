@@ -11,6 +11,7 @@ async fn a_node_killed_under_load_fails_no_request_and_what_it_missed_is_handed_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: a variation, with several threads"]
 async fn a_killed_node_fails_no_request_and_gets_its_hints_with_several_threads() {
     kill_one_under_load(Threads::Several).await;
 }
@@ -36,6 +37,7 @@ async fn kill_one_under_load(threads: Threads) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: a variation, with a survivor"]
 async fn two_of_three_killed_at_once_take_no_acknowledged_write_with_them() {
     let mut cluster = Cluster::start_on(Threads::Mixed, 3).await;
     let load = Load::start(&cluster.client(patient()), "two");

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, Threads, until_logged};
+use crate::cluster::{Cluster, FULL_SIZE, Threads, until_logged};
 use crate::impostors::stops;
 use crate::load::{History, Load};
 use crate::process::copy_folder;
@@ -31,9 +31,9 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_refused() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let kept = cluster.dir().join("kept");
     let history = wiped_under_load(&mut cluster, 1, &kept).await;
     history.assert_converged(&mut cluster).await;
@@ -55,7 +55,7 @@ async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_ref
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 async fn a_wiped_node_of_five_comes_back_in_its_place_under_load() {
     let mut cluster = Cluster::start_on(Threads::Mixed, 5).await;
     let kept = cluster.dir().join("kept");
@@ -64,7 +64,7 @@ async fn a_wiped_node_of_five_comes_back_in_its_place_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_nothing() {
     let mut cluster = Cluster::start(3).await;
     let load = Load::warm(&cluster, "restored", 100).await;

@@ -7,7 +7,7 @@ use coterie::client::{Consistency, WriteOptions};
 use coterie::types::Key;
 use serde_json::Value;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, FULL_SIZE};
 use crate::process::{coterie, files_of};
 
 fn numbers(report: &Value, field: &str) -> BTreeSet<u64> {
@@ -20,9 +20,9 @@ fn exported_keys(ndjson: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 async fn export_and_salvage_save_every_surviving_key_and_agree_on_the_gaps() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = Cluster::start_with(5, FULL_SIZE).await;
     let (client, address) = (cluster.client_of(0), cluster.address(0));
     let all = WriteOptions { consistency: Some(Consistency::All), ..WriteOptions::default() };
     let keys: Vec<String> = (0..100).map(|number| format!("key-{number}")).collect();

@@ -17,6 +17,7 @@ async fn victim_seen_by(cluster: &Cluster, node: usize) -> MemberStatus {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: waits for gossip under load"]
 async fn a_killed_node_is_unreachable_before_it_is_declared_down_and_fails_no_request() {
     let mut cluster = Cluster::start(3).await;
     // Without load, no request can time out, so only the broken connection tells.

@@ -19,6 +19,7 @@ async fn while_a_node_is_frozen_the_others_go_on_and_it_catches_up_afterwards() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: a variation, with several threads"]
 async fn a_paused_node_fails_no_request_and_catches_up_with_several_threads() {
     pause_one_under_load(Threads::Several).await;
 }

@@ -34,6 +34,7 @@ async fn count_keys(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: a ring change and three restarts"]
 async fn a_start_on_an_unmounted_volume_does_not_fence_the_only_copy() {
     let mut cluster = Cluster::start_with(3, "partitions = 64\n").await;
     let address = cluster.address(0);
@@ -64,6 +65,7 @@ async fn a_start_on_an_unmounted_volume_does_not_fence_the_only_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: restarts a cluster twice"]
 async fn a_cluster_restored_from_snapshots_of_different_times_resumes_with_consent() {
     let mut cluster = Cluster::start_with(3, "partitions = 64\n").await;
     let snapshots = [0, 1, 2].map(|node| cluster.dir().join(format!("snapshot-{node}")));

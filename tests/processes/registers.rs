@@ -103,6 +103,7 @@ async fn balancer(backends: Vec<String>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: restarts every node under load"]
 async fn a_rolling_restart_fails_no_increment_even_behind_a_load_balancer() {
     let mut cluster = Cluster::start(3).await;
     let direct = ready(&cluster).await;

@@ -49,6 +49,7 @@ async fn a_twin_cluster_at_the_address_of_a_dead_node_gets_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: runs two clusters"]
 async fn a_restore_drill_forms_its_own_cluster_while_an_original_is_stopped() {
     let mut original = Cluster::start_in(turn::shared().await, 3).await;
     original.client(patient()).set("k", "real").await.unwrap();

@@ -7,7 +7,7 @@ use coterie::client::{Client, Options};
 use coterie::proto::StatusResponse;
 
 use crate::additions::Additions;
-use crate::cluster::{Cluster, Place, Threads, address, new_place, until_logged};
+use crate::cluster::{Cluster, FULL_SIZE, Place, Threads, address, new_place, until_logged};
 use crate::common::{assert_says, wait_until};
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Said, Signal, coterie};
@@ -49,9 +49,10 @@ async fn changed(cluster: &mut Cluster, members_wanted: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: four ring changes under load take over a minute"]
+#[ignore = "long soak: four ring changes under load take over a minute"]
 async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing_is_lost() {
-    let mut cluster = Cluster::start_part(3, 6, Threads::Mixed, FAST_TRANSFERS).await;
+    let mut cluster =
+        Cluster::start_part(3, 6, Threads::Mixed, &format!("{FAST_TRANSFERS}{FULL_SIZE}")).await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "ring");
     load.progress(200).await;
     let began = Instant::now();
@@ -125,6 +126,7 @@ async fn has_left(cluster: &mut Cluster, node: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: four ring changes under load"]
 async fn two_nodes_join_five_and_leave_again_under_forty_clients_and_no_addition_is_lost() {
     let mut cluster = Cluster::start_part(5, 7, Threads::Mixed, "").await;
     let clients = Additions::start(&client(&cluster, once_more_elsewhere()));
@@ -143,7 +145,7 @@ async fn two_nodes_join_five_and_leave_again_under_forty_clients_and_no_addition
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: copies every partition twice under load"]
+#[ignore = "long soak: copies every partition twice under load"]
 async fn three_copies_become_five_and_three_again_under_load_and_nothing_is_lost() {
     let mut cluster = Cluster::start_part(5, 5, Threads::Mixed, FAST_TRANSFERS).await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "copies");
@@ -164,7 +166,7 @@ async fn three_copies_become_five_and_three_again_under_load_and_nothing_is_lost
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_old_disk() {
     let mut cluster = Cluster::start_part(4, 4, Threads::Mixed, "").await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "removed");
@@ -204,6 +206,7 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: waits for a ring change with two nodes lost"]
 async fn a_dead_node_for_which_a_lost_disk_waits_is_given_up_only_with_consent() {
     let mut cluster = Cluster::start_part(5, 5, Threads::Mixed, "").await;
     cluster.kill(4);

@@ -250,6 +250,7 @@ async fn parts_of_released_backups_are_restored_into_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: several races and faults"]
 async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faults() {
     let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, folder());
     let (client, address, dir) = (cluster.client_of(0), cluster.address(0), dir.path());

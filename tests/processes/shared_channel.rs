@@ -48,6 +48,7 @@ async fn call(
 }
 
 #[tokio::test]
+#[ignore = "long soak: cancels 50,000 calls"]
 async fn writes_survive_thousands_of_timeouts_during_a_stall() {
     for threads in [Threads::One, Threads::Several] {
         let mut cluster = Cluster::start_on(threads, 1).await;

@@ -9,7 +9,7 @@ use coterie::proto::StoredSibling;
 use coterie::proto::stored_sibling::Kind;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Threads};
+use crate::cluster::{Cluster, FULL_SIZE, Threads};
 use crate::process::{coterie, run};
 use crate::turn;
 
@@ -51,7 +51,7 @@ impl Fixture {
         run(tar, |tar| tar).await.exits(0);
         cluster.set_threads(Threads::Mixed);
         // The test looks for tombstones, so tombstone GC must not remove them.
-        cluster.tell_all("[collection]\ninterval = \"0s\"\n");
+        cluster.tell_all(&format!("{FULL_SIZE}[collection]\ninterval = \"0s\"\n"));
         for node in 0..cluster.size() {
             let place = cluster.place_mut(node);
             "fixture".clone_into(&mut place.cluster);

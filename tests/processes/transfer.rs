@@ -71,6 +71,7 @@ async fn what_is_imported_through_one_node_is_exported_through_another_byte_for_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: runs every bulk command against throttled nodes"]
 async fn bulk_commands_slow_down_for_nodes_that_take_few_requests() {
     let mut cluster = Cluster::start_with(3, "[limits]\nin_flight = 16\n").await;
     let path = |name| cluster.dir().join(name).to_str().unwrap().to_owned();

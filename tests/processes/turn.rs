@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Clusters mostly wait, so even two cores carry this many.
+/// Clusters mostly wait for timers and disks.
+const CLUSTERS_PER_CORE: usize = 4;
 const CLUSTERS_MIN: usize = 3;
-/// Three nodes with the tests' memory budget, and their test.
-const CLUSTER_BYTES: usize = 2 << 30;
+/// A node of these tests uses about 50 MiB, and up to its budget of 512 MiB in a few of them.
+const CLUSTER_BYTES: usize = 512 << 20;
 
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -25,7 +26,7 @@ pub async fn shared() -> Turn {
 
 fn clusters(cores: usize, memory_bytes: Option<usize>) -> usize {
     let fitting = memory_bytes.map_or(usize::MAX, |bytes| bytes / CLUSTER_BYTES);
-    cores.min(fitting).max(CLUSTERS_MIN)
+    (cores * CLUSTERS_PER_CORE).min(fitting).max(CLUSTERS_MIN)
 }
 
 /// The machine's memory, or its container's limit. Only Linux reports them in files.
@@ -40,8 +41,8 @@ fn memory_bytes() -> Option<usize> {
 
 #[test]
 fn clusters_scale_with_cores_and_memory() {
-    assert_eq!(clusters(2, Some(24 << 30)), 3);
-    assert_eq!(clusters(16, Some(64 << 30)), 16);
-    assert_eq!(clusters(64, Some(16 << 30)), 8);
-    assert_eq!(clusters(8, None), 8);
+    assert_eq!(clusters(2, Some(24 << 30)), 8);
+    assert_eq!(clusters(2, Some(1 << 30)), 3);
+    assert_eq!(clusters(64, Some(16 << 30)), 32);
+    assert_eq!(clusters(8, None), 32);
 }

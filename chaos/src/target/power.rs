@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[ignore = "soak: needs root and loop devices"]
+    #[ignore = "long soak: needs root and loop devices"]
     async fn a_cut_discards_unsynced_data_and_reaches_only_its_own_image() {
         if !can_test_power_cuts() {
             return;

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "soak: needs a private mount namespace"]
+    #[ignore = "long soak: needs a private mount namespace"]
     async fn a_volume_is_private_fills_up_and_can_be_enlarged() {
         let directory = tempfile::tempdir().unwrap();
         let volume = Volume::mount(directory.path(), 2).await.unwrap();

@@ -210,7 +210,7 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
 }
 
 #[test]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 fn registers_stay_linearizable_through_a_pause_a_kill_and_a_wipe() {
     let _alone = alone();
     let run = Run::new();
@@ -252,6 +252,7 @@ fn registers_stay_linearizable_through_a_pause_a_kill_and_a_wipe() {
 }
 
 #[test]
+#[ignore = "long soak: a chaos run with several faults"]
 fn sentinel_clients_stay_linearizable_when_their_master_is_frozen_and_killed() {
     let run = Run::new();
     // Other tests share the machine, so this one does not limit failed calls.
@@ -306,7 +307,7 @@ fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
 }
 
 #[test]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
     let _alone = alone();
     let run = Run::new();
@@ -333,7 +334,7 @@ fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
 }
 
 #[test]
-#[ignore = "soak: fills three volumes of 900 MiB"]
+#[ignore = "long soak: fills three volumes of 900 MiB"]
 fn a_cluster_whose_volumes_fill_up_restarts_and_recovers_by_itself() {
     let _alone = alone();
     let scenario = include_str!("../../scenarios/full-volumes.toml");
@@ -346,7 +347,7 @@ fn a_cluster_whose_volumes_fill_up_restarts_and_recovers_by_itself() {
 }
 
 #[test]
-#[ignore = "soak: needs root and loop devices"]
+#[ignore = "long soak: needs root and loop devices"]
 fn a_power_cut_of_all_nodes_loses_writes_only_with_buffered_durability() {
     if !can_test_power_cuts() {
         return;
@@ -373,7 +374,7 @@ fn a_power_cut_of_all_nodes_loses_writes_only_with_buffered_durability() {
 }
 
 #[test]
-#[ignore = "soak: needs root and loop devices"]
+#[ignore = "long soak: needs root and loop devices"]
 fn an_interrupted_or_killed_harness_releases_its_loop_device() {
     if !can_test_power_cuts() {
         return;
@@ -414,7 +415,7 @@ fn a_machine_that_cannot_cut_the_power_says_what_it_lacks() {
 }
 
 #[test]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
     let _alone = alone();
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
@@ -429,7 +430,7 @@ fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
 }
 
 #[test]
-#[ignore = "soak: takes over 25 s"]
+#[ignore = "long soak: takes over 25 s"]
 fn enabling_security_and_rotating_every_secret_fails_no_request() {
     let _alone = alone();
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 6\nclients = 10\nrate = 150\n\
@@ -451,6 +452,7 @@ fn enabling_security_and_rotating_every_secret_fails_no_request() {
 }
 
 #[test]
+#[ignore = "long soak: two chaos runs"]
 fn what_an_earlier_run_has_left_in_a_cluster_is_not_taken_for_this_ones() {
     let cluster = Kept::new();
     for run in ["first", "second"] {

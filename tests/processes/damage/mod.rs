@@ -1,7 +1,7 @@
 //! Whatever happens to the files of one node, a majority or all nodes, a quorum read is right or an
 //! error, and `recovery.accept_rollback` ends every wait.
 //!
-//! `cargo test` runs a seeded sample of the cases. `DAMAGE_CASES` selects those whose names contain
+//! The soak tests run a seeded sample of the cases. `DAMAGE_CASES` selects those whose names contain
 //! its text instead, and `.ci/run damage` runs them all.
 
 mod grown;
@@ -249,11 +249,13 @@ async fn run_cases(nodes: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: restarts a node for each case"]
 async fn a_single_node_never_mistakes_damage_for_emptiness() {
     run_cases(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: restarts a cluster for each case"]
 async fn three_nodes_never_mistake_damage_for_emptiness() {
     run_cases(3).await;
 }

@@ -86,6 +86,7 @@ async fn loses_once(cluster: &mut Cluster, disks: &[Disk], tag: &str) -> (usize,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: a control of the power cut"]
 async fn the_same_cut_takes_writes_that_were_acknowledged_before_they_were_synced() {
     let (mut cluster, disks) = on_disks("buffered", None).await;
     let (lost, written) = loses(&mut cluster, &disks, false).await;
@@ -106,6 +107,7 @@ async fn the_same_cut_catches_a_build_that_acknowledges_before_fsync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: a control of the power cut"]
 async fn the_same_cut_takes_writes_that_a_lying_disk_called_synced() {
     let (mut cluster, disks) = on_disks("fsync", None).await;
     let (lost, written) = loses(&mut cluster, &disks, true).await;

@@ -181,7 +181,7 @@ async fn decides(cluster: &mut Cluster) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: restarts a node for each kind of damage to each kind of file"]
+#[ignore = "long soak: restarts a node for each kind of damage to each kind of file"]
 async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_loses_nothing() {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     // With this budget, a memtable holds 16 MiB.

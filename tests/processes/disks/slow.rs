@@ -82,6 +82,7 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: measures a load with slow syncs"]
 async fn slow_syncs_slow_writes_down_and_fail_none() {
     let (mut cluster, disks) = cluster().await;
     let load = Load::warm(&cluster, "slow", 80).await;
@@ -100,6 +101,7 @@ async fn slow_syncs_slow_writes_down_and_fail_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long soak: several faults under load"]
 async fn a_clock_that_jumps_five_minutes_either_way_fails_no_request_and_loses_nothing() {
     let (mut cluster, disks) = cluster().await;
     let load = Load::warm(&cluster, "clock", 80).await;

@@ -112,6 +112,7 @@ async fn collections_survive_a_restart_and_a_full_disk_serves_reads_and_deletes(
 }
 
 #[tokio::test]
+#[ignore = "long soak: waits for a rebuild and two shutdowns"]
 async fn a_pod_outlives_sigterm_during_a_rebuild_and_the_last_one_drops_its_clients() {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     cluster.tell_all(

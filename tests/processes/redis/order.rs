@@ -43,6 +43,7 @@ async fn pipeline(redis: &mut Redis, commands: impl IntoIterator<Item = String>)
 
 /// A writer sets the keys from first to last, and readers read them from last to first.
 #[tokio::test]
+#[ignore = "soak: 450 rounds of pipelines, and a restart"]
 async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer() {
     let mut cluster = start_reserving("").await;
     let (mut writer, mut mixed, mut single) =
@@ -121,11 +122,13 @@ async fn messages_arrive_in_the_order_of_their_commits_and_of_their_connections(
 }
 
 #[tokio::test]
+#[ignore = "long soak: a variation, with another script"]
 async fn a_script_that_builds_the_name_of_publish_keeps_that_order() {
     assert_messages_are_ordered("", "'pub'..'lish'").await;
 }
 
 #[tokio::test]
+#[ignore = "long soak: a variation, at an older feature level"]
 async fn that_order_also_holds_before_proposers_report_messages() {
     assert_messages_are_ordered("[upgrade]\nmax_feature_level = 5\n", "'pub'..'lish'").await;
 }

@@ -85,6 +85,7 @@ async fn readers_on_any_node_never_see_half_of_a_change() {
 }
 
 #[tokio::test]
+#[ignore = "long soak: a variation, on the cluster port"]
 async fn readers_on_the_cluster_port_never_see_half_of_a_change() {
     let (cluster, mut masters) = cluster_listener::start(3).await;
     let owner = cluster_listener::owner(&mut masters, "EXISTS {t}a").await;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::session::Session;
-use crate::cluster::{Cluster, NO_EARLY_HINTS};
+use crate::cluster::{Cluster, FULL_SIZE, NO_EARLY_HINTS};
 
 /// A token depends on the cluster. Control characters would make the snapshot a binary file.
 const FILTERS: &[(&str, &str)] = &[
@@ -15,7 +15,7 @@ const FILTERS: &[(&str, &str)] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn items_are_written_queried_and_deleted() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_with(1, FULL_SIZE).await;
     let mut session = Session::of(&cluster);
     for line in [
         "coterie query cart/7",

@@ -1,7 +1,7 @@
 //! `get`, `set` and `delete`.
 
 use super::session::Session;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, FULL_SIZE};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_is_written_read_and_deleted() {
@@ -30,7 +30,7 @@ async fn a_key_is_written_read_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_done_is_said() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let mut session = Session::of(&cluster);
     for line in [
         "coterie get",

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::session::{Session, free_port};
-use crate::cluster::{Cluster, NO_EARLY_HINTS, folder};
+use crate::cluster::{Cluster, FULL_SIZE, NO_EARLY_HINTS, folder};
 use crate::process::Signal;
 
 /// A third replica may have a write a little later than the OK.
@@ -13,7 +13,7 @@ const HINTED: &str = "coterie explain greeting | grep -q 'holds a hint'";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_whole_cluster_is_fine() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let mut session = Session::of(&cluster);
     session.until("coterie status").await;
     for line in [
@@ -33,7 +33,7 @@ async fn a_whole_cluster_is_fine() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_owns_what_and_who_holds_what() {
-    let mut cluster = Cluster::start_with(3, NO_EARLY_HINTS).await;
+    let mut cluster = Cluster::start_with(3, &format!("{FULL_SIZE}{NO_EARLY_HINTS}")).await;
     let mut session = Session::of(&cluster);
     session.run("coterie set greeting hello").await;
     session.until(SETTLED).await;
@@ -157,8 +157,9 @@ async fn a_node_that_is_away_is_told_by_every_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: waits for several timeouts"]
 async fn a_node_that_hangs_costs_a_moment_and_is_named() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let mut session = Session::of(&cluster);
     session.run("coterie set greeting hello").await;
     session.until(SETTLED).await;

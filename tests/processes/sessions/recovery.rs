@@ -1,11 +1,11 @@
 //! Recovery from a lost majority: `export --allow-partial` and `salvage`.
 
 use super::session::Session;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, FULL_SIZE};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_of_three_nodes_is_exported_and_salvaged() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let mut session = Session::of(&cluster);
     session.only(&cluster, 0);
     session.run("coterie set greeting hello --consistency all > /dev/null").await;

@@ -199,6 +199,7 @@ async fn the_redis_row_of_bench_measures_four_workloads_without_errors() {
 }
 
 #[tokio::test]
+#[ignore = "long soak: runs four benchmarks"]
 async fn the_batching_row_of_bench_reports_a_ratio_for_gets_and_for_sets() {
     let (_turn, folder) = (turn::shared().await, folder());
     let line = format!(

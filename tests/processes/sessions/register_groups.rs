@@ -4,7 +4,7 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 
 use super::session::Session;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, FULL_SIZE};
 use crate::common::{PATIENCE, eventually};
 use crate::process::Signal;
 
@@ -18,7 +18,7 @@ const FILTERS: &[(&str, &str)] = &[
 ];
 
 async fn start(nodes: u16) -> (Cluster, Session) {
-    let cluster = Cluster::start(nodes).await;
+    let cluster = Cluster::start_with(nodes, FULL_SIZE).await;
     let mut session = Session::of(&cluster);
     session.only(&cluster, 0);
     session.until(r#"coterie register transact g '[{"op":"get","sort":"a"}]'"#).await;
