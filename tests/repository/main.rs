@@ -1,7 +1,8 @@
-//! Checks of the repository's own files: the manual, the layers and the public API.
+//! Checks of the repository's own files: the manual, the layers, the public API and the stages of CI.
 
 mod docs;
 mod layers;
 mod losses;
 mod modules;
 mod public_api;
+mod stages;
