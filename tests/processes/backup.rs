@@ -11,7 +11,7 @@ use coterie::client::{Client, ReadOptions, ScanOptions, SetEntry, WriteOptions};
 use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::proto::Sibling;
 
-use crate::cluster::{Cluster, address, folder};
+use crate::cluster::{Cluster, FULL_SIZE, address, folder};
 use crate::common::{assert_says, wait_until};
 use crate::process::{self, PROGRAM, Said, coterie};
 use crate::turn;
@@ -77,7 +77,8 @@ pub async fn write_siblings(client: &Client, key: String, count: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: backs up and restores 24 MB several times"]
 async fn killed_backups_and_restores_are_repeated_without_loss_or_extra_siblings() {
-    let mut source = Cluster::start(3).await;
+    // With few partitions, the backup would end before the kill.
+    let mut source = Cluster::start_with(3, FULL_SIZE).await;
     let (client, dir) = (source.client_of(0), folder());
     source.kill(2);
     for first in (0..6_000_u32).step_by(500) {

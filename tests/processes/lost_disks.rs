@@ -66,7 +66,7 @@ async fn a_wiped_node_of_five_comes_back_in_its_place_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long soak: takes over 25 s"]
 async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_nothing() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let load = Load::warm(&cluster, "restored", 100).await;
     let old = cluster.answer(1).await.node_id;
     cluster.kill(1);

@@ -116,7 +116,7 @@ async fn what_a_change_would_come_to() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_away_is_told_by_every_command() {
-    let mut cluster = Cluster::start_with(3, NO_EARLY_HINTS).await;
+    let mut cluster = Cluster::start_with(3, &format!("{FULL_SIZE}{NO_EARLY_HINTS}")).await;
     let mut session = Session::of(&cluster);
     // One coordinator: a hint's size tells how many there were.
     session.only(&cluster, 0);
