@@ -55,7 +55,6 @@ async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_ref
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long soak: takes over 25 s"]
 async fn a_wiped_node_of_five_comes_back_in_its_place_under_load() {
     let mut cluster = Cluster::start_on(Threads::Mixed, 5).await;
     let kept = cluster.dir().join("kept");

@@ -73,6 +73,7 @@ mod startup;
 mod stored_data;
 #[cfg(target_os = "linux")]
 mod terminal;
+mod tombstones;
 /// The example is a test, too.
 #[path = "../../examples/tour.rs"]
 #[expect(dead_code, reason = "its main is for people")]

@@ -25,7 +25,6 @@ async fn write(cluster: &Cluster, round: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "soak: waits for anti-entropy after five restarts"]
 async fn trees_survive_kills_and_changes_of_the_number_of_workers() {
     // The interval also sets how soon a checkpoint follows a write.
     let settings = |interval| format!("partitions = 64\n{SLOW_RESCANS}interval = \"{interval}\"\n");
