@@ -9,6 +9,8 @@
 //! | `BTreeMap`, `BTreeSet` | [`SmallMap`], [`SmallSet`] | it grows with keys, requests or partitions |
 //! | `collect` into a B-tree | [`InsertAll::insert_all`] | the input is large and already sorted |
 //! | `sort_by`, `sort_by_key` | [`ColdSort`] | every request or record pays for it |
+//!
+//! A simulation run has few keys and requests, so the simulator keeps those in small maps too.
 
 mod small_map;
 mod small_set;

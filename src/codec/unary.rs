@@ -34,7 +34,10 @@ where
 {
     let (metadata, message, extensions) =
         send(client, request.map(Outgoing::new), path).await?.into_parts();
-    Ok(Response::from_parts(metadata, decode(message)?, extensions))
+    match decode(message) {
+        Ok(message) => Ok(Response::from_parts(metadata, message, extensions)),
+        Err(error) => Err(Status::with_metadata(error.code(), error.message(), metadata)),
+    }
 }
 
 /// Answers `request` with `method`. Each pair holds a setting for requests, and one for responses.

@@ -4,6 +4,7 @@
 //! an unconditional write.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,6 @@ use super::output::Verb;
 use crate::cli::args;
 use crate::cli::name::shown_bytes;
 use crate::client::registers::{Condition, Step};
-use crate::collections::SmallMap;
 use crate::protocol::register::Transaction;
 use crate::register_item;
 use crate::transfer::syntax::Fields;
@@ -33,7 +33,7 @@ pub(super) struct ParsedStep {
 }
 
 /// The fields of a step that have not been used yet, with their JSON text.
-struct Unused<'a>(SmallMap<Cow<'a, str>, &'a str>);
+struct Unused<'a>(BTreeMap<Cow<'a, str>, &'a str>);
 
 /// # Errors
 /// A sentence that names the first mistake.
@@ -136,7 +136,7 @@ impl<'a> Unused<'a> {
     fn of(json: &'a str) -> Result<Self, String> {
         let fields: Fields =
             serde_json::from_str(json).map_err(|_| "a step must be a JSON object")?;
-        let mut unused = SmallMap::new();
+        let mut unused = BTreeMap::new();
         for (name, json) in fields.into_pairs() {
             if unused.insert(name.clone(), json).is_some() {
                 return Err(format!("{} is given twice", shown_bytes(name.as_bytes())));

@@ -1,5 +1,7 @@
 //! The state of the partitions, who owns them, and how far a ring change is.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use crate::collections::{ColdSort as _, SmallMap};
@@ -98,7 +100,7 @@ fn severity(state: PartitionState) -> u8 {
 }
 
 fn causes(availability: &Availability) -> Vec<Cause> {
-    let mut counts: SmallMap<(u8, Vec<&str>), u32> = SmallMap::new();
+    let mut counts: BTreeMap<(u8, Vec<&str>), u32> = BTreeMap::new();
     for (partition, &state) in availability.states().iter().enumerate() {
         if state != PartitionState::FullyReplicated {
             *counts.entry((severity(state), availability.missing(partition))).or_default() += 1;

@@ -1,11 +1,11 @@
 //! Merges the reports of all nodes into what one caller may see.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::details::{Details, Scope, Top};
 use super::report::{NodeTop, Sampled};
-use crate::collections::{ColdSort as _, SmallSet};
+use crate::collections::ColdSort as _;
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, MissingNode, SlowRequest, TopKey, TopResponse};
 use crate::protocol::placement::View;
@@ -69,8 +69,8 @@ pub(crate) fn merge(
 
 /// The largest `limit` keys and as many groups. Of several copies, the largest counts.
 pub(crate) fn largest(mut all: Vec<LargeKey>, limit: usize) -> Vec<LargeKey> {
-    all.cold_sort_by_key(|it| (Reverse(it.bytes), it.at_least, it.key.as_ref().map(TopKey::id)));
-    let (mut seen, mut counts) = (SmallSet::new(), [0; 2]);
+    all.sort_by_cached_key(|it| (Reverse(it.bytes), it.at_least, it.key.as_ref().map(TopKey::id)));
+    let (mut seen, mut counts) = (BTreeSet::new(), [0; 2]);
     all.retain(|row| {
         row.key.as_ref().filter(|key| seen.insert(key.id())).is_some_and(|key| {
             let count = &mut counts[usize::from(key.kind() == Kind::Group)];
@@ -119,7 +119,7 @@ fn slow(
     let served = reports.iter().flat_map(|it| &it.served);
     let served: HashMap<u64, _> = served.filter_map(|it| Some((it.call?, &it.request))).collect();
     let mut all: Vec<_> = reports.iter().flat_map(|it| &it.slow).collect();
-    all.cold_sort_by_key(|it| (!is_readable(&it.request.key), it.request.age_ms));
+    all.sort_by_cached_key(|it| (!is_readable(&it.request.key), it.request.age_ms));
     all.truncate(limit);
     all.cold_sort_by_key(|it| it.request.age_ms);
     let newest = all.into_iter().map(|slow| {

@@ -1,6 +1,7 @@
 //! What a change would come to, told before it is made: what moves from where to where, how few
 //! live copies any range has meanwhile, and how long it takes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::succession::{Change, PlanRefused};
@@ -148,7 +149,7 @@ fn moves(
 ) -> Vec<Move> {
     let now: Vec<Option<u16>> =
         parent.members.iter().map(|member| next.member(&member.name)).collect();
-    let mut sums: SmallMap<(u16, u16), (u32, u64)> = SmallMap::new();
+    let mut sums: BTreeMap<(u16, u16), (u32, u64)> = BTreeMap::new();
     for partition in (0..parent.partitions).map(Partition) {
         let (old, new) = (parent.homes(partition), next.homes(partition));
         let stays = |home: &u16| now[usize::from(*home)].is_some_and(|home| new.contains(&home));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::collections::{ColdSort as _, SmallSet};
+use crate::collections::SmallSet;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Versions;
@@ -285,7 +285,7 @@ impl Acks {
         let asks = self.stored_asks().filter(|ask| include(ask));
         let mut names: Vec<_> =
             asks.filter_map(|ask| self.route.view.name_of(ask.node).cloned()).collect();
-        names.cold_sort();
+        names.sort();
         names.dedup();
         names
     }

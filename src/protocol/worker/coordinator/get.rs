@@ -10,7 +10,6 @@ use super::origin::Origin;
 use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, Status};
-use crate::collections::ColdSort as _;
 use crate::protocol::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
@@ -235,7 +234,7 @@ impl GetRequest {
     fn fail(&mut self, env: &mut Env) {
         let mut failure = self.read.failure();
         for names in [&mut failure.reached, &mut failure.missing] {
-            names.cold_sort();
+            names.sort();
             names.dedup();
         }
         self.reply(Outcome::Failed(failure), env);

@@ -1,9 +1,11 @@
 //! Read-only questions: those of the drivers, and those that one component has about others.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::Worker;
-use crate::collections::SmallSet;
+use crate::collections::{InsertAll as _, SmallSet};
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::tree::Tree;
 use crate::protocol::worker::anti_entropy::{MerkleTrees, ReplicaLag};
@@ -57,8 +59,8 @@ impl Worker {
     /// The partitions in which this worker's copy of some key does not count toward a read quorum,
     /// or would not after a restart.
     pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
-        let all: SmallSet<_> =
-            self.cx.rebuilding().chain(self.rebuild.partitions.unmarking()).collect();
+        let all: BTreeSet<_> =
+            self.cx.rebuilding().chain(self.rebuild.partitions.unmarking()).insert_all();
         all.into_iter().filter(|&it| self.cx.env.is_replica(it)).collect()
     }
 
