@@ -75,8 +75,13 @@ impl Modules {
                         (None, Some(file)) if is_for_tests(&item) => {
                             read_any([directory.with_file_name(&file), directory.join(&file)])
                         }
-                        // Any other file with `#[path]` belongs to another crate.
-                        (None, Some(_)) => vec![],
+                        (None, Some(file)) => {
+                            assert!(
+                                file.starts_with("../../src/"),
+                                "{file} is not in another crate"
+                            );
+                            vec![]
+                        }
                     };
                     self.add(&[path, &[it.ident.to_string()]].concat(), content, &inner, tests);
                 }

@@ -51,7 +51,6 @@ const NEIGHBOURS: &[(&str, &str)] = &[
     ("register_item", "types"),
     // Settings are turned into what each driver is told.
     ("config", "store"),
-    ("config", "gossip"),
     ("api", "config"),
     ("http", "config"),
     ("telemetry", "config"),
