@@ -73,10 +73,6 @@ impl<K, V> SmallMap<K, V> {
         self.entries.into_iter().map(|(_, value)| value)
     }
 
-    pub fn first_key_value(&self) -> Option<(&K, &V)> {
-        self.iter().next()
-    }
-
     pub fn last_key_value(&self) -> Option<(&K, &V)> {
         self.iter().next_back()
     }

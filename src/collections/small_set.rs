@@ -33,10 +33,6 @@ impl<T> SmallSet<T> {
         self.items.iter()
     }
 
-    pub fn first(&self) -> Option<&T> {
-        self.items.first()
-    }
-
     pub fn last(&self) -> Option<&T> {
         self.items.last()
     }
@@ -78,10 +74,6 @@ impl<T: Ord> SmallSet<T> {
 
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a T> + Clone {
         self.iter().filter(|item| !other.contains(item))
-    }
-
-    pub fn is_subset(&self, other: &Self) -> bool {
-        self.difference(other).next().is_none()
     }
 
     /// The index of the item, or else the index at which it belongs.

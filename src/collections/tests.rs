@@ -58,7 +58,6 @@ proptest! {
             }
             assert_eq!(format!("{set:?}"), format!("{model:?}"));
             assert_eq!(set.cmp(&other_set), model.cmp(&other_model));
-            assert_eq!(set.is_subset(&other_set), model.is_subset(&other_model));
             assert!(set.difference(&other_set).eq(model.difference(&other_model)));
         }
         assert_eq!(serde_json::to_string(&set).unwrap(), serde_json::to_string(&model).unwrap());

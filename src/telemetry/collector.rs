@@ -258,7 +258,7 @@ mod tests {
         }
         let mut variables = Variables::new([(CA_FILE, "absent.crt")]);
         let mut client = MetricsServiceClient::new(at(&url, &mut variables).channel());
-        assert!(variables.warnings.first().unwrap().contains("absent.crt"));
+        assert!(variables.warnings.iter().next().unwrap().contains("absent.crt"));
         let status = client.export(ExportMetricsServiceRequest::default()).await.unwrap_err();
         assert!(status.message().contains("absent.crt"), "{status}");
     }

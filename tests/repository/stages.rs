@@ -65,7 +65,8 @@ fn compiled(root: &Path, files: &[PathBuf]) -> BTreeSet<PathBuf> {
             match path.take() {
                 Some(path) => pending.push(directory.join(path)),
                 None => {
-                    pending.extend([".rs", "/mod.rs"].map(|it| children.join(name.to_owned() + it)))
+                    pending
+                        .extend([".rs", "/mod.rs"].map(|it| children.join(name.to_owned() + it)));
                 }
             }
         }

@@ -154,12 +154,8 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
         admin.spawn(metrics.send(move || handle.metrics(), close.clone()).boxed())
     });
     let (handle, ending) = (node.handle.clone(), node.ending().clone());
-    let watch = admin.spawn(
-        async move {
-            _ = tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending));
-        }
-        .boxed(),
-    );
+    let watch =
+        admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
     let admin =
         admin.spawn(serve_port("admin", services.admin, admin_port, &node, settings, &close));
     let grpc = tokio::spawn(serve_port(

@@ -165,7 +165,7 @@ fn an_upward_import_is_found_however_it_is_spelled() {
     ] {
         let source = format!("mod types {{}} mod node {{}} mod protocol {{ {code} }}");
         let found = imports_not_from_below(&Modules::parse_with_tests(&source, Path::new("")));
-        assert_eq!(Vec::from_iter(found.iter().map(|it| &it.1)), ["node"], "{code}");
+        assert_eq!(found.iter().map(|it| &it.1).collect::<Vec<_>>(), ["node"], "{code}");
     }
 }
 
