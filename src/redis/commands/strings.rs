@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::float::{Float, NOT_A_FLOAT};
 use super::keys::{Unit, invalid_expiry};
 use super::{Entry, Keyspace, add, bulk, from_start, index_range};
-use crate::collections::InsertAll as _;
 use crate::metrics::Reason;
 use crate::redis::reply::{Error, NOT_AN_INTEGER, OK, Outcome, Reply, SYNTAX, integer, is};
 
@@ -233,7 +232,7 @@ fn pairs<'a>(command: &str, args: &'a [Bytes]) -> Result<BTreeMap<&'a Bytes, &'a
     if args.len().is_multiple_of(2) {
         return Err(Error::arity(command));
     }
-    Ok(args[1..].chunks(2).map(|pair| (&pair[0], &pair[1])).insert_all())
+    Ok(args[1..].chunks(2).map(|pair| (&pair[0], &pair[1])).collect())
 }
 
 /// Stores all of the values, or none.

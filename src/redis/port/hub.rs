@@ -9,7 +9,6 @@ use std::time::Instant;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::collections::InsertAll as _;
 use crate::metrics::Limit;
 use crate::protocol::broadcast::publish::{self, Content, LastPositions};
 use crate::redis::glob::Glob;
@@ -185,7 +184,7 @@ impl Registry {
             && [sent, committed].map(|it| self.positions.is_overtaken(*it)).contains(&true)
         {
             let ids = matching(&self.topics, content).flat_map(|it| &it.1.subscribers);
-            let ids: BTreeSet<u64> = ids.copied().insert_all();
+            let ids: BTreeSet<u64> = ids.copied().collect();
             ids.iter().for_each(|id| self.remove(*id));
             if !ids.is_empty() {
                 tracing::warn!(

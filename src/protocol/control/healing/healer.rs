@@ -84,7 +84,7 @@ impl Healer {
         let is_due = policy.after_ms > 0 && silent_ms >= policy.after_ms;
         let unreplaced = cluster.removed.iter().filter(|name| cx.topology.is_in_ring(name));
         let reports = cx.reports.since(cx.env, Mono::default()).map(|reports| {
-            cluster.ids.iter().filter_map(|(name, id)| Some((name, reports.get(id)?))).insert_all()
+            cluster.ids.iter().filter_map(|(name, id)| Some((name, reports.get(id)?))).collect()
         });
         let facts = Facts {
             policy,

@@ -28,7 +28,7 @@ use super::recent::RecentKeys;
 use super::recovery::Recovery;
 use super::rescan::{Completed, RescanReason, Rescans};
 use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
-use crate::collections::{ColdSort as _, InsertAll as _};
+use crate::collections::ColdSort as _;
 use crate::protocol::change_log::Position;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
@@ -125,7 +125,7 @@ impl MerkleTrees {
     /// The arcs of the ring that have an unknown tree in either key space.
     pub fn unknown_count(&self) -> usize {
         let unknown = self.partitions.iter().filter(|partition| self.known(**partition).is_none());
-        unknown.map(|partition| partition.ordinary()).insert_all::<BTreeSet<_>>().len()
+        unknown.map(|partition| partition.ordinary()).collect::<BTreeSet<_>>().len()
     }
 
     /// Whether all saved trees have been read.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 
 use super::notice::LossNotice;
-use crate::collections::{InsertAll as _, SmallMap};
+use crate::collections::SmallMap;
 use crate::protocol::feature::Capability;
 use crate::protocol::lost::{Mark, unmark};
 use crate::protocol::step::{Change, Page};
@@ -222,7 +222,7 @@ impl PartitionRebuild {
     pub fn remaining(&self, cx: &Context) -> usize {
         let is_lost = |arc: &Partition| is_due(*arc, cx) || is_due(arc.registers(), cx);
         let unmarking = self.unmarking.iter().map(|it| it.ordinary());
-        let unmarking: BTreeSet<_> = unmarking.filter(|arc| !is_lost(arc)).insert_all();
+        let unmarking: BTreeSet<_> = unmarking.filter(|arc| !is_lost(arc)).collect();
         lost_arc_count(cx) + unmarking.len()
     }
 
@@ -344,7 +344,7 @@ pub fn partitions_rebuilding(rebuild: &PartitionRebuild, cx: &Context) -> u64 {
 /// The ordinary partitions that wait for a rebuild, or whose register partitions do.
 pub fn lost_arcs(cx: &Context) -> BTreeSet<Partition> {
     let lost = cx.losses.partitions().into_iter().filter(|&partition| is_due(partition, cx));
-    lost.map(Partition::ordinary).insert_all()
+    lost.map(Partition::ordinary).collect()
 }
 
 fn lost_arc_count(cx: &Context) -> usize {

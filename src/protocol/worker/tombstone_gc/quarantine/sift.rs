@@ -16,7 +16,6 @@ use bytes::Bytes;
 use super::evidence::{Evidence, Probe, Witnesses};
 use super::job::Outcome;
 use super::keys::quarantine_key;
-use crate::collections::InsertAll as _;
 use crate::protocol::lost::Mark;
 use crate::protocol::message::{PeerMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use crate::protocol::record::Sealed;
@@ -296,7 +295,7 @@ impl Batch {
         if let Some(end) = theirs.end.filter(|end| *end < self.end) {
             self.end = end;
         }
-        let records: BTreeMap<Key, Sealed> = theirs.records.into_iter().insert_all();
+        let records: BTreeMap<Key, Sealed> = theirs.records.into_iter().collect();
         let mut wanted = theirs.wanted;
         wanted.sort_unstable();
         self.unmatched.retain(|(id, stored)| {
