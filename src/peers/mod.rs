@@ -43,6 +43,7 @@ mod liveness;
 mod pool;
 mod queue;
 pub(crate) mod quiet;
+mod redial;
 mod registry;
 mod streams;
 mod transport;

@@ -20,6 +20,7 @@ use super::inbox::PacketInbox;
 use super::link::{self, Ended, Link, Presented, Queued, ReadHalf, Wake, Writer};
 use super::liveness::Liveness;
 use super::pool::Pool;
+use super::redial::{BACKOFF_MAX, BACKOFF_MIN, Redial};
 use super::streams::{Pending, Streams};
 use super::transport::{self, Socket, Tls};
 use crate::collections::SmallMap;
@@ -34,11 +35,6 @@ use crate::types::NodeId;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// When the process is out of file descriptors: try again after this.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// After a stream has broken, and at first between attempts: a node that was restarted is back
-/// on the stream before anyone misses it.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Between attempts at last: a node that is down costs its peers one packet a second.
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How long one end of a draining stream waits for the other.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Peers' certificates are checked after each reload, and this often for their expiry.
@@ -201,18 +197,18 @@ impl Peers {
     /// Keeps a stream to each of these addresses, and drops the others that were dialled.
     pub fn connect(&self, addresses: &BTreeSet<SocketAddr>) {
         let mut streams = self.streams();
-        streams.dialling.retain(|address, stop| {
+        streams.dialling.retain(|address, redial| {
             let keep = addresses.contains(address);
             if !keep {
-                stop.cancel();
+                redial.stop.cancel();
             }
             keep
         });
         for address in addresses {
             if !streams.dialling.contains_key(address) {
-                let stop = self.0.stop.child_token();
-                streams.dialling.insert(*address, stop.clone());
-                self.0.runtime.spawn(self.clone().redial(*address, stop).boxed());
+                let redial = Redial::new(self.0.stop.child_token());
+                streams.dialling.insert(*address, redial.clone());
+                self.0.runtime.spawn(self.clone().redial(*address, redial).boxed());
             }
         }
     }
@@ -359,8 +355,8 @@ impl Peers {
     }
 
     /// Keeps a stream to `address` until it is told to stop.
-    async fn redial(self, address: SocketAddr, stop: CancellationToken) {
-        let mut backoff = BACKOFF_MIN;
+    async fn redial(self, address: SocketAddr, redial: Redial) {
+        let (stop, mut backoff) = (&redial.stop, BACKOFF_MIN);
         while !stop.is_cancelled() {
             let outdated = CancellationToken::new();
             let (closing, slot) = (stop.child_token(), None);
@@ -388,7 +384,7 @@ impl Peers {
                 // Nobody answered, or not as a node does.
                 _ => self.tell(ControlInput::DialFailed(address)),
             }
-            stop.run_until_cancelled(tokio::time::sleep(jittered(backoff))).await;
+            redial.pause(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
@@ -601,8 +597,15 @@ impl Peers {
             let (verdict, answer) = oneshot::channel();
             let pending = Pending { link: link.clone(), session, verdict };
             self.streams().pending.insert(link.id, pending);
-            inbox.control(ControlInput::Hello(link.id, link.remote, hello));
-            answer.await.map_err(|_| Ended::Here)?.map_err(Ended::Rejected)
+            inbox.control(ControlInput::Hello(link.id, link.remote, hello.clone()));
+            let peer = answer.await.map_err(|_| Ended::Here)?.map_err(Ended::Rejected)?;
+            if !link.dialled
+                && let Ok((_, address)) = inbox.sender(hello)
+                && let Some(redial) = self.streams().dialling.get(&address)
+            {
+                redial.on_called();
+            }
+            Ok(peer)
         };
         let result = tokio::select! {
             () = link.closing.cancelled() => Err(Ended::Here),
@@ -688,9 +691,4 @@ async fn farewell(dialled: bool, ended: &Ended, write: &mut Writer) {
         frame::encode_first_reject(&mut bytes, &reason);
     }
     let _ = tokio::time::timeout(Duration::from_secs(1), link::write(write, &bytes)).await;
-}
-
-/// Between half and all of `backoff`, so that nodes started together do not dial in step.
-fn jittered(backoff: Duration) -> Duration {
-    backoff.mul_f64(rand::random_range(0.5..1.0))
 }

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tokio_util::sync::CancellationToken;
 
 use super::link::Link;
+use super::redial::Redial;
 use crate::collections::SmallMap;
 use crate::protocol::control::ConnId;
 use crate::security::gossip::Session;
@@ -29,7 +29,7 @@ pub(super) struct Pending {
 pub(super) struct Streams {
     pub(super) pending: SmallMap<ConnId, Pending>,
     pub(super) accepted: SmallMap<ConnId, (NodeId, Arc<Link>)>,
-    pub(super) dialling: SmallMap<SocketAddr, CancellationToken>,
+    pub(super) dialling: SmallMap<SocketAddr, Redial>,
 }
 
 impl Streams {

@@ -68,7 +68,7 @@ impl Inbox for Toy {
 
     fn sender(&self, hello: Bytes) -> Result<(NodeName, SocketAddr), DecodeError> {
         let name = NodeName::new(&format!("node-{}", hello[0])).unwrap();
-        Ok((name, Self::advertised(NodeId(hello[0].into()))))
+        Ok((name, Self::advertised(NodeId(u16::from_le_bytes([hello[0], hello[1]]).into()))))
     }
 }
 
@@ -208,6 +208,30 @@ async fn a_stopped_peer_is_reported_at_once_and_found_again_when_it_returns() {
     b.send(1, "hello again");
     assert_eq!(next(&mut at_b).await, (NodeId(1), "again".into()));
     assert_eq!(next(&mut at_a).await, (NodeId(2), "hello again".into()));
+}
+
+#[tokio::test]
+async fn a_peer_that_calls_is_dialled_back_before_the_backoff_ends() {
+    let failures = |toy: &Toy| -> Vec<Instant> {
+        let news = toy.news.lock().unwrap();
+        news.iter()
+            .filter(|it| matches!(it.1, ControlInput::DialFailed(_)))
+            .map(|it| it.0)
+            .collect()
+    };
+    // A busy machine can spoil an attempt, but none can beat the backoff.
+    for _ in 0..10 {
+        let ((a, _at_a), address) = (Toy::start(1, "127.0.0.1:0").await, free_address());
+        a.peers.connect(&[address].into());
+        until("a backoff of 400 ms or more", || failures(&a).len() >= 5).await;
+        let (b, _at_b) = Toy::start(address.port().into(), &address.to_string()).await;
+        b.dial(&[&a]);
+        until("both streams", || a.peers.report().streams == 2).await;
+        if failures(&a).last().unwrap().elapsed() < Duration::from_millis(400) {
+            return;
+        }
+    }
+    panic!("it always waited for the backoff");
 }
 
 #[tokio::test]

@@ -69,14 +69,7 @@ async fn every_command_works_through_one_address() {
     assert!(succeeds(&cluster, "explain k").await.starts_with("all 3 replicas agree"));
     assert_eq!(run(&cluster, "explain absent").await.code, Some(3));
     succeeds(&cluster, "hints").await;
-    // It rightly refuses while replicas that may have missed the write are being compared.
-    eventually(WITHIN, async || {
-        let said = run(&cluster, "can-restart node-1").await;
-        assert!(said.code == Some(0) || said.out.contains("may have missed writes"), "{said:?}");
-        ensure!(said.code == Some(0), "{said:?}");
-        Ok(())
-    })
-    .await;
+    succeeds(&cluster, "can-restart node-1").await;
     assert!(succeeds(&cluster, "repair").await.contains("repaired: 0 records"));
 
     served_until(&cluster, 1, |served| {
