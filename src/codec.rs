@@ -26,6 +26,10 @@ const YIELD_BYTES: usize = 32 << 10;
 /// thousand.
 const FIELDS_MAX: usize = 1 << 16;
 
+fn small_buffers() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+}
+
 /// A codec of messages `T` out and `U` in.
 #[derive(Debug)]
 pub struct SmallBuffers<T, U> {
@@ -49,11 +53,11 @@ where
     type Decoder = FewFields<<ProstCodec<T, U> as Codec>::Decoder>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES))
+        ProstCodec::<T, U>::raw_encoder(small_buffers())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        FewFields(ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)))
+        FewFields(ProstCodec::<T, U>::raw_decoder(small_buffers()))
     }
 }
 

@@ -19,7 +19,7 @@ use tonic::codegen::{Body as HttpBody, BoxFuture, StdError, http};
 use tonic::server::UnaryService;
 use tonic::{GrpcMethod, Request, Response, Status, client, server};
 
-use super::{BUFFER_BYTES, FewFields, YIELD_BYTES};
+use super::{FewFields, small_buffers};
 
 /// Calls the method at `path`, which has the form `/SERVICE/METHOD`.
 pub(crate) async fn call<T, R: Message + Default>(
@@ -158,7 +158,7 @@ impl Encoder for AnyMessages {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+        small_buffers()
     }
 }
 
@@ -171,6 +171,6 @@ impl Decoder for AnyMessages {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+        small_buffers()
     }
 }
