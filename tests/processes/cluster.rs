@@ -36,7 +36,7 @@ const HANDOFF_WITHIN: Duration = Duration::from_secs(60);
 const SETTLE: &str = "[membership]\nsettle = \"2s\"\n";
 /// Scans, backups, rebuilds and ring changes take time for each partition.
 const FEW_PARTITIONS: &str = "64";
-/// A cluster whose settings mention partitions gets no [`FEW_PARTITIONS`]. This fits into any section.
+/// Asks for the default in place of [`FEW_PARTITIONS`]. As a comment, it fits into any section.
 pub const FULL_SIZE: &str = "# The default number of partitions.\n";
 /// Of each log, so many last lines are shown when a test fails.
 const LOG_LINES: usize = 40;
@@ -107,11 +107,20 @@ fn isolate(place: &mut Place) {
 
 /// Gives a node a fixed memory budget, unless its configuration has one.
 pub fn fix_budget(place: &mut Place) {
-    const VARIABLE: &str = "COTERIE__MEMORY__BUDGET";
-    place.environment.retain(|(name, _)| *name != VARIABLE);
-    if !place.more.contains("[memory]") {
-        place.environment.push((VARIABLE, "512MiB".into()));
-    }
+    let is_chosen = place.more.contains("[memory]");
+    set_variable(place, "COTERIE__MEMORY__BUDGET", (!is_chosen).then_some("512MiB"));
+}
+
+/// Gives a node few partitions, unless its configuration has a number or [`FULL_SIZE`].
+fn fix_partitions(place: &mut Place) {
+    let is_chosen = place.more.contains(FULL_SIZE)
+        || place.more.lines().any(|line| line.starts_with("partitions ="));
+    set_variable(place, "COTERIE__REPLICATION__PARTITIONS", (!is_chosen).then_some(FEW_PARTITIONS));
+}
+
+fn set_variable(place: &mut Place, variable: &'static str, value: Option<&str>) {
+    place.environment.retain(|(name, _)| *name != variable);
+    place.environment.extend(value.map(|value| (variable, value.into())));
 }
 
 /// Starts the node, which must exit with `code` and log all of `parts`. Returns the new log text.
@@ -258,13 +267,8 @@ impl Cluster {
     }
 
     pub fn spawn(&mut self, node: usize) {
-        const VARIABLE: &str = "COTERIE__REPLICATION__PARTITIONS";
-        let place = self.nodes.place_mut(node);
-        fix_budget(place);
-        place.environment.retain(|(name, _)| *name != VARIABLE);
-        if !place.more.contains("partitions") {
-            place.environment.push((VARIABLE, FEW_PARTITIONS.into()));
-        }
+        fix_budget(self.nodes.place_mut(node));
+        fix_partitions(self.nodes.place_mut(node));
         self.nodes.spawn(node).unwrap();
     }
 
