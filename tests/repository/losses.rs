@@ -2,34 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
-fn sources() -> Vec<PathBuf> {
-    let mut found = vec![];
-    let mut folders = vec![root().join("src"), root().join("tests")];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                folders.push(path);
-            } else if path.extension().is_some_and(|ending| ending == "rs") {
-                found.push(path);
-            }
-        }
-    }
-    found
-}
+use crate::files::{files, is_test_attribute, root};
 
 /// Names of the functions that follow an attribute of a test.
 fn tests_in(text: &str) -> BTreeSet<String> {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
-    let is_test = |line: &str| line == "#[test]" || line.starts_with("#[tokio::test");
     let mut found = BTreeSet::new();
-    for at in (0..lines.len()).filter(|at| is_test(lines[*at])) {
+    for at in (0..lines.len()).filter(|at| is_test_attribute(lines[*at])) {
         let behind = lines[at + 1..].iter().take(4);
         let named = behind.filter_map(|line| line.split("fn ").nth(1)?.split('(').next());
         found.extend(named.take(1).map(str::to_owned));
@@ -50,8 +30,9 @@ fn named(page: &str) -> BTreeSet<String> {
 #[test]
 fn every_test_that_the_list_of_losses_names_exists() {
     let page = fs::read_to_string(root().join("docs/internals/losses.md")).unwrap();
+    let sources = ["src", "tests"].map(|folder| files(&root().join(folder), "rs")).concat();
     let tests: BTreeSet<String> =
-        sources().iter().flat_map(|path| tests_in(&fs::read_to_string(path).unwrap())).collect();
+        sources.iter().flat_map(|path| tests_in(&fs::read_to_string(path).unwrap())).collect();
     let named = named(&page);
     assert!(named.len() > 60, "the page was not understood: {named:?}");
     let missing: Vec<_> = named.difference(&tests).collect();

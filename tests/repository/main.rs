@@ -1,6 +1,7 @@
 //! Checks of the repository's own files: the manual, the layers, the public API and the stages of CI.
 
 mod docs;
+mod files;
 mod layers;
 mod losses;
 mod modules;

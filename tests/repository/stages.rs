@@ -4,29 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::files::{all_files, is_test_attribute, root};
+
 const SCRIPT: &str = include_str!("../../.ci/run");
-
-/// The directories that can hold tests.
-const DIRECTORIES: [&str; 8] =
-    ["benches", "chaos", "clients", "examples", "fuzz", "proto", "src", "tests"];
-/// What tools install or build in them.
-const INSTALLED: [&str; 3] = [".venv", "node_modules", "target"];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).canonicalize().unwrap()
-}
-
-fn files(root: &Path) -> Vec<PathBuf> {
-    let (mut found, mut pending) = (vec![], DIRECTORIES.map(|it| root.join(it)).to_vec());
-    while let Some(path) = pending.pop() {
-        if path.is_file() {
-            found.push(path);
-        } else if path.is_dir() && !INSTALLED.iter().any(|name| path.ends_with(name)) {
-            pending.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-        }
-    }
-    found
-}
 
 /// The script's functions that `.ci/run all` runs as stages, as one text.
 fn stages_of_all() -> String {
@@ -77,7 +57,8 @@ fn compiled(root: &Path, files: &[PathBuf]) -> BTreeSet<PathBuf> {
 
 /// Describes each test below `root` that no stage runs.
 fn strays(root: &Path) -> Vec<String> {
-    let (files, stages) = (files(root), stages_of_all());
+    let root = &root.canonicalize().unwrap();
+    let (files, stages) = (all_files(root), stages_of_all());
     let compiled = compiled(root, &files);
     let mut found = vec![];
     for file in &files {
@@ -89,8 +70,7 @@ fn strays(root: &Path) -> Vec<String> {
             continue;
         }
         for line in fs::read_to_string(file).unwrap().lines().map(str::trim) {
-            let is_test = line == "#[test]" || line.starts_with("#[tokio::test");
-            if is_test && !compiled.contains(file) {
+            if is_test_attribute(line) && !compiled.contains(file) {
                 found.push(format!("no test program includes {name}"));
             }
             let is_ignored = line.starts_with("#[ignore")
@@ -108,14 +88,14 @@ fn strays(root: &Path) -> Vec<String> {
 
 #[test]
 fn every_test_belongs_to_a_stage() {
-    let strays = strays(&root());
+    let strays = strays(root());
     assert!(strays.is_empty(), "see docs/internals/testing.md:\n{}", strays.join("\n"));
 }
 
 #[test]
 fn a_test_without_a_stage_is_found() {
     let directory = tempfile::tempdir().unwrap();
-    let root = directory.path().canonicalize().unwrap();
+    let root = directory.path();
     for (file, text) in [
         ("src/lib.rs", "mod a;\n// mod forgotten;"),
         ("src/a.rs", "mod b;\n#[test]\n#[ignore = \"soak: slow\"]\n#[test]\n#[ignore]"),
@@ -133,5 +113,5 @@ fn a_test_without_a_stage_is_found() {
         "no stage runs the test after #[ignore] in src/a.rs",
         "no test program includes src/forgotten.rs",
     ];
-    assert_eq!(strays(&root), expected);
+    assert_eq!(strays(root), expected);
 }

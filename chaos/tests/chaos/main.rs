@@ -2,6 +2,9 @@
 //! one after another.
 
 mod docs;
+#[path = "../../../tests/repository/files.rs"]
+#[allow(dead_code, reason = "shared with the repository's tests")]
+mod files;
 mod image;
 mod k3d;
 mod program;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::files::files;
+
 /// One Markdown file.
 #[derive(Default)]
 pub struct Page {
@@ -81,25 +83,6 @@ pub fn pages(root: &Path) -> Vec<Page> {
     let pages: Vec<Page> = files(root, "md").into_iter().map(parse).collect();
     assert!(pages.len() > 20, "found only {} pages under {}", pages.len(), root.display());
     pages
-}
-
-/// The files with this extension, outside hidden directories, build output and npm packages.
-pub fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(directory).unwrap() {
-        let entry = entry.unwrap();
-        let (name, path) = (entry.file_name(), entry.path());
-        if name.to_string_lossy().starts_with('.') || name == "target" || name == "node_modules" {
-            continue;
-        }
-        if entry.file_type().unwrap().is_dir() {
-            found.extend(files(&path, extension));
-        } else if path.extension().is_some_and(|found| found == extension) {
-            found.push(path);
-        }
-    }
-    found.sort();
-    found
 }
 
 /// Fails with every problem that `check` finds, each prefixed with its page.

@@ -11,7 +11,9 @@ use std::fs;
 use std::path::Path;
 
 use commands::Program;
-use markdown::{Page, assert_no_problems, files, pages};
+use markdown::{Page, assert_no_problems, pages};
+
+use crate::files::{files, root};
 
 /// Endings that make a dotted word a file name, a domain, a protobuf package or a Python function
 /// instead of a setting.
@@ -37,10 +39,6 @@ const SPAN_ATTRIBUTES: [&str; 12] = [
 /// Its name begins like that of a metric.
 const PYTHON_PACKAGE: &str = "coterie_client";
 const METRIC_PREFIXES: [&str; 3] = ["coterie_", "process_", "rpc_server_"];
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
 
 fn coterie() -> Program {
     Program::new("coterie", env!("CARGO_BIN_EXE_coterie"))

@@ -13,6 +13,7 @@ use std::sync::LazyLock;
 use proptest::test_runner::{Config, RngSeed};
 
 use self::imports::Imports;
+use crate::files::{files, root};
 use crate::modules::Modules;
 
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
@@ -78,28 +79,15 @@ fn imports_of_crate(directory: &str) -> Imports {
 }
 
 fn parse_crate(directory: &str, parse: fn(&str, &Path) -> Modules) -> Modules {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let directory = root().join(directory);
     parse(&fs::read_to_string(directory.join("lib.rs")).unwrap(), &directory)
 }
 
 fn sources(folder: &str) -> Vec<(PathBuf, String)> {
-    let mut found = vec![];
-    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                folders.push(path);
-            } else if path.extension().is_some_and(|ending| ending == "rs") {
-                let text = fs::read_to_string(&path).unwrap();
-                found.push((
-                    path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_owned(),
-                    text,
-                ));
-            }
-        }
-    }
-    found
+    let read = |path: &PathBuf| {
+        (path.strip_prefix(root()).unwrap().to_owned(), fs::read_to_string(path).unwrap())
+    };
+    files(&root().join(folder), "rs").iter().map(read).collect()
 }
 
 fn without_comments(text: &str) -> String {
@@ -171,7 +159,7 @@ fn an_upward_import_is_found_however_it_is_spelled() {
 
 #[test]
 fn no_files_import_each_other() {
-    let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python/src/coterie_client");
+    let python = root().join("clients/python/src/coterie_client");
     for imports in [&*LIBRARY, &imports_of_crate("chaos/src"), &Imports::of_python_package(&python)]
     {
         assert!(imports.edges().next().is_some());

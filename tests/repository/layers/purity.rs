@@ -44,7 +44,7 @@ fn impurities(modules: &Modules) -> Vec<String> {
 
 #[test]
 fn the_core_is_pure() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let directory = crate::files::root().join("src");
     let wrong = impurities(&Modules::parse("mod protocol;", &directory));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
