@@ -5,6 +5,7 @@ mod crowd;
 mod damage;
 mod disks;
 pub(super) mod fixtures;
+mod histories;
 mod identity;
 mod net;
 mod orders;

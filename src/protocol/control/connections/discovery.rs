@@ -48,6 +48,23 @@ pub(crate) enum SeedKind {
     Dns,
 }
 
+/// What the seeds say about an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listing {
+    Seed,
+    NoSeeds,
+    /// The seeds name other hosts.
+    Unlisted,
+    /// The DNS name of all nodes omits it, so it may have passed to another cluster.
+    Reassigned,
+}
+
+impl Listing {
+    pub(crate) fn is_unlisted(self) -> bool {
+        matches!(self, Self::Unlisted | Self::Reassigned)
+    }
+}
+
 /// What a copy of a data directory is unlikely to share with its original.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Site {
@@ -137,9 +154,13 @@ impl Discovery {
         self.may_have_moved
     }
 
-    /// Whether the node has seeds, and this address is not among them.
-    pub(crate) fn is_unlisted(&self, address: SocketAddr) -> bool {
-        self.seed_kind != SeedKind::None && !self.seeds.contains(&address)
+    pub(crate) fn listing(&self, address: SocketAddr) -> Listing {
+        match self.seed_kind {
+            _ if self.seeds.contains(&address) => Listing::Seed,
+            SeedKind::None => Listing::NoSeeds,
+            SeedKind::Hosts => Listing::Unlisted,
+            SeedKind::Dns => Listing::Reassigned,
+        }
     }
 
     /// Takes the resolved seeds. Returns whether they made the stored records usable.

@@ -4,8 +4,10 @@
 //!   adopts the ID, and only then asks to replace the old one. So a crash at any point is safe.
 //! - A replaced node stops. A removed node quarantines its data and joins as a new member.
 //!
-//! Invariant: a member gives up its ID only if a majority rejects it, on streams that it dialled.
-//! Otherwise one node from another cluster, or anyone who can reach the port, could stop every node.
+//! Invariant: a member that reaches a majority gives up its ID only if a majority rejects it, on streams
+//! that it dialled. Otherwise one node from another cluster, or anyone who can reach the port, could stop
+//! every node. A member without a majority also believes one peer whose log has fenced it, because the
+//! cluster may have changed so much that it knows no other.
 
 use std::net::SocketAddr;
 
@@ -16,7 +18,7 @@ use super::marks::Marks;
 use crate::collections::SmallMap;
 use crate::protocol::codec::{DecodeError, Reader};
 use crate::protocol::control::cluster::{Cluster, Standing, why_fenced};
-use crate::protocol::control::connections::discovery::Discovery;
+use crate::protocol::control::connections::discovery::{Discovery, Listing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ControlEffect, Identity, Level};
@@ -37,6 +39,8 @@ pub(crate) const ANEW_KEY: &[u8] = b"control/anew";
 pub(super) const REMOVED_KEY: &[u8] = b"control/removed";
 /// Peers repeat a rejection about once a second. Old ones expire, because addresses are reused.
 const REJECTION_MICROS: u64 = 5_000_000;
+/// A node that has just started reaches its majority within this time, so one peer must reject it for so long.
+const SOLE_REJECTION_MICROS: u64 = 3_000_000;
 
 /// What a replacement's data directory has to do with the disk that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +125,7 @@ pub fn was_removed(durable: &[(Bytes, Bytes)], id: NodeId) -> bool {
 #[derive(Clone, Copy)]
 pub(crate) struct Rejecter {
     address: SocketAddr,
-    is_unlisted: bool,
+    listing: Listing,
     /// This node has moved, and the source is a live member that has never accepted it. A copy can
     /// be confirmed behind a partition, after which no majority rejects it; this makes it yield.
     suggests_copy: bool,
@@ -144,10 +148,18 @@ impl Rejecter {
         };
         let suggests_copy =
             discovery.may_have_moved() && peers.at(address).into_iter().any(has_never_accepted);
-        let (is_unlisted, is_outvoted) =
-            (discovery.is_unlisted(address), topology.reaches_majority(peers));
-        Self { address, is_unlisted, suggests_copy, is_outvoted }
+        let (listing, is_outvoted) = (discovery.listing(address), topology.reaches_majority(peers));
+        Self { address, listing, suggests_copy, is_outvoted }
     }
+}
+
+/// An unbroken series of rejections from one address.
+#[derive(Clone, Copy)]
+struct Rejected {
+    first: Mono,
+    last: Mono,
+    /// The member count that it reported.
+    members: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,8 +176,7 @@ pub(crate) struct Fencing {
     restarting: bool,
     /// Set once this node has left the ring and has asked to be removed.
     leaving: Option<AfterLeaving>,
-    /// When each address last rejected this node ID, and the member count that it reported.
-    rejections: SmallMap<SocketAddr, (Mono, Option<usize>)>,
+    rejections: SmallMap<SocketAddr, Rejected>,
 }
 
 impl Fencing {
@@ -280,7 +291,7 @@ impl Fencing {
                 concerns_other_predecessor(topology, &rejection)
             }
             (RejectionCode::NameLives | RejectionCode::OtherDisk, Some(_)) => {
-                by.is_unlisted || (is_confirmed && is_voter)
+                by.listing.is_unlisted() || (is_confirmed && is_voter)
             }
             _ => false,
         };
@@ -297,8 +308,12 @@ impl Fencing {
         } else if code == RejectionCode::NameLives && !is_voter {
             return Some(sentence);
         } else {
-            self.rejections.insert(by.address, (env.now.mono, members));
-            if !self.is_rejected_by_majority(env, topology) {
+            let first = self.note_rejection(env, by.address, members);
+            let is_proof = matches!(code, RejectionCode::Removed | RejectionCode::Fenced)
+                && !by.is_outvoted
+                && by.listing != Listing::Reassigned
+                && !env.is_within(first, SOLE_REJECTION_MICROS);
+            if !is_proof && !self.is_rejected_by_majority(env, topology) {
                 let why = format!(
                     "it does not recognize this node, but a majority of members has not said so: \
                      {sentence}"
@@ -313,11 +328,19 @@ impl Fencing {
         None
     }
 
+    /// Returns since when this address has kept rejecting this node.
+    fn note_rejection(&mut self, env: &Env, by: SocketAddr, members: Option<usize>) -> Mono {
+        let earlier =
+            self.rejections.get(&by).filter(|it| env.is_within(it.last, REJECTION_MICROS));
+        let first = earlier.map_or(env.now.mono, |it| it.first);
+        self.rejections.insert(by, Rejected { first, last: env.now.mono, members });
+        first
+    }
+
     /// Uses the member counts that the rejections report, because this node's may be out of date.
     fn is_rejected_by_majority(&self, env: &Env, topology: &Topology) -> bool {
-        let recent =
-            self.rejections.values().filter(|(at, _)| env.is_within(*at, REJECTION_MICROS));
-        let counts: Vec<Option<usize>> = recent.map(|(_, members)| *members).collect();
+        let recent = self.rejections.values().filter(|it| env.is_within(it.last, REJECTION_MICROS));
+        let counts: Vec<Option<usize>> = recent.map(|it| it.members).collect();
         let Some(known) = topology.cluster().map(|cluster| cluster.ids.len()) else {
             return !counts.is_empty();
         };
@@ -361,10 +384,35 @@ mod tests {
             (&mut fixtures::env(), fixtures::topology(), Fencing::default());
         for (peer, stops) in [(2, false), (2, false), (3, true)] {
             let address = fixtures::record(peer).internal;
-            let by =
-                Rejecter { address, is_unlisted: false, suggests_copy: false, is_outvoted: false };
+            let by = Rejecter {
+                address,
+                listing: Listing::Seed,
+                suggests_copy: false,
+                is_outvoted: false,
+            };
             fencing.on_rejection(env, &topology, by, RejectionCode::Fenced.with("replaced"));
             assert_eq!(env.is_stopped(), stops);
+        }
+    }
+
+    #[test]
+    fn one_peer_stops_only_a_member_without_a_majority_and_only_if_its_address_is_current() {
+        for (listing, is_outvoted, stops) in [
+            (Listing::Seed, false, true),
+            (Listing::Unlisted, false, true),
+            (Listing::Reassigned, false, false),
+            (Listing::Seed, true, false),
+        ] {
+            let (env, topology, mut fencing) =
+                (&mut fixtures::env(), fixtures::topology(), Fencing::default());
+            let address = fixtures::record(2).internal;
+            let by = Rejecter { address, listing, suggests_copy: false, is_outvoted };
+            for second in 0..4 {
+                assert!(!env.is_stopped(), "after {second} s");
+                fencing.on_rejection(env, &topology, by, RejectionCode::Fenced.with("replaced"));
+                env.now.mono = env.now.mono.after_millis(1_000);
+            }
+            assert_eq!(env.is_stopped(), stops, "{listing:?}");
         }
     }
 }

@@ -1,0 +1,48 @@
+//! Nodes that return to a cluster which has grown or shrunk since they last saw it.
+
+use super::net::{Index, World, address, name};
+use super::ring::{CHANGE_MS, give, settles};
+use super::settled;
+use crate::protocol::control::Order;
+
+/// Kills a member, and has node 0 remove it.
+fn remove(world: &mut World, node: Index, rest: &[Index]) {
+    world.kill_for(node, 10_000);
+    let name = world.nodes[node].name.clone();
+    give(world, 0, Order::Remove { name, force: true, accept_loss: false });
+    settles(world, rest);
+}
+
+/// Starts new nodes until there are so many.
+fn grow(world: &mut World, nodes: usize) {
+    for node in world.nodes.len()..nodes {
+        world.add_node(&format!("node-{node}"), &[address(0)]);
+        world.start(node);
+    }
+}
+
+#[test]
+fn a_removed_node_rejoins_although_it_knows_no_majority_of_the_members() {
+    let mut world = settled(1, 4);
+    remove(&mut world, 3, &[0, 1, 2]);
+    grow(&mut world, 7);
+    settles(&mut world, &[0, 1, 2, 4, 5, 6]);
+    world.start(3);
+    world.reach(5_000, |world| !world.nodes[3].came_back.is_empty());
+    settles(&mut world, &[0, 1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn a_replaced_disk_stops_although_it_knows_no_majority_of_the_members() {
+    let mut world = settled(2, 3);
+    let snapshot = world.snapshot(2);
+    let old = world.replace_disk(2);
+    world.reach(CHANGE_MS, |world| world.view(0).ids[&name("node-2")] != old);
+    grow(&mut world, 7);
+    settles(&mut world, &[0, 1, 2, 3, 4, 5, 6]);
+    world.kill(2);
+    world.put_back(2, snapshot);
+    world.nodes[2].id = old;
+    world.start(2);
+    world.reach(5_000, |world| world.nodes[2].stopped.is_some());
+}
