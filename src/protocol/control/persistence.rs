@@ -36,6 +36,8 @@ pub(crate) enum Pending {
     Planned(Arc<Placement>, Option<OrderId>),
     /// The node must restart with a new node ID, for this reason.
     Restart(String),
+    /// The removal of the lost-partition markers of a node that replaces nobody.
+    Unmarked,
     Features(Steps),
     /// Nothing waits for the write.
     Nothing,

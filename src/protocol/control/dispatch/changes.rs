@@ -40,6 +40,10 @@ impl Control {
                 }
             }
             Pending::Restart(why) => env.stop(ControlEffect::ComeBack(why)),
+            Pending::Unmarked => {
+                self.recovery.fencing.on_unmarked();
+                self.refresh_view();
+            }
             Pending::Nothing => {}
         }
     }

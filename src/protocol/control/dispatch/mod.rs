@@ -191,6 +191,9 @@ impl Control {
     }
 
     fn refresh_view(&mut self) {
+        if self.recovery.fencing.withholds_view() {
+            return;
+        }
         self.compare_clocks();
         let local = LocalState {
             is_replacement: self.recovery.fencing.replaces().is_some(),

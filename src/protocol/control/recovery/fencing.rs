@@ -26,7 +26,7 @@ use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
 use crate::protocol::control::stored::StoredCluster;
 use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::encoding::{put, put_u64, whole};
+use crate::protocol::control::wire::encoding::{delete, put, put_u64, whole};
 use crate::protocol::control::wire::messages::MemberState;
 use crate::protocol::lost;
 use crate::protocol::quorum::majority;
@@ -172,6 +172,8 @@ pub(crate) enum AfterLeaving {
 #[derive(Default)]
 pub(crate) struct Fencing {
     replacement: Option<Replacement>,
+    /// The write that turns a replacement into a new node is in progress.
+    is_unmarking: bool,
     /// The write that precedes a restart with a new ID is in progress.
     restarting: bool,
     /// Set once this node has left the ring and has asked to be removed.
@@ -251,9 +253,33 @@ impl Fencing {
                 );
                 self.quarantine(env, why);
             }
+            Some(Standing::Guest) if was_removed => {
+                self.join_as_new(env, topology);
+                return false;
+            }
             Some(Standing::Voter | Standing::Guest | Standing::Claimant(_)) | None => return false,
         }
         true
+    }
+
+    /// An empty disk whose name was removed replaces nobody. A ring change brings it its data before it
+    /// serves, so markers would only keep it from voting for as long as another replica is down.
+    fn join_as_new(&mut self, env: &mut Env, topology: &Topology) {
+        if self.replacement.take().is_some() {
+            let partitions = topology.newest().map_or(0, |it| it.partitions);
+            let markers = (0..partitions).map(|partition| lost::unmark(Partition(partition)));
+            self.is_unmarking = true;
+            env.persist(markers.chain([delete(ANEW_KEY)]).collect(), Pending::Unmarked);
+        }
+    }
+
+    /// Workers read the markers when they get their first view.
+    pub(crate) fn withholds_view(&self) -> bool {
+        self.is_unmarking
+    }
+
+    pub(crate) fn on_unmarked(&mut self) {
+        self.is_unmarking = false;
     }
 
     pub(crate) fn restart_with_new_id(&mut self, env: &mut Env, topology: &Topology, why: &str) {

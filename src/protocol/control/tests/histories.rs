@@ -4,6 +4,7 @@ use super::net::{Index, World, address, name};
 use super::ring::{CHANGE_MS, give, settles};
 use super::settled;
 use crate::protocol::control::Order;
+use crate::protocol::lost::LOST_PREFIX;
 
 /// Kills a member, and has node 0 remove it.
 fn remove(world: &mut World, node: Index, rest: &[Index]) {
@@ -45,4 +46,21 @@ fn a_replaced_disk_stops_although_it_knows_no_majority_of_the_members() {
     world.nodes[2].id = old;
     world.start(2);
     world.reach(5_000, |world| world.nodes[2].stopped.is_some());
+}
+
+#[test]
+fn an_initial_member_that_rejoins_has_no_lost_partitions() {
+    for is_wiped in [false, true] {
+        let mut world = settled(3, 4);
+        remove(&mut world, 3, &[0, 1, 2]);
+        if is_wiped {
+            world.wipe(3);
+        }
+        let has_rejoined = |world: &World| is_wiped || !world.nodes[3].came_back.is_empty();
+        world.start(3);
+        world.reach(CHANGE_MS, |world| has_rejoined(world) && world.nodes[3].view.is_some());
+        assert!(!world.nodes[3].disk.keys().any(|key| key.starts_with(LOST_PREFIX)));
+        assert!(!world.view(3).is_replacement);
+        settles(&mut world, &[0, 1, 2, 3]);
+    }
 }
