@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::peers::Peers;
+use super::seed_answers::SeedAnswers;
 use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::control::cluster::Cluster;
@@ -101,6 +102,8 @@ impl Location {
 pub(crate) struct Discovery {
     seed_kind: SeedKind,
     seeds: Vec<SocketAddr>,
+    has_resolved: bool,
+    answers: SeedAnswers,
     /// Seed addresses that lead to a node which advertises another address.
     aliases: SmallMap<SocketAddr, NodeId>,
     /// The addresses that the driver was last told to dial.
@@ -171,6 +174,7 @@ impl Discovery {
         seeds: Vec<SocketAddr>,
     ) -> bool {
         peers.mark_addresses_changed();
+        self.has_resolved = true;
         self.aliases.retain(|address, _| seeds.contains(address));
         self.seeds = seeds.into_iter().take(MEMBERS_MAX).collect();
         if !self.seeds.is_empty() && self.seed_kind == SeedKind::None {
@@ -219,6 +223,33 @@ impl Discovery {
         let line = "this data directory may have been moved or copied, so its stored peer \
                     addresses are not used; the node finds its peers through bootstrap.seeds";
         env.log(level, line.to_owned());
+    }
+
+    /// Where to note what a dialled address says, if it is a seed of a node that knows no cluster.
+    pub(crate) fn answers_of(
+        &mut self,
+        env: &Env,
+        address: SocketAddr,
+    ) -> Option<&mut SeedAnswers> {
+        (env.cluster_id.is_none() && self.seeds.contains(&address)).then_some(&mut self.answers)
+    }
+
+    /// Why this node may not found a cluster yet.
+    pub(crate) fn delays_bootstrap(&self, env: &Env, peers: &Peers) -> Option<String> {
+        if !self.has_resolved && self.seed_kind != SeedKind::None {
+            return Some("resolving bootstrap.seeds".to_owned());
+        }
+        let is_founder = |seed: SocketAddr| {
+            let mut known = peers.at(seed).into_iter().filter_map(|id| peers.get(id));
+            seed == env.config.internal
+                || known.any(|peer| env.is_initial_member(&peer.record.descriptor.name))
+        };
+        let seed =
+            self.answers.awaited(self.seeds.iter().copied().filter(|it| !is_founder(*it)))?;
+        Some(format!(
+            "waiting for the seed {seed}, which may belong to the cluster {:?} already",
+            env.config.cluster_name
+        ))
     }
 
     /// Notes which node answered at an address that this node dialled.

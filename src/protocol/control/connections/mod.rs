@@ -2,3 +2,4 @@
 
 pub(super) mod discovery;
 pub(super) mod peers;
+mod seed_answers;

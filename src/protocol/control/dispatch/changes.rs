@@ -55,8 +55,9 @@ impl Control {
         {
             return;
         }
-        let must_wait =
-            bootstrap.missing(env).is_empty() && self.upgrade.delays_bootstrap(env, peers);
+        let must_wait = bootstrap.missing(env).is_empty()
+            && (self.upgrade.delays_bootstrap(env, peers)
+                || self.discovery.delays_bootstrap(env, peers).is_some());
         if let Some(cluster) = bootstrap.advance(env, !must_wait) {
             self.store_cluster(cluster);
         }

@@ -133,7 +133,7 @@ impl Control {
                 self.recovery.rollback.on_commit(peers, from, number, false);
             }
             ControlInput::Broken(conn) => peers.on_broken(conn, env.now.mono),
-            ControlInput::DialFailed(address) => detector.on_dial_failed(env, peers, address),
+            ControlInput::DialFailed(address) => self.on_dial_failed(address),
             // Members ignore a node's requests until they admit it, so their silence says nothing.
             ControlInput::Answering(id, answering) => {
                 peers.set_silent(id, !answering && self.topology.is_voter());

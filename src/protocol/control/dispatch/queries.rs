@@ -80,8 +80,17 @@ impl Control {
             .or_else(|| self.recovery.fencing.is_restarting().then(|| restarting.to_owned()))
             .map(NotReady::other)
             .or_else(|| self.why_not_admitted())
+            .or_else(|| self.awaited_seed().map(NotReady::other))
             .or_else(|| self.bootstrap.not_ready(env).map(NotReady::other))
             .or_else(|| why_not_in_ring(env, peers, topology).map(|it| Cause::RingChange.with(it)))
+    }
+
+    fn awaited_seed(&self) -> Option<String> {
+        let Self { env, peers, .. } = self;
+        let could_bootstrap = env.cluster_id.is_none()
+            && env.is_initial_member(&env.identity.name)
+            && self.bootstrap.missing(env).is_empty();
+        could_bootstrap.then(|| self.discovery.delays_bootstrap(env, peers)).flatten()
     }
 
     /// Whether this node is ready and reaches a majority of members. It is ready much earlier if all

@@ -50,6 +50,9 @@ impl Control {
         let dialled = peers.dialled(conn);
         if let Some(address) = dialled {
             self.discovery.on_answer(address, &hello.record);
+            if let Some(answers) = self.discovery.answers_of(env, address) {
+                answers.on_hello(env, address, hello);
+            }
         }
         check_cluster(env, hello)?;
         self.recovery.past.check_peer(env, hello.record.descriptor.id)?;
@@ -84,6 +87,11 @@ impl Control {
         let Some(rejection) = Rejection::parse(reason) else {
             return env.refuse(&by, "it rejected this node for an unknown reason");
         };
+        if let Some(seed) = address
+            && let Some(answers) = self.discovery.answers_of(env, seed)
+        {
+            answers.on_rejection(seed, &rejection);
+        }
         if self.upgrade.on_rejection(env, topology.cluster(), rejection.detail, address.is_some()) {
             return;
         }
@@ -102,6 +110,17 @@ impl Control {
                 peers.on_broken(conn, env.now.mono);
                 self.on_identity_rejected(address, rejection);
             }
+        }
+    }
+
+    pub(super) fn on_dial_failed(&mut self, address: SocketAddr) {
+        let Self { env, peers, .. } = self;
+        self.detector.on_dial_failed(env, peers, address);
+        if let Some(answers) = self.discovery.answers_of(env, address)
+            && answers.on_dial_failed(address)
+        {
+            // The bootstrap may have waited for this.
+            peers.mark_addresses_changed();
         }
     }
 

@@ -64,3 +64,38 @@ fn an_initial_member_that_rejoins_has_no_lost_partitions() {
         settles(&mut world, &[0, 1, 2, 3]);
     }
 }
+
+/// Node 0 has founded a cluster alone, although its seeds name the two that have joined since.
+fn grown_from_one() -> World {
+    let mut world = World::cluster(4, 1);
+    world.nodes[0].seeds = (0..3).map(address).collect();
+    world.start(0);
+    world.reach(50, World::all_founded);
+    grow(&mut world, 3);
+    settles(&mut world, &[0, 1, 2]);
+    world.run_ms(10_000);
+    world
+}
+
+#[test]
+fn the_only_initial_member_is_replaced_like_any_other() {
+    for pause_ms in [0, 10_000] {
+        let mut world = grown_from_one();
+        world.kill_for(0, pause_ms);
+        world.replace_disk(0);
+        world.reach(CHANGE_MS, |world| world.nodes[0].view.is_some());
+        assert_eq!(world.view(0).fingerprint(), world.view(1).fingerprint());
+    }
+}
+
+#[test]
+fn a_node_founds_no_cluster_after_a_seed_has_known_one() {
+    let mut world = grown_from_one();
+    world.power_off(0);
+    world.wipe(0);
+    world.start(0);
+    world.run_ms(100);
+    (1..3).for_each(|node| world.kill(node));
+    world.run_ms(30_000);
+    assert!(world.nodes[0].view.is_none());
+}
