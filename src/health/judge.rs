@@ -139,6 +139,7 @@ fn member(
             if node.status().is_some_and(|status| status.ready) {
                 warnings.extend(replica_troubles(replica));
             }
+            warnings.extend(replica.namesake.map(namesake_warning));
             warnings.extend(slow::warning(&replica.slow_according_to));
             let list = if expects_hints(view, is_changing) { &mut notes } else { &mut warnings };
             list.extend((replica.pending_hints > 0).then(|| pending_hints(replica.pending_hints)));
@@ -151,6 +152,14 @@ fn member(
     }
     let (name, grade, note) = (member.name.clone(), grade.into(), notes.join("; "));
     NodeHealth { name, grade, warnings, note, clock_skew_ms: None }
+}
+
+fn namesake_warning(address: std::net::SocketAddr) -> String {
+    format!(
+        "meets another cluster of the same name at {address}: stop the node that started on an \
+         empty or foreign data directory, and start it on an empty one with a running member in \
+         bootstrap.seeds"
+    )
 }
 
 /// What makes a node refuse requests although it is ready.

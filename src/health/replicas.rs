@@ -84,6 +84,8 @@ pub(super) struct Node {
     pub(super) disk_fault: Option<DiskFault>,
     pub(super) clock_fault: Option<ClockFault>,
     pub(super) full_ports: Vec<FullPort>,
+    /// See [`Vitals::namesake`].
+    pub(super) namesake: Option<std::net::SocketAddr>,
     /// Whether it reaches each of the nodes, itself included.
     pub(super) reaches: Vec<bool>,
     /// Whether other members have reported, and none of them reaches it.
@@ -293,6 +295,7 @@ impl Reports<'_> {
         let is_replica = is_up || self.causes.waits_for_ring_change(status);
         node.disk_fault = state.and_then(|it| it.disk).or(has_refused.then_some(DiskFault::Full));
         node.clock_fault = vitals.and_then(|it| it.clock_fault);
+        node.namesake = vitals.and_then(|it| it.namesake);
         node.full_ports = vitals.map(|it| it.full_ports.clone()).unwrap_or_default();
         node.is_confirmed = state.is_none_or(|state| state.is_confirmed);
         let is_listed = vitals.is_some_and(|it| !it.is_brief);

@@ -72,6 +72,9 @@ pub struct Vitals {
     /// Why it refuses requests that depend on a TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) clock_fault: Option<ClockFault>,
+    /// The internal address of a node of another cluster with the same name, if it has met one recently.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) namesake: Option<std::net::SocketAddr>,
     /// The length of its membership log.
     pub(crate) membership_changes: usize,
     /// Whether that log can grow without a limit.

@@ -70,6 +70,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
     }
     vitals.add_replica_lag(node.host.replica_lag());
     if let Some(control) = lock(&node.core).control() {
+        vitals.namesake = control.namesake(node.clock.now());
         add_healing(&mut vitals, control, node.clock.now());
     }
     vitals

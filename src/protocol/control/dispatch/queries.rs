@@ -135,6 +135,11 @@ impl Control {
         heard.map(|(_, peer)| peer.record.descriptor.name.to_string()).collect()
     }
 
+    /// The address of a node of another cluster with the same name, if one was met recently.
+    pub(crate) fn namesake(&self, now: Now) -> Option<std::net::SocketAddr> {
+        self.recovery.fencing.namesake(now.mono)
+    }
+
     /// The length of the membership log.
     pub(crate) fn membership_changes(&self) -> usize {
         self.topology.cluster().map_or(0, |cluster| cluster.admissions.len())

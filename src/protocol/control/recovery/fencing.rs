@@ -41,6 +41,8 @@ pub(super) const REMOVED_KEY: &[u8] = b"control/removed";
 const REJECTION_MICROS: u64 = 5_000_000;
 /// A node that has just started reaches its majority within this time, so one peer must reject it for so long.
 const SOLE_REJECTION_MICROS: u64 = 3_000_000;
+/// Two clusters that meet do so about once a second, but each time only one of them may notice.
+const NAMESAKE_MICROS: u64 = 30_000_000;
 
 /// What a replacement's data directory has to do with the disk that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +181,8 @@ pub(crate) struct Fencing {
     /// Set once this node has left the ring and has asked to be removed.
     leaving: Option<AfterLeaving>,
     rejections: SmallMap<SocketAddr, Rejected>,
+    /// When this node last met a node of another cluster with the same name, and its address.
+    namesake: Option<(Mono, SocketAddr)>,
 }
 
 impl Fencing {
@@ -294,6 +298,15 @@ impl Fencing {
         env.persist(replacement.to_stored(partitions), Pending::Restart(why));
     }
 
+    pub(crate) fn on_namesake(&mut self, env: &Env, address: SocketAddr) {
+        self.namesake = Some((env.now.mono, address));
+    }
+
+    /// The address of a node of another cluster with the same name, if one was met recently.
+    pub(crate) fn namesake(&self, now: Mono) -> Option<SocketAddr> {
+        self.namesake.filter(|(at, _)| now.micros_since(*at) < NAMESAKE_MICROS).map(|it| it.1)
+    }
+
     pub(crate) fn on_connected(&mut self, address: SocketAddr) {
         self.rejections.remove(&address);
     }
@@ -323,7 +336,12 @@ impl Fencing {
         };
         let (Rejection { code, members, sentence, .. }, source) =
             (rejection, by.address.to_string());
-        if is_doubtful {
+        let is_second_cluster = code == RejectionCode::OtherDisk
+            && by.listing == Listing::Seed
+            && topology.cluster().is_some_and(Cluster::has_had_one_member);
+        if is_second_cluster {
+            env.stop(ControlEffect::Stop(why_second_cluster(env, by.address)));
+        } else if is_doubtful {
             let why = format!(
                 "it rejected this node, but may belong to another cluster or to a copy of this \
                  one: {sentence}"
@@ -387,6 +405,16 @@ impl Fencing {
             env.persist(vec![change], Pending::Restart(why));
         }
     }
+}
+
+/// The explanation for a node that has founded a cluster while the one of its seeds was down.
+fn why_second_cluster(env: &Env, seed: SocketAddr) -> String {
+    format!(
+        "{} has founded a cluster of its own, but its seed {seed} belongs to another one named {:?}. \
+         To join that one, move the data directory away and start with an empty one. `coterie \
+         salvage` reads any writes that the old directory has taken",
+        env.identity.name, env.config.cluster_name
+    )
 }
 
 /// Whether a rejection is about a running node other than the one that this node wants to

@@ -99,3 +99,34 @@ fn a_node_founds_no_cluster_after_a_seed_has_known_one() {
     world.run_ms(30_000);
     assert!(world.nodes[0].view.is_none());
 }
+
+/// Node 0 starts on an empty disk while the others are down, and then they start too.
+fn found_second_cluster(world: &mut World) {
+    (1..3).for_each(|node| world.kill(node));
+    world.replace_disk(0);
+    world.reach(50, World::all_founded);
+    (1..3).for_each(|node| world.start(node));
+}
+
+#[test]
+fn a_second_cluster_of_one_node_stops_when_it_meets_that_of_its_seeds() {
+    let mut world = grown_from_one();
+    found_second_cluster(&mut world);
+    world.reach(5_000, |world| world.nodes[0].stopped.is_some());
+    assert!(world.nodes[0].stopped.as_ref().unwrap().contains("start with an empty one"));
+    world.replace_disk(0);
+    world.reach(CHANGE_MS, |world| world.nodes[0].view.is_some());
+    settles(&mut world, &[0, 1, 2]);
+}
+
+#[test]
+fn two_clusters_that_meet_both_report_it_until_one_is_gone() {
+    let mut world = grown_from_one();
+    world.nodes[0].seeds = vec![address(0)];
+    found_second_cluster(&mut world);
+    let reports = |world: &World, node| world.control(node).namesake(world.clock(node)).is_some();
+    world.run_ms(60_000);
+    assert!((0..3).all(|node| reports(&world, node)));
+    world.kill(0);
+    world.reach(31_000, |world| !reports(world, 1) && !reports(world, 2));
+}

@@ -233,7 +233,7 @@ impl World {
         (0..self.nodes.len()).for_each(|index| self.start(index));
     }
 
-    fn clock(&self, index: Index) -> Now {
+    pub fn clock(&self, index: Index) -> Now {
         let wall = EPOCH_MS + self.now / 1000;
         let wall = wall.saturating_add_signed(self.nodes[index].wall_offset_ms);
         Now { mono: Mono(self.now), wall: Wall(wall) }
