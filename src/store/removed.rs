@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   engine/UNDELIVERED ─▶ forgotten-N/UNDELIVERED ─┬─▶ forgotten-N/DELIVERED ─▶ deleting-N ─▶ gone
+//!                                                  │        ▼
 //!                                                  └─▶ forgotten-N, kept for the operator
 //! ```
 //!
@@ -71,6 +72,13 @@ pub(crate) fn end_delivery(engine: &Path, may_delete: bool) -> io::Result<()> {
     } else {
         fs::remove_file(&marker)?;
     }
+    sync_folder_of(&marker)
+}
+
+/// Durably moves a delivered engine to [`Stage::Kept`].
+pub(crate) fn keep(engine: &Path) -> io::Result<()> {
+    let marker = engine.join(DELIVERED);
+    fs::remove_file(&marker)?;
     sync_folder_of(&marker)
 }
 

@@ -294,9 +294,11 @@ fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {
     let keep = if returned.is_delivering {
         "Keep it until the delivery ends."
     } else {
-        "Keep it until you have checked the cluster's data; `coterie salvage` reads it."
+        "Keep it until you have checked the cluster's data; `coterie salvage DIRECTORY --to BACKUP` \
+         turns it into a backup."
     };
-    for (is_deletable, advice) in [(false, keep), (true, "To free the space, delete it.")] {
+    let wait = "The node deletes it once the members are in sync, unless it may have a last copy.";
+    for (is_deletable, advice) in [(false, keep), (true, wait)] {
         let sized = |(path, bytes): &(String, u64)| format!("{path} ({})", HumanBytes(*bytes));
         let engines = returned.quarantined.iter();
         let engines = engines.filter(|(path, _)| returned.deletable.contains(path) == is_deletable);

@@ -153,7 +153,7 @@ fn only_a_delivered_engine_is_to_be_deleted() {
         Returned { quarantined, deletable: vec!["delivered".into()], ..Returned::default() };
     let notes = returned_notes("node-0", &returned);
     assert!(notes[0].contains("damaged (1.00 GiB). Keep it") && !notes[0].contains("delete"));
-    assert!(notes[1].contains("in delivered (1.00 GiB). To free the space, delete it"));
+    assert!(notes[1].contains("in delivered (1.00 GiB). The node deletes it once"));
 }
 
 #[test]

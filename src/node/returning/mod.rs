@@ -12,7 +12,7 @@
 //! Invariants:
 //! - A write may be offered again after a restart, because it keeps its GC round.
 //! - An engine is deleted only if all of it was read, no delete was refused, and each refused value is
-//!   durably in a backup.
+//!   durably in a backup. Nor may the cluster have lost a disk since the node left.
 //! - No failure holds the join back for good. The engine is kept instead, and the log says why.
 
 mod offer;
@@ -84,7 +84,10 @@ pub(super) async fn run<W: HostedWorker, K: ControlCore + Reports>(handle: NodeH
         loop {
             if !deletable.is_empty() && is_replicated(&handle).await {
                 for engine in deletable.drain(..) {
-                    delete(&handle, engine).await;
+                    match check_surplus(&handle, &engine).await {
+                        Ok(()) => delete(&handle, engine).await,
+                        Err(error) => keep(engine, &error).await,
+                    }
                 }
             }
             // Only now, so that the join is judged by the space that was freed.
@@ -124,16 +127,21 @@ async fn finish_delivery<W: HostedWorker, K: ControlCore + Reports>(
         Err(error) => Some(format!("{error:#}")),
     };
     if let Some(reason) = &reason_to_keep {
-        tracing::warn!(
-            "keeping the quarantined engine {path}: {reason}. `coterie salvage {path}` reads it. \
-             Once you have checked the cluster's data, delete it to free its space"
-        );
+        warn_of_kept(engine, reason);
     }
     let (owned, may_delete) = (engine.to_owned(), reason_to_keep.is_none());
     if let Err(error) = on_thread(move || Ok(removed::end_delivery(&owned, may_delete)?)).await {
         tracing::warn!("failed to record that the delivery from {path} is over: {error:#}");
     }
     may_delete
+}
+
+fn warn_of_kept(engine: &Path, reason: &str) {
+    tracing::warn!(
+        "keeping the quarantined engine {0}: {reason}. `coterie salvage {0}` reads it. Once you \
+         have checked the cluster's data, delete it to free its space",
+        engine.display()
+    );
 }
 
 /// Fails unless each unsent write of the engine is now in the cluster or in a backup.
@@ -258,6 +266,29 @@ fn allows_deletion(members: &[Standing]) -> bool {
     !members.is_empty()
         && !members.contains(&Standing::Behind)
         && (!members.contains(&Standing::NeedsRelief) || in_sync >= majority(members.len()))
+}
+
+/// Fails if an engine may have the last copy of some data. Call it after [`is_replicated`], because
+/// accepting a loss is one way in which members get in sync.
+async fn check_surplus<W: HostedWorker, K: ControlCore + Reports>(
+    handle: &NodeHandle<W, K>,
+    engine: &Path,
+) -> anyhow::Result<()> {
+    let owned = engine.to_owned();
+    let (id, _) = on_thread(move || source::identify(&owned)).await?;
+    ensure!(
+        handle.core().control().is_some_and(|control| !control.may_need_disk_of(id)),
+        "the cluster has lost a disk since this node left, so it may have the last copy of some data"
+    );
+    Ok(())
+}
+
+/// Leaves a delivered engine to the operator. If that is not recorded, the next start decides again.
+async fn keep(engine: PathBuf, reason: &anyhow::Error) {
+    warn_of_kept(&engine, &format!("{reason:#}"));
+    if let Err(error) = on_thread(move || Ok(removed::keep(&engine)?)).await {
+        tracing::warn!("failed to record that the engine is kept: {error:#}");
+    }
 }
 
 async fn delete<W: HostedWorker, K: ControlCore + Reports>(

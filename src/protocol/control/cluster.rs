@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::absences::Absences;
+use super::absences::{Absences, Departure};
 use super::interface::{ControlError, Identity};
 use super::log_usage::LogUsage;
 use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
@@ -159,6 +159,14 @@ impl Cluster {
         let ids = self.record.ids.iter().map(|(_, id)| id.0);
         let bytes: Vec<u8> = ids.chain([self.id.0]).flat_map(u128::to_le_bytes).collect();
         xxh3_128(&bytes)
+    }
+
+    /// Whether a disk may have been lost since the node ID `old` was fenced. The log does not record
+    /// whether a loss was accepted, so every replacement and every forced removal counts.
+    pub(crate) fn has_lost_disk_since(&self, old: NodeId) -> bool {
+        let Some(since) = self.fenced.get(&old) else { return true };
+        let is_loss = |it: &Admission| !it.removes() || Departure::of(it) == Departure::Forced;
+        self.fenced.values().any(|it| it.number > since.number && is_loss(it))
     }
 
     /// The number of the next admission.

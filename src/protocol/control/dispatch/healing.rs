@@ -95,6 +95,12 @@ impl Control {
         self.topology.cluster()?.fenced.get(&old).filter(|it| it.removes()).map(Departure::of)
     }
 
+    /// Whether the disk of the removed node ID `old` may have the last copy of some data, even if all
+    /// members are in sync.
+    pub(crate) fn may_need_disk_of(&self, old: NodeId) -> bool {
+        self.topology.cluster().is_none_or(|cluster| cluster.has_lost_disk_since(old))
+    }
+
     /// Whether the membership log is limited to [`LogUsage::MAX`](crate::protocol::control::LogUsage) entries.
     pub(crate) fn has_log_limit(&self) -> bool {
         !self.env.supports(Capability::LogPages)

@@ -65,6 +65,25 @@ fn an_initial_member_that_rejoins_has_no_lost_partitions() {
     }
 }
 
+#[test]
+fn the_disk_of_a_removed_node_is_needed_once_another_is_lost() {
+    for is_replaced in [false, true] {
+        let mut world = settled(5, 5);
+        let old = [3, 4].map(|node| world.nodes[node].id);
+        remove(&mut world, 4, &[0, 1, 2, 3]);
+        grow(&mut world, 6);
+        settles(&mut world, &[0, 1, 2, 3, 5]);
+        assert!(!world.control(0).may_need_disk_of(old[1]));
+        if is_replaced {
+            world.replace_disk(3);
+            world.reach(CHANGE_MS, |world| world.view(0).ids[&name("node-3")] != old[0]);
+        } else {
+            remove(&mut world, 3, &[0, 1, 2, 5]);
+        }
+        assert_eq!(old.map(|id| world.control(0).may_need_disk_of(id)), [false, true]);
+    }
+}
+
 /// Node 0 has founded a cluster alone, although its seeds name the two that have joined since.
 fn grown_from_one() -> World {
     let mut world = World::cluster(4, 1);
