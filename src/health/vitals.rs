@@ -196,14 +196,17 @@ pub(crate) struct Disk {
     pub(crate) data: u64,
     /// The free space below which values are refused. `data` tells whether it is reported.
     pub(crate) min_free: u64,
+    /// See [`DiskUse::file_system`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) file_system: Option<u64>,
 }
 
 impl Disk {
     /// Older builds are taken to have the default `storage.min_free`.
     pub(crate) fn usage(self) -> DiskUse {
-        let Self { used, free, tables, data, min_free } = self;
+        let Self { used, free, tables, data, min_free, file_system } = self;
         let min_free = if data == 0 && min_free == 0 { 256 << 20 } else { min_free };
-        DiskUse { data: data.max(tables), used, free, min_free }
+        DiskUse { data: data.max(tables), used, free, min_free, file_system }
     }
 }
 

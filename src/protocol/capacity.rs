@@ -25,6 +25,8 @@ pub(crate) struct DiskUse {
     pub free: u64,
     /// The node refuses values below this much free space.
     pub min_free: u64,
+    /// Nodes that report the same number share their free space. `None` if it is unknown.
+    pub file_system: Option<u64>,
 }
 
 /// The effect of a ring change on one node.
@@ -36,6 +38,14 @@ pub(crate) struct Forecast {
     pub gained: u64,
     /// The bytes that it deletes, but only after the change has ended.
     pub freed: u64,
+    pub sharing: Sharing,
+}
+
+/// What other nodes receive on the same file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sharing {
+    pub nodes: u64,
+    pub gained: u64,
 }
 
 /// How many partitions a node gains and loses.
@@ -58,19 +68,22 @@ impl Forecast {
         if self.gained == 0 {
             return 0;
         }
-        let overhead = self.gained.min(JOURNAL_BYTES_MAX) + self.gained / RESERVE_DIVISOR;
-        self.gained.saturating_add(overhead).saturating_add(self.now.min_free)
+        let gained = self.gained.saturating_add(self.sharing.gained);
+        let journals = JOURNAL_BYTES_MAX.saturating_mul(self.sharing.nodes.saturating_add(1));
+        let overhead = gained.min(journals).saturating_add(gained / RESERVE_DIVISOR);
+        gained.saturating_add(overhead).saturating_add(self.now.min_free)
     }
 
     pub(crate) fn fits(&self) -> bool {
         self.needed() <= self.now.free
     }
 
-    /// The same with a safety margin, for a change that nobody watches: half as much data again,
-    /// and a disk that does not become [low](DiskUse::is_low).
-    pub(crate) fn with_margin(self) -> Self {
+    /// Half as much data again, and a disk that does not become [low](DiskUse::is_low).
+    fn with_margin(self) -> Self {
         let now = DiskUse { min_free: self.now.min_free.saturating_mul(2), ..self.now };
-        Self { now, gained: self.gained.saturating_add(self.gained / 2), ..self }
+        let raise = |bytes: u64| bytes.saturating_add(bytes / 2);
+        let sharing = Sharing { gained: raise(self.sharing.gained), ..self.sharing };
+        Self { now, gained: raise(self.gained), sharing, ..self }
     }
 
     /// The used space once the change has ended and moved data is deleted.
@@ -82,11 +95,15 @@ impl Forecast {
 impl fmt::Display for Forecast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [gained, needed, free] = [self.gained, self.needed(), self.now.free].map(size);
-        write!(
-            f,
-            "{} would receive about {gained} and needs {needed} of free space, but has {free}",
-            self.name
-        )
+        write!(f, "{} would receive about {gained} and ", self.name)?;
+        if self.sharing.nodes > 0 {
+            write!(
+                f,
+                "shares its file system with nodes that would receive {}, so it ",
+                size(self.sharing.gained)
+            )?;
+        }
+        write!(f, "needs {needed} of free space, but has {free}")
     }
 }
 
@@ -112,9 +129,30 @@ pub(crate) fn forecast(
         let received = if from.member(name).is_some() { 0 } else { now.data };
         let gained = bytes_of(moved.gained).saturating_sub(received);
         let freed = bytes_of(moved.lost).min(now.data);
-        Some(Forecast { name: name.clone(), now, gained, freed })
+        Some(Forecast { name: name.clone(), now, gained, freed, sharing: Sharing::default() })
     };
-    moved(from, to).into_iter().filter_map(of_member).collect()
+    let mut forecasts: Vec<_> = moved(from, to).into_iter().filter_map(of_member).collect();
+    add_sharing(&mut forecasts);
+    forecasts
+}
+
+/// The forecasts that healing goes by: with a safety margin, because nobody watches it.
+pub(crate) fn healing_forecast(
+    from: &Placement,
+    to: &Placement,
+    disks: &SmallMap<NodeName, DiskUse>,
+) -> Vec<Forecast> {
+    forecast(from, to, disks).into_iter().map(Forecast::with_margin).collect()
+}
+
+fn add_sharing(forecasts: &mut [Forecast]) {
+    let receivers = forecasts.iter().filter(|it| it.gained > 0);
+    let gains: Vec<_> = receivers.filter_map(|it| Some((it.now.file_system?, it.gained))).collect();
+    for own in forecasts.iter_mut().filter(|it| it.gained > 0 && it.now.file_system.is_some()) {
+        let all = gains.iter().filter(|it| Some(it.0) == own.now.file_system);
+        let gained = all.clone().fold(0, |sum: u64, it| sum.saturating_add(it.1));
+        own.sharing = Sharing { nodes: all.count() as u64 - 1, gained: gained - own.gained };
+    }
 }
 
 /// What each member of either version gains and loses.
@@ -205,7 +243,13 @@ mod tests {
             let data = if number < members { data * GIB } else { 0 };
             (
                 member(number).name,
-                DiskUse { data, used: data, free: 100 * GIB - data, min_free: GIB },
+                DiskUse {
+                    data,
+                    used: data,
+                    free: 100 * GIB - data,
+                    min_free: GIB,
+                    file_system: None,
+                },
             )
         };
         let placement = Placement::found((0..members).map(member).collect(), 3, 240);
@@ -226,10 +270,34 @@ mod tests {
     }
 
     #[test]
+    fn nodes_on_one_file_system_need_room_for_all_their_shares() {
+        let (from, mut disks) = cluster(4, 60);
+        for number in 0..3 {
+            disks.get_mut(&member(number).name).unwrap().file_system = Some(number as u64 / 2);
+        }
+        let forecasts = forecast(&from, &from.without(vec![member(3).name]).unwrap(), &disks);
+        assert_eq!(
+            forecasts.iter().map(Forecast::fits).collect::<Vec<_>>(),
+            [false, false, true, true]
+        );
+        assert_eq!(
+            forecasts[0].to_string(),
+            "n0 would receive about 20 GiB and shares its file system with nodes that would receive \
+             20 GiB, so it needs 44 GiB of free space, but has 40 GiB"
+        );
+    }
+
+    #[test]
     fn data_that_a_new_member_has_received_is_not_counted_twice() {
         let (from, mut disks) = cluster(3, 80);
         let to = from.next(&Change { joins: vec![member(3)], ..Change::default() }).unwrap();
-        let halfway = DiskUse { data: 30 * GIB, used: 30 * GIB, free: 70 * GIB, min_free: GIB };
+        let halfway = DiskUse {
+            data: 30 * GIB,
+            used: 30 * GIB,
+            free: 70 * GIB,
+            min_free: GIB,
+            file_system: None,
+        };
         disks.insert(member(3).name, halfway);
         assert_eq!(forecast(&from, &to, &disks)[3].used_after(), 60 * GIB);
     }
@@ -239,7 +307,7 @@ mod tests {
         let zoned = |number| Member { zone: format!("z{}", number % 3), ..member(number) };
         let from = Placement::found((0..6).map(zoned).collect(), 3, 240);
         let to = from.without(vec![member(0).name]).unwrap();
-        let full = DiskUse { data: GIB, used: GIB, free: 0, min_free: GIB };
+        let full = DiskUse { data: GIB, used: GIB, free: 0, min_free: GIB, file_system: None };
         let disks = SmallMap::from([(member(1).name, full)]);
         assert_eq!(low_receivers(&from, &to, true, &disks).next(), Some(&member(1).name));
         assert_eq!(low_copy_receiver(&from, &to, &disks), None);

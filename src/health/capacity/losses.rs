@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use super::inputs::Disks;
 use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::capacity::{DiskUse, Forecast, forecast};
+use crate::protocol::capacity::{DiskUse, Forecast, healing_forecast};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Member, Placement};
 use crate::sync::lock;
@@ -26,14 +26,15 @@ pub(super) fn headroom_warning(ring: &Placement, disks: &Disks) -> Option<String
     worst_losses(ring).into_iter().find_map(|lost| {
         let short = after_loss(ring, &lost.name, disks).into_iter().find(|it| !it.fits())?;
         Some(format!(
-            "the cluster has too little disk space to replace a failed node: without {}, {short}. \
-             Add nodes, enlarge the volumes, or delete data",
+            "the cluster has too little disk space to replace a failed node: without {} and with a \
+             safety margin, {short}. Add nodes, enlarge the volumes, or delete data",
             lost.name
         ))
     })
 }
 
-/// The free space that the member `name` would need if another one failed. It uses no peer's report.
+/// The free space that the member `name` would need if another one failed. It uses no peer's report,
+/// so it does not know of nodes that share its file system.
 pub(crate) fn needed_after_loss(ring: &Placement, name: &NodeName, disk: DiskUse) -> u64 {
     let disks = Disks::from([(name.clone(), disk)]);
     let others = worst_losses(ring).into_iter().filter(|lost| lost.name != *name);
@@ -57,7 +58,7 @@ pub(super) fn without(ring: &Placement, name: &NodeName) -> Option<Arc<Placement
 }
 
 fn after_loss(ring: &Placement, lost: &NodeName, disks: &Disks) -> Vec<Forecast> {
-    without(ring, lost).map(|next| forecast(ring, &next, disks)).unwrap_or_default()
+    without(ring, lost).map(|next| healing_forecast(ring, &next, disks)).unwrap_or_default()
 }
 
 /// The members whose loss moves the most data. A zone's data usually stays in that zone, so each

@@ -221,7 +221,7 @@ impl Capacity {
 }
 
 impl From<DiskUse> for DiskDocument {
-    fn from(DiskUse { data, used, free, min_free }: DiskUse) -> Self {
+    fn from(DiskUse { data, used, free, min_free, .. }: DiskUse) -> Self {
         Self { data_bytes: data, used_bytes: used, free_bytes: free, min_free_bytes: min_free }
     }
 }

@@ -65,8 +65,14 @@ impl Cluster {
 
     fn set_free(&mut self, at: usize, gib: u64) {
         let data = 60 * GIB;
-        self.own(at).disk =
-            Some(Disk { used: data, free: gib * GIB, tables: data, data, min_free: GIB });
+        self.own(at).disk = Some(Disk {
+            used: data,
+            free: gib * GIB,
+            tables: data,
+            data,
+            min_free: GIB,
+            file_system: None,
+        });
     }
 
     fn kill(&mut self, at: usize) {
@@ -189,6 +195,10 @@ fn headroom_depends_on_zones_and_needs_somewhere_to_copy() {
     };
     assert!(warns(4, 1, 10) && !warns(4, 1, 1000));
     assert!(!warns(3, 1, 0));
+    let mut cluster = Cluster::new(4, 1, 1000);
+    let disk = cluster.vitals["node-0"].disk.unwrap();
+    cluster.set_free(0, disk.data / GIB / 2);
+    assert!(cluster.capacity().headroom_warning.is_some(), "a third fits, but not with the margin");
     assert!(warns(6, 3, 55) && !warns(6, 1, 55), "the other node of a zone takes everything");
 }
 

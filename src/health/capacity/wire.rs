@@ -15,7 +15,7 @@ use super::{Capacity, Live, Outlook, Preview, Proposal, disks_by_name};
 use crate::collections::ColdSort as _;
 use crate::health::vitals::Vitals;
 use crate::proto::{ClusterHealth, ClusterView, RingChange};
-use crate::protocol::capacity::{DiskUse, Forecast};
+use crate::protocol::capacity::{DiskUse, Forecast, Sharing};
 use crate::protocol::codec::{Reader, Write as _};
 use crate::protocol::placement::View;
 use crate::types::NodeName;
@@ -28,12 +28,15 @@ const REMOVAL: &str = "coterie-removal-bin";
 /// Response metadata with a row for each node: the outlooks of a proposal, or else the disks.
 const OUTLOOKS: &str = "coterie-outlooks-bin";
 const DISKS: &str = "coterie-disks-bin";
+/// Response metadata with a row for each outlook of a node that shares its file system.
+const SHARING: &str = "coterie-sharing-bin";
 
 const FINDINGS_BYTES_MAX: usize = 2_400;
 /// Enough for 140 nodes with terabytes. `status` also gets zones and refusals with them.
 const DISKS_BYTES_MAX: usize = 3_500;
 /// Enough for 160 such nodes.
 const OUTLOOKS_BYTES_MAX: usize = 6_000;
+const SHARING_BYTES_MAX: usize = 1_000;
 
 /// Makes a request ask about capacity, and about what `proposal` would do.
 pub(crate) fn ask(request: &mut MetadataMap, proposal: Option<&Proposal>) {
@@ -67,7 +70,10 @@ pub(crate) fn capacity(response: &Response<ClusterHealth>) -> Capacity {
     let json = value(response.metadata(), CAPACITY).unwrap_or_default();
     let disks = rows(response, DISKS, |view, [at, data, used, free, min_free]| {
         let node = view.nodes.get(usize::try_from(at).ok()?)?;
-        Some((node.member().node_id.clone(), DiskUse { data, used, free, min_free }))
+        Some((
+            node.member().node_id.clone(),
+            DiskUse { data, used, free, min_free, file_system: None },
+        ))
     });
     let findings: Capacity = serde_json::from_slice(&json).unwrap_or_default();
     Capacity { disks: disks.into_iter().collect(), ..findings }
@@ -75,12 +81,18 @@ pub(crate) fn capacity(response: &Response<ClusterHealth>) -> Capacity {
 
 /// The outlooks in a response, sorted by name.
 pub(crate) fn outlooks(response: &Response<ClusterHealth>) -> Vec<Outlook> {
+    let shared =
+        rows(response, SHARING, |_, [at, nodes, gained]| Some((at, Sharing { nodes, gained })));
     let mut outlooks =
         rows(response, OUTLOOKS, |view, [at, data, used, free, min_free, gained, freed, flag]| {
             let node = view.nodes.get(usize::try_from(at).ok()?)?;
             let name = NodeName::new(&node.member().name).ok()?;
-            let now = DiskUse { data, used, free, min_free };
-            Some(Outlook { forecast: Forecast { name, now, gained, freed }, is_refused: flag == 1 })
+            let now = DiskUse { data, used, free, min_free, file_system: None };
+            let sharing = shared.iter().find(|it| it.0 == at).map(|it| it.1).unwrap_or_default();
+            Some(Outlook {
+                forecast: Forecast { name, now, gained, freed, sharing },
+                is_refused: flag == 1,
+            })
         });
     outlooks.cold_sort_by(|a, b| a.forecast.name.cmp(&b.forecast.name));
     outlooks
@@ -91,9 +103,10 @@ pub(super) fn values(
     view: &ClusterView,
     live: Option<Live<'_>>,
     vitals: &BTreeMap<String, Vitals>,
-) -> [(&'static str, Vec<u8>); 2] {
+) -> [(&'static str, Vec<u8>); 3] {
     let mut capacity = Capacity::judge(view, live, vitals);
     let members = || (0_u64..).zip(view.nodes.iter().map(crate::proto::NodeView::member));
+    let mut shared = Vec::new();
     let table = if let Some((proposal, live)) = proposal(request).zip(live) {
         let Preview { mut outlooks, unchecked } =
             Preview::new(&proposal, view, live, &disks_by_name(view, vitals));
@@ -102,19 +115,26 @@ pub(super) fn values(
         outlooks.cold_sort_by_key(|it| !it.is_refused);
         let rows = outlooks.iter().filter_map(|Outlook { forecast, is_refused }| {
             let (at, _) = members().find(|(_, it)| it.name == forecast.name.as_str())?;
-            let DiskUse { data, used, free, min_free } = forecast.now;
+            let DiskUse { data, used, free, min_free, .. } = forecast.now;
+            let Sharing { nodes, gained } = forecast.sharing;
+            shared.extend((nodes > 0).then_some([at, nodes, gained]));
             let flag = u64::from(*is_refused);
             Some([at, data, used, free, min_free, forecast.gained, forecast.freed, flag])
         });
         (OUTLOOKS, encode(rows, OUTLOOKS_BYTES_MAX))
     } else {
         let rows = members().filter_map(|(at, member)| {
-            let DiskUse { data, used, free, min_free } = *capacity.disks.get(&member.node_id)?;
+            let DiskUse { data, used, free, min_free, .. } =
+                *capacity.disks.get(&member.node_id)?;
             Some([at, data, used, free, min_free])
         });
         (DISKS, encode(rows, DISKS_BYTES_MAX))
     };
-    [(CAPACITY, findings(capacity)), table]
+    [
+        (CAPACITY, findings(capacity)),
+        table,
+        (SHARING, encode(shared.into_iter(), SHARING_BYTES_MAX)),
+    ]
 }
 
 fn proposal(request: &MetadataMap) -> Option<Proposal> {

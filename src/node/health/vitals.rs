@@ -1,7 +1,11 @@
 //! Reads this node's [`Vitals`]. Nothing here reads the store, so a peer may ask every second.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Instant;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::healing::Healing as _;
 use super::reports::Reports;
@@ -95,5 +99,16 @@ pub(crate) fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {
         tables,
         data: tables + reserve.map_or(0, |it| it.unflushed),
         min_free: reserve.map_or(0, |it| it.min_free),
+        file_system: file_system(directory),
     })
+}
+
+/// A device number means something only on one running kernel, which all containers of a host share.
+/// Other IDs of a file system are the same on machines that were cloned from one image.
+fn file_system(directory: &Path) -> Option<u64> {
+    static KERNEL: LazyLock<Option<Vec<u8>>> =
+        LazyLock::new(|| std::fs::read("/proc/sys/kernel/random/boot_id").ok());
+    let device = std::fs::metadata(directory).ok()?.dev();
+    // JSON readers keep 53 bits of a number.
+    Some(xxh3_64_with_seed(KERNEL.as_ref()?, device) >> 11)
 }

@@ -235,7 +235,13 @@ impl Disk {
             [Space::Records, Space::Hints].into_iter().flat_map(|space| self.entries(space));
         let data = entries.map(|(key, value)| (key.len() + value.len()) as u64).sum();
         let size = self.capacity.map_or(u64::from(u32::MAX), |capacity| capacity + MIN_FREE);
-        DiskUse { data, used: data, free: size.saturating_sub(data), min_free: MIN_FREE }
+        DiskUse {
+            data,
+            used: data,
+            free: size.saturating_sub(data),
+            min_free: MIN_FREE,
+            file_system: None,
+        }
     }
 
     /// Whether it is full, and whether it is low on space.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::collections::{ColdSort as _, SmallMap, SmallSet};
-use crate::protocol::capacity::{Forecast, forecast, low_copy_receiver};
+use crate::protocol::capacity::{Forecast, healing_forecast, low_copy_receiver};
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::{Defects, SeededDefect};
@@ -145,11 +145,11 @@ fn judge_reports(
     let disks = reports.iter().filter_map(|(name, it)| Some(((*name).clone(), it.disk?))).collect();
     if !facts.is_out {
         let next = newest.without(vec![dead.clone()]);
-        let forecasts = forecast(facts.reads, next.as_ref().unwrap_or(newest), &disks);
+        let forecasts = healing_forecast(facts.reads, next.as_ref().unwrap_or(newest), &disks);
         if let Some(&name) = survivors.iter().find(|name| reports[*name].disk.is_none()) {
             return Err(Guard::UnknownSpace(name.clone()));
         }
-        let overflow = forecasts.into_iter().map(Forecast::with_margin).find(|it| !it.fits());
+        let overflow = forecasts.into_iter().find(|it| !it.fits());
         return overflow.map_or(Ok(Verdict::TakeOut), |it| Err(Guard::WouldFill(it)));
     }
     let has_copied = |name: &&NodeName| reports[*name].copied == Some(newest.tag);
@@ -219,6 +219,7 @@ mod tests {
                     used: 40 * GIB,
                     free: 60 * GIB,
                     min_free: GIB,
+                    file_system: None,
                 }),
                 is_in_sync: true,
                 silent: [(dead.clone(), DELAY_MS)].into(),
