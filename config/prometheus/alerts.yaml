@@ -204,6 +204,12 @@ groups:
         annotations:
           summary: The guard {{ $labels.guard }} has kept the cluster from replacing a dead member for 30 minutes.
           description: Run `coterie status` to see how to unblock it.
+      - alert: CoterieMemberRemoved
+        expr: max by (job, namespace, cluster) (coterie_healing_removed_members) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Healing has removed a member that was down.
+          description: "`coterie status` names it. Start it, or run `coterie heal --resume` to accept that it is gone."
       - alert: CoterieLateWritesRefused
         expr: coterie_healing_refused_writes > 0
         labels: {severity: warning}

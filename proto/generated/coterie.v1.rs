@@ -6368,6 +6368,9 @@ pub struct HealingReport {
     /// why nodes wait to join, as sentences
     #[prost(string, repeated, tag = "8")]
     pub waiting_joins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the members that healing has removed, until they return or a resume accepts it
+    #[prost(string, repeated, tag = "9")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated client implementations.
 pub(crate) mod healing_client {

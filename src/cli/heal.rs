@@ -39,7 +39,7 @@ pub struct HealArgs {
     /// Suspend healing for this long
     #[arg(long, value_name = "DURATION", value_parser = hold, conflicts_with = "resume")]
     hold: Option<Duration>,
-    /// End a hold
+    /// End a hold, and accept the removals so far
     #[arg(long)]
     resume: bool,
     #[command(flatten)]
@@ -97,6 +97,7 @@ fn document(report: &HealingReport) -> serde_json::Value {
         "after_ms": report.after_ms,
         "hold_ms": report.hold_ms,
         "activity": activity,
+        "removed": report.removed,
         "waiting_joins": report.waiting_joins,
     })
 }
@@ -121,6 +122,12 @@ fn lines(report: &HealingReport) -> Vec<String> {
     }
     if !report.state.is_empty() {
         lines.push(format!("Activity ({}): {}", report.state, report.activity));
+    }
+    if !report.removed.is_empty() {
+        lines.push(format!(
+            "It has removed {}. To accept that, run `coterie heal --resume`.",
+            report.removed.join(", ")
+        ));
     }
     lines.extend(report.waiting_joins.iter().cloned());
     if !report.has_majority {

@@ -56,3 +56,16 @@ tests:
         expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieLateWritesRefused"})
         exp_samples:
           - {value: 1, labels: '{alertname="CoterieLateWritesRefused", namespace="bad"}'}
+
+  - name: CoterieMemberRemoved
+    interval: 1m
+    input_series:
+      - series: 'coterie_healing_removed_members{namespace="bad", instance="n0"}'
+        values: 0 1x10
+      - series: 'coterie_healing_removed_members{namespace="good", instance="n0"}'
+        values: 1 0x10
+    promql_expr_test:
+      - eval_time: 5m
+        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieMemberRemoved"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieMemberRemoved", namespace="bad"}'}

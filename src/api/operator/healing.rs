@@ -86,6 +86,7 @@ async fn report(backend: &impl Administration) -> Result<HealingReport, Status> 
         state: activity.map(|it| it.state.name().to_owned()).unwrap_or_default(),
         guard: activity.map(|it| it.guard.clone()).unwrap_or_default(),
         activity: activity.map(|it| it.text.clone()).unwrap_or_default(),
+        removed: own.iter().flat_map(|it| &it.removed).map(|it| it.name.clone()).collect(),
         waiting_joins: fresh().flat_map(|status| status.waiting_joins.clone()).collect(),
     })
 }

@@ -27,7 +27,7 @@ use super::vitals::{Returned, Vitals};
 use crate::collections::SmallMap;
 use crate::proto::{ClusterView, NodeView};
 use crate::protocol::capacity::{DiskUse, low_receivers};
-use crate::protocol::control::{HealingState, HealingStatus};
+use crate::protocol::control::{HealingState, HealingStatus, Removal};
 use crate::protocol::placement::View;
 use crate::text::{coarse, count, some_of};
 use crate::types::NodeName;
@@ -267,7 +267,20 @@ fn healing_notes(healing: &HealingStatus) -> Vec<String> {
         let left = coarse(healing.hold_ms);
         format!("Healing is on hold for another {left}. To end it, run `coterie heal --resume`.")
     });
-    activity.chain(hold).chain(healing.waiting_joins.iter().map(|it| sentence(it))).collect()
+    let joins = healing.waiting_joins.iter().map(|it| sentence(it));
+    healing.removed.iter().map(removal_note).chain(activity).chain(hold).chain(joins).collect()
+}
+
+fn removal_note(Removal { name, ago_ms, gc_pause_ms }: &Removal) -> String {
+    let pause = match gc_pause_ms {
+        0 => String::new(),
+        left => format!(" Tombstone GC waits for it for another {}.", coarse(*left)),
+    };
+    format!(
+        "Healing: {name} was removed {} ago, because it was down.{pause} Start it, or run `coterie \
+         heal --resume` to accept that it is gone.",
+        coarse(*ago_ms)
+    )
 }
 
 fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {

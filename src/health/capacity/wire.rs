@@ -155,6 +155,7 @@ fn findings(mut capacity: Capacity) -> Vec<u8> {
         let harmless = harmless.map(|(name, _)| name.clone());
         let is_shorter = harmless.and_then(|name| capacity.returned.remove(&name)).is_some()
             || capacity.healing.as_mut().and_then(|it| it.waiting_joins.pop()).is_some()
+            || capacity.healing.as_mut().and_then(|it| it.removed.pop()).is_some()
             || capacity.returned.pop_last().is_some()
             || capacity.unchecked.pop().is_some()
             || capacity.receivers_low_on_space.pop().is_some()

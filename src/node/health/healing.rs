@@ -36,12 +36,15 @@ pub(crate) async fn change_policy<W, K: Reports + 'static>(
     change: PolicyChange,
 ) -> Result<(), PolicyFailure> {
     let now = node.clock.now();
-    let requested = lock(&node.core).control_mut().map(|it| it.request_policy(now, change));
-    let target =
+    let request = |it: &mut Control| Ok((it.policy_entry(), it.request_policy(now, change)?));
+    let requested = lock(&node.core).control_mut().map(request);
+    let (before, target) =
         requested.unwrap_or(Err(PolicyRefused::UpgradeRequired)).map_err(PolicyFailure::Refused)?;
+    // A resume may leave the policy as it is, and takes effect only with its entry.
+    let is_agreed = |it: &Control| it.policy_entry() > before && it.policy() == target;
     node.mailbox.input(ControlInput::Tick);
     let start = Instant::now();
-    while lock(&node.core).control().map(Control::policy) != Some(target) {
+    while !lock(&node.core).control().is_some_and(is_agreed) {
         if start.elapsed() > AGREED_WITHIN {
             return Err(PolicyFailure::Undecided);
         }

@@ -47,6 +47,8 @@ fn healing(vitals: &Vitals, page: &mut Page) {
     page.gauge("coterie_healing_delay_seconds", help, healing.after_ms as f64 / 1e3);
     let help = "Time until the hold on healing expires; 0 if there is none.";
     page.gauge("coterie_healing_hold_seconds", help, healing.hold_ms as f64 / 1e3);
+    let help = "Members that healing has removed, until they return or an operator accepts it.";
+    page.gauge("coterie_healing_removed_members", help, healing.removed.len());
     let help = "Writes from before this node's removal that could not be delivered, while their \
          backup exists. At least 1 if the count was lost in a restart.";
     let kept = vitals.returned.as_ref().filter(|it| it.refused_path.is_some());

@@ -27,7 +27,11 @@ pub(crate) struct Absences {
     seats: SmallMap<NodeName, KeptSeat>,
     /// When healing removed each name that has not returned.
     healed: SmallMap<NodeName, Wall>,
-    /// The most members since the last removal or policy change by an operator.
+    /// Those of them whose removal no operator has accepted.
+    unaccepted: SmallSet<NodeName>,
+    /// The number of the last entry with a policy.
+    policy_entry: u64,
+    /// The most members since an operator last removed one or accepted the ring.
     baseline: usize,
 }
 
@@ -78,6 +82,15 @@ impl Absences {
         self.baseline
     }
 
+    pub(crate) fn policy_entry(&self) -> u64 {
+        self.policy_entry
+    }
+
+    /// The members that healing has removed, and when, until they return or an operator accepts it.
+    pub(crate) fn unaccepted(&self) -> impl Iterator<Item = (&NodeName, Wall)> {
+        self.healed.iter().filter(|it| self.unaccepted.contains(it.0)).map(|it| (it.0, *it.1))
+    }
+
     /// The latest pause of tombstone GC. A removal during a pause does not extend it.
     pub(crate) fn gc_pause(&self, length_ms: u64) -> Range<Wall> {
         let removals: SmallSet<Wall> = self.healed.values().copied().collect();
@@ -102,12 +115,21 @@ impl Absences {
         let name = &admission.name;
         let was_out = admission.removes() && self.out.remove(name);
         match &admission.note {
-            Some(Note::Policy(policy)) => (self.policy, self.baseline) = (Some(*policy), members),
+            Some(Note::Policy(policy)) => {
+                if self.policy.is_none_or(|before| policy.resumes(before)) {
+                    self.baseline = members;
+                    self.unaccepted.clear();
+                }
+                (self.policy, self.policy_entry) = (Some(*policy), admission.number);
+            }
             Some(Note::Out(seat)) => {
                 self.out.insert(name.clone());
                 self.set_seat(name, seat.as_ref(), true);
             }
-            Some(Note::Healed { at, .. }) => _ = self.healed.insert(name.clone(), *at),
+            Some(Note::Healed { at, .. }) => {
+                self.healed.insert(name.clone(), *at);
+                self.unaccepted.insert(name.clone());
+            }
             Some(Note::Forced(seat)) => {
                 self.set_seat(name, Some(seat), false);
                 self.baseline = members;
@@ -118,6 +140,7 @@ impl Absences {
             }
             None if admission.enters() => {
                 self.healed.remove(name);
+                self.unaccepted.remove(name);
                 self.baseline = self.baseline.max(members);
             }
             Some(Note::HandedOff) | None => {}
@@ -166,6 +189,22 @@ mod tests {
         }
         assert!(absences.gc_pause(100).is_empty());
         assert_eq!(absences.baseline(), 9);
+    }
+
+    #[test]
+    fn only_a_resume_accepts_what_healing_has_done() {
+        let mut absences = Absences::new(4);
+        let set = |absences: &mut Absences, after_ms, hold_until, members| {
+            let note = Some(Note::Policy(Policy { after_ms, hold_until: Wall(hold_until) }));
+            absences.apply(&Admission { id: NodeId(2), note, ..removal(2) }, members);
+            (absences.baseline(), absences.unaccepted().count())
+        };
+        set(&mut absences, 10, 0, 4);
+        heal(&mut absences, 1, 1000, 3);
+        assert_eq!(set(&mut absences, 20, 0, 3), (4, 1), "another delay");
+        assert_eq!(set(&mut absences, 20, 5000, 3), (4, 1), "a hold");
+        assert_eq!(set(&mut absences, 20, 0, 3), (3, 0));
+        assert!(!absences.gc_pause(100).is_empty(), "the member may still return");
     }
 
     #[test]

@@ -104,7 +104,7 @@ impl Control {
         self.admissions.on_durable();
         let recipients = self.admissions.recipients(env, peers, &admitted);
         for admission in admitted {
-            self.membership.healer.policy.on_admitted(&admission);
+            self.membership.healer.on_admitted(&admission);
             if topology.admit(env, &admission) {
                 self.discovery.save_later(admission.name);
             }

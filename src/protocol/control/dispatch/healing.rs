@@ -7,11 +7,11 @@ use crate::collections::SmallMap;
 use crate::protocol::control::absences::Departure;
 use crate::protocol::control::healing::healer::silent_members;
 use crate::protocol::control::healing::policy::{PolicyChange, PolicyRefused};
-use crate::protocol::control::healing::status::HealingStatus;
+use crate::protocol::control::healing::status::{HealingStatus, Removal};
 use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::feature::Capability;
-use crate::types::{Mono, NodeId, NodeName, Now};
+use crate::types::{Mono, NodeId, NodeName, Now, Wall};
 
 impl Control {
     /// Takes `membership.heal_after`, where zero is off. Call it before the first step. The caller
@@ -52,7 +52,24 @@ impl Control {
             hold_ms: policy.hold_until.0.saturating_sub(time.0),
             activity: self.membership.healer.activity().cloned(),
             waiting_joins: self.membership.coordinator.joins.waiting(),
+            removed: self.removals(time),
         }
+    }
+
+    fn removals(&self, time: Wall) -> Vec<Removal> {
+        let Some(cluster) = self.topology.cluster() else { return Vec::new() };
+        let pause = cluster.absences.gc_pause(self.membership.healer.gc_pause_ms);
+        let removal = |(name, at): (&NodeName, Wall)| Removal {
+            name: name.to_string(),
+            ago_ms: time.0.saturating_sub(at.0),
+            gc_pause_ms: pause.end.0.saturating_sub(time.0),
+        };
+        cluster.absences.unaccepted().map(removal).collect()
+    }
+
+    /// The number of the last log entry with a policy, which may equal the one before.
+    pub(crate) fn policy_entry(&self) -> u64 {
+        self.topology.cluster().map_or(0, |cluster| cluster.absences.policy_entry())
     }
 
     /// Starts to propose a policy, and returns it. [`Self::policy`] shows when it is in effect.

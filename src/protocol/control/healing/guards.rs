@@ -34,7 +34,7 @@ pub(crate) struct Facts<'a> {
     pub is_out: bool,
     /// The other members of the live versions that are unreachable, or removed but not yet replaced.
     pub others_down: BTreeSet<&'a NodeName>,
-    /// The most members since an operator last removed one or changed the policy.
+    /// The most members since an operator last removed one or accepted the ring.
     pub baseline: usize,
     /// Fresh reports, of the members that have answered.
     pub reports: Option<SmallMap<&'a NodeName, &'a NodeReport>>,

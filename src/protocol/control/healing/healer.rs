@@ -12,7 +12,7 @@ use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::membership::changes::ChangeContext;
 use crate::protocol::control::topology::state::Topology;
-use crate::protocol::control::wire::admission::NOBODY;
+use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::note::Note;
 use crate::protocol::defect::Defects;
 use crate::protocol::feature::Capability;
@@ -40,6 +40,14 @@ impl Default for Healer {
 impl Healer {
     pub(crate) fn activity(&self) -> Option<&Activity> {
         self.activity.as_ref()
+    }
+
+    pub(crate) fn on_admitted(&mut self, admission: &Admission) {
+        self.policy.on_admitted(admission);
+        if matches!(admission.note, Some(Note::Policy(_))) {
+            // It was judged by the earlier policy.
+            self.activity = None;
+        }
     }
 
     /// Renews or withdraws this node's proposal. `time` is the cluster time, if it is known.

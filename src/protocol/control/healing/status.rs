@@ -16,6 +16,18 @@ pub struct HealingStatus {
     pub(crate) activity: Option<Activity>,
     /// Why new nodes do not join yet, a sentence for each. Only the membership coordinator knows.
     pub(crate) waiting_joins: Vec<String>,
+    /// The members that healing has removed, until they return or an operator accepts it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed: Vec<Removal>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Removal {
+    pub name: String,
+    pub ago_ms: u64,
+    /// How much longer tombstone GC waits for removed members.
+    pub gc_pause_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -32,6 +32,13 @@ pub(crate) struct Policy {
     pub hold_until: Wall,
 }
 
+impl Policy {
+    /// Whether this is what `coterie heal --resume` makes of the policy `before`.
+    pub(crate) fn resumes(self, before: Self) -> bool {
+        self == Self { hold_until: Wall(0), ..before }
+    }
+}
+
 /// The zone and weight that a member had, for its return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seat {
