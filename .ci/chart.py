@@ -228,6 +228,7 @@ def check_platform_values(helm: str) -> None:
     default = render(helm, with_jobs)
     # Under --reuse-values, the values that an older chart lacked have no defaults.
     added = "affinity podLabels jobs podSecurityContext containerSecurityContext terminationGracePeriodSeconds"
+    added += " startupSeconds"
     reused = render(helm, ",".join([with_jobs, *(f"{key}=null" for key in added.split())]))
     demand(reused == default, "--reuse-values would give other objects than the defaults")
 
@@ -236,7 +237,7 @@ def check_platform_values(helm: str) -> None:
         *(with_jobs, "terminationGracePeriodSeconds=600", "podLabels.team=db", "jobs.podLabels.job=yes"),
         *("podAnnotations.a=nodes", "podAnnotations.b=all", "jobs.podAnnotations.a=jobs", "podAnnotations.inject=on"),
         *(f"podSecurityContext.{it}" for it in ("runAsUser=", "runAsGroup=", "fsGroup=null")),
-        "containerSecurityContext.readOnlyRootFilesystem=false",
+        *("containerSecurityContext.readOnlyRootFilesystem=false", "startupSeconds=7200"),
         *(f"affinity.{kind}.{preferred}[0].weight=7" for kind in ("nodeAffinity", "podAntiAffinity")),
     ]
     objects = render(helm, ",".join(values))
@@ -261,6 +262,8 @@ def check_platform_values(helm: str) -> None:
     node = pods(objects)[NODES]["spec"]
     told = {"name": "COTERIE_GRACE_SECONDS", "value": "600"} in node["containers"][0]["env"]
     demand(told and node["terminationGracePeriodSeconds"] == 600, "the node has another grace period")
+    probe = node["containers"][0]["startupProbe"]
+    demand(probe["periodSeconds"] * probe["failureThreshold"] == 7200, f"the startup probe is {probe}")
     refuses(helm, "terminationGracePeriodSeconds=29", ["terminationGracePeriodSeconds", "30"])
     refuses(helm, r"podLabels.app\.kubernetes\.io/name=shop", ["must not set app.kubernetes.io/name"])
     refuses(helm, "jobs.podLabels.coterie-client=no", ["must not set coterie-client"])

@@ -130,6 +130,8 @@ jobs:
 podSecurityContext: {}
 # Likewise. By default, a container has a read-only root, no capabilities and no privilege escalation.
 containerSecurityContext: {}
+# How long a node may take to start. A recovery first reads all of its data.
+startupSeconds: 600
 # At least 30, which a node needs to stop. It spends the rest waiting, if another is rebuilding.
 terminationGracePeriodSeconds: 3630
 # More variables for the nodes, such as OTEL_EXPORTER_OTLP_HEADERS from a Secret.

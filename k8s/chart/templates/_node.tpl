@@ -88,7 +88,7 @@ containers:
       httpGet: {path: /healthz, port: admin}
       periodSeconds: 2
       timeoutSeconds: 2
-      failureThreshold: 300
+      failureThreshold: {{ div (add (.Values.startupSeconds | default 600) 1) 2 }}
       terminationGracePeriodSeconds: 30
     livenessProbe:
       httpGet: {path: /healthz, port: admin}
