@@ -162,6 +162,8 @@ struct Rejected {
     last: Mono,
     /// The member count that it reported.
     members: Option<usize>,
+    /// Its log has fenced this node ID, so it never accepts it again.
+    is_final: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,7 +310,8 @@ impl Fencing {
     }
 
     pub(crate) fn on_connected(&mut self, address: SocketAddr) {
-        self.rejections.remove(&address);
+        // A peer's hello may precede its rejection.
+        self.rejections.retain(|by, it| *by != address || it.is_final);
     }
 
     /// Handles a rejection that asks this node to stop. Returns its text if it only means that the
@@ -352,8 +355,10 @@ impl Fencing {
         } else if code == RejectionCode::NameLives && !is_voter {
             return Some(sentence);
         } else {
-            let first = self.note_rejection(env, by.address, members);
-            let is_proof = matches!(code, RejectionCode::Removed | RejectionCode::Fenced)
+            let is_final = matches!(code, RejectionCode::Removed | RejectionCode::Fenced);
+            let (first, last) = (self.rejected_since(env, by.address), env.now.mono);
+            self.rejections.insert(by.address, Rejected { first, last, members, is_final });
+            let is_proof = is_final
                 && !by.is_outvoted
                 && by.listing != Listing::Reassigned
                 && !env.is_within(first, SOLE_REJECTION_MICROS);
@@ -372,13 +377,11 @@ impl Fencing {
         None
     }
 
-    /// Returns since when this address has kept rejecting this node.
-    fn note_rejection(&mut self, env: &Env, by: SocketAddr, members: Option<usize>) -> Mono {
-        let earlier =
-            self.rejections.get(&by).filter(|it| env.is_within(it.last, REJECTION_MICROS));
-        let first = earlier.map_or(env.now.mono, |it| it.first);
-        self.rejections.insert(by, Rejected { first, last: env.now.mono, members });
-        first
+    /// Since when an address has kept rejecting this node, if it does so now.
+    fn rejected_since(&self, env: &Env, by: SocketAddr) -> Mono {
+        let earlier = self.rejections.get(&by);
+        let recent = earlier.filter(|it| env.is_within(it.last, REJECTION_MICROS));
+        recent.map_or(env.now.mono, |it| it.first)
     }
 
     /// Uses the member counts that the rejections report, because this node's may be out of date.
