@@ -143,7 +143,7 @@ impl Cluster {
         self.ids.values().any(|voter| *voter == id)
     }
 
-    /// Whether one node has founded it, and no other has ever been a member.
+    /// Whether one node has bootstrapped it, and no other has ever been a member.
     pub(crate) fn has_had_one_member(&self) -> bool {
         self.ids.len() == 1 && self.fenced.is_empty()
     }

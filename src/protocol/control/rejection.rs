@@ -15,6 +15,8 @@ use crate::types::{Mono, NodeId, NodeName};
 pub(crate) const STOP_ONE: &str =
     "two nodes have the same name; stop the one that should not run, or give it another node.name";
 
+const OTHER_CLUSTER: &str = "its cluster is ";
+
 /// Strangers told apart: bounds what they can make us keep.
 const STRANGERS_MAX: usize = 64;
 /// A stranger is named in the log at most so often, in milliseconds.
@@ -118,6 +120,15 @@ impl Rejection {
             detail: Some(Detail::Level { by, requirement }),
             ..RejectionCode::Stranger.with(sentence)
         }
+    }
+
+    pub(crate) fn other_cluster(theirs: &str, ours: &str) -> Self {
+        RejectionCode::Stranger.with(format!("{OTHER_CLUSTER}{theirs:?}, but this one is {ours:?}"))
+    }
+
+    /// Whether the rejecting node has another `cluster.name`.
+    pub(crate) fn is_of_other_cluster(&self) -> bool {
+        self.sentence.starts_with(OTHER_CLUSTER)
     }
 
     /// Reads what a peer gave as its reason; none if it is not one of ours.

@@ -44,8 +44,7 @@ pub(crate) fn read_hello(
 pub(crate) fn check_cluster(env: &Env, hello: &Hello) -> Result<(), Rejection> {
     let (theirs, ours) = (&hello.cluster_name, &env.config.cluster_name);
     if theirs != ours {
-        let why = format!("its cluster is {theirs:?}, but this one is {ours:?}");
-        return Err(RejectionCode::Stranger.with(why));
+        return Err(Rejection::other_cluster(theirs, ours));
     }
     check_cluster_id(env, hello.cluster)
 }

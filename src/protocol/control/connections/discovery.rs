@@ -36,6 +36,8 @@ pub(crate) const LOCATION_KEY: &[u8] = b"control/location";
 /// A starting node normally meets its peers through its seeds within this time. Until then, refusing
 /// a peer that dialled first is not worth a warning.
 const QUIET_MICROS: u64 = 10_000_000;
+/// Seeds that resolve to nothing delay a bootstrap for this long, because a lookup may have failed.
+const RESOLVE_MICROS: u64 = 10_000_000;
 
 /// What `bootstrap.seeds` contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -225,29 +227,28 @@ impl Discovery {
         env.log(level, line.to_owned());
     }
 
-    /// Where to note what a dialled address says, if it is a seed of a node that knows no cluster.
-    pub(crate) fn answers_of(
-        &mut self,
-        env: &Env,
-        address: SocketAddr,
-    ) -> Option<&mut SeedAnswers> {
-        (env.cluster_id.is_none() && self.seeds.contains(&address)).then_some(&mut self.answers)
+    /// Where to note what dialled addresses say, while this node knows no cluster.
+    pub(crate) fn answers(&mut self, env: &Env) -> Option<&mut SeedAnswers> {
+        env.cluster_id.is_none().then_some(&mut self.answers)
     }
 
-    /// Why this node may not found a cluster yet.
+    /// Why this node may not bootstrap yet.
     pub(crate) fn delays_bootstrap(&self, env: &Env, peers: &Peers) -> Option<String> {
-        if !self.has_resolved && self.seed_kind != SeedKind::None {
+        let may_resolve = !self.has_resolved || env.is_within(env.started_at, RESOLVE_MICROS);
+        if self.seeds.is_empty() && self.seed_kind != SeedKind::None && may_resolve {
             return Some("resolving bootstrap.seeds".to_owned());
         }
-        let is_founder = |seed: SocketAddr| {
+        let is_initial_member = |seed: SocketAddr| {
             let mut known = peers.at(seed).into_iter().filter_map(|id| peers.get(id));
             seed == env.config.internal
                 || known.any(|peer| env.is_initial_member(&peer.record.descriptor.name))
         };
-        let seed =
-            self.answers.awaited(self.seeds.iter().copied().filter(|it| !is_founder(*it)))?;
+        let is_awaited =
+            |seed: &&SocketAddr| self.answers.may_be_member(**seed) && !is_initial_member(**seed);
+        let seed = self.seeds.iter().find(is_awaited)?;
         Some(format!(
-            "waiting for the seed {seed}, which may belong to the cluster {:?} already",
+            "waiting for the seed {seed}, which may belong to the cluster {:?} already; if it refuses \
+             this node, the log says why",
             env.config.cluster_name
         ))
     }
@@ -396,6 +397,24 @@ impl Discovery {
 mod tests {
     use super::*;
     use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_bootstrap_waits_for_dns_and_for_a_seed_that_refuses_without_naming_another_cluster() {
+        let (env, peers) = (&mut fixtures::env(), &mut Peers::default());
+        let (mut discovery, seed) = (Discovery::default(), fixtures::record(9).internal);
+        env.cluster_id = None;
+        discovery.describe_start(SeedKind::Dns, Site::default());
+        discovery.on_seeds(env, peers, Vec::new());
+        assert!(discovery.delays_bootstrap(env, peers).is_some());
+        env.now.mono = env.now.mono.after_millis(RESOLVE_MICROS / 1000);
+        assert_eq!(discovery.delays_bootstrap(env, peers), None);
+
+        discovery.on_seeds(env, peers, vec![seed]);
+        discovery.answers.on_rejection(seed, &RejectionCode::Stranger.with("plaintext is refused"));
+        assert!(discovery.delays_bootstrap(env, peers).is_some());
+        discovery.answers.on_rejection(seed, &Rejection::other_cluster("a", "b"));
+        assert_eq!(discovery.delays_bootstrap(env, peers), None);
+    }
 
     #[test]
     fn stored_addresses_are_used_only_if_a_seed_leads_to_one() {

@@ -1,7 +1,7 @@
 //! What the seeds say before a bootstrap.
 //!
 //! A cluster can outgrow its initial members. If all of them then start on empty disks, as the only one
-//! does when it is replaced, they would found a second cluster. So they first ask their seeds.
+//! does when it is replaced, they would bootstrap a second cluster. So they first ask their seeds.
 
 use std::net::SocketAddr;
 
@@ -12,48 +12,37 @@ use crate::protocol::control::wire::messages::Hello;
 
 #[derive(Default)]
 pub(crate) struct SeedAnswers {
-    /// The seeds that are down, or know nothing of this cluster.
+    /// The dialled addresses that are down, or know nothing of this cluster. DNS may list one later.
     cleared: SmallSet<SocketAddr>,
-    /// A seed that knows the cluster. It counts even after it has stopped answering.
-    member: Option<SocketAddr>,
+    /// Those that know the cluster. They count even after they have stopped answering.
+    members: SmallSet<SocketAddr>,
 }
 
 impl SeedAnswers {
     /// Returns whether that is news.
-    pub(crate) fn on_dial_failed(&mut self, seed: SocketAddr) -> bool {
-        self.cleared.insert(seed)
+    pub(crate) fn on_dial_failed(&mut self, address: SocketAddr) -> bool {
+        self.cleared.insert(address)
     }
 
     /// An initial member speaks for itself, because a bootstrap needs its promise.
-    pub(crate) fn on_hello(&mut self, env: &Env, seed: SocketAddr, hello: &Hello) {
-        let knows_cluster = hello.cluster.is_some()
+    pub(crate) fn on_hello(&mut self, env: &Env, address: SocketAddr, hello: &Hello) {
+        let is_member = hello.cluster.is_some()
             && hello.cluster_name == env.config.cluster_name
             && !env.is_initial_member(&hello.record.descriptor.name);
-        self.record(seed, knows_cluster);
+        if is_member { &mut self.members } else { &mut self.cleared }.insert(address);
     }
 
-    pub(crate) fn on_rejection(&mut self, seed: SocketAddr, rejection: &Rejection) {
-        match (rejection.detail, rejection.code) {
-            (Some(Detail::Predecessor(_)), _) => self.record(seed, true),
-            // These can end, and then the seed answers.
-            (Some(Detail::Level { .. }), _) | (None, RejectionCode::Later) => {}
-            (None, _) => self.record(seed, false),
+    /// Other rejections, as of a certificate, leave open whether a member has sent them.
+    pub(crate) fn on_rejection(&mut self, address: SocketAddr, rejection: &Rejection) {
+        if let Some(Detail::Predecessor(_)) = rejection.detail {
+            self.members.insert(address);
+        } else if rejection.code == RejectionCode::Itself || rejection.is_of_other_cluster() {
+            self.cleared.insert(address);
         }
     }
 
-    /// The seed that this node waits for: a member, or one of `seeds` that has not answered.
-    pub(crate) fn awaited(
-        &self,
-        mut seeds: impl Iterator<Item = SocketAddr>,
-    ) -> Option<SocketAddr> {
-        self.member.or_else(|| seeds.find(|seed| !self.cleared.contains(seed)))
-    }
-
-    fn record(&mut self, seed: SocketAddr, knows_cluster: bool) {
-        if knows_cluster {
-            self.member = Some(seed);
-        } else {
-            self.cleared.insert(seed);
-        }
+    /// Whether a seed is or may be a member of a running cluster.
+    pub(crate) fn may_be_member(&self, seed: SocketAddr) -> bool {
+        self.members.contains(&seed) || !self.cleared.contains(&seed)
     }
 }

@@ -50,7 +50,7 @@ impl Control {
         let dialled = peers.dialled(conn);
         if let Some(address) = dialled {
             self.discovery.on_answer(address, &hello.record);
-            if let Some(answers) = self.discovery.answers_of(env, address) {
+            if let Some(answers) = self.discovery.answers(env) {
                 answers.on_hello(env, address, hello);
             }
         }
@@ -88,7 +88,7 @@ impl Control {
             return env.refuse(&by, "it rejected this node for an unknown reason");
         };
         if let Some(seed) = address
-            && let Some(answers) = self.discovery.answers_of(env, seed)
+            && let Some(answers) = self.discovery.answers(env)
         {
             answers.on_rejection(seed, &rejection);
         }
@@ -116,7 +116,7 @@ impl Control {
     pub(super) fn on_dial_failed(&mut self, address: SocketAddr) {
         let Self { env, peers, .. } = self;
         self.detector.on_dial_failed(env, peers, address);
-        if let Some(answers) = self.discovery.answers_of(env, address)
+        if let Some(answers) = self.discovery.answers(env)
             && answers.on_dial_failed(address)
         {
             // The bootstrap may have waited for this.

@@ -7,7 +7,8 @@
 //! Invariant: a member that reaches a majority gives up its ID only if a majority rejects it, on streams
 //! that it dialled. Otherwise one node from another cluster, or anyone who can reach the port, could stop
 //! every node. A member without a majority also believes one peer whose log has fenced it, because the
-//! cluster may have changed so much that it knows no other.
+//! cluster may have changed so much that it knows no other. A cluster that has only ever had one
+//! member yields to that of its seeds.
 
 use std::net::SocketAddr;
 
@@ -410,12 +411,12 @@ impl Fencing {
     }
 }
 
-/// The explanation for a node that has founded a cluster while the one of its seeds was down.
+/// The explanation for a node that has bootstrapped while the cluster of its seeds was down.
 fn why_second_cluster(env: &Env, seed: SocketAddr) -> String {
     format!(
-        "{} has founded a cluster of its own, but its seed {seed} belongs to another one named {:?}. \
-         To join that one, move the data directory away and start with an empty one. `coterie \
-         salvage` reads any writes that the old directory has taken",
+        "{} has bootstrapped a cluster of its own, but its seed {seed} belongs to another one \
+         named {:?}. To join that one, move the data directory away and start with an empty one. \
+         `coterie salvage` reads any writes that the old directory has taken",
         env.identity.name, env.config.cluster_name
     )
 }

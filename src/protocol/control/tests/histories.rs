@@ -84,7 +84,7 @@ fn the_disk_of_a_removed_node_is_needed_once_another_is_lost() {
     }
 }
 
-/// Node 0 has founded a cluster alone, although its seeds name the two that have joined since.
+/// Node 0 has bootstrapped alone, although its seeds name the two that have joined since.
 fn grown_from_one() -> World {
     let mut world = World::cluster(4, 1);
     world.nodes[0].seeds = (0..3).map(address).collect();
@@ -108,7 +108,7 @@ fn the_only_initial_member_is_replaced_like_any_other() {
 }
 
 #[test]
-fn a_node_founds_no_cluster_after_a_seed_has_known_one() {
+fn a_node_does_not_bootstrap_after_a_seed_has_known_one() {
     let mut world = grown_from_one();
     world.power_off(0);
     world.wipe(0);
@@ -120,7 +120,7 @@ fn a_node_founds_no_cluster_after_a_seed_has_known_one() {
 }
 
 /// Node 0 starts on an empty disk while the others are down, and then they start too.
-fn found_second_cluster(world: &mut World) {
+fn bootstrap_second_cluster(world: &mut World) {
     (1..3).for_each(|node| world.kill(node));
     world.replace_disk(0);
     world.reach(50, World::all_founded);
@@ -130,7 +130,7 @@ fn found_second_cluster(world: &mut World) {
 #[test]
 fn a_second_cluster_of_one_node_stops_when_it_meets_that_of_its_seeds() {
     let mut world = grown_from_one();
-    found_second_cluster(&mut world);
+    bootstrap_second_cluster(&mut world);
     world.reach(5_000, |world| world.nodes[0].stopped.is_some());
     assert!(world.nodes[0].stopped.as_ref().unwrap().contains("start with an empty one"));
     world.replace_disk(0);
@@ -142,7 +142,7 @@ fn a_second_cluster_of_one_node_stops_when_it_meets_that_of_its_seeds() {
 fn two_clusters_that_meet_both_report_it_until_one_is_gone() {
     let mut world = grown_from_one();
     world.nodes[0].seeds = vec![address(0)];
-    found_second_cluster(&mut world);
+    bootstrap_second_cluster(&mut world);
     let reports = |world: &World, node| world.control(node).namesake(world.clock(node)).is_some();
     world.run_ms(60_000);
     assert!((0..3).all(|node| reports(&world, node)));
