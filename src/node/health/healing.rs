@@ -35,6 +35,17 @@ pub(crate) async fn change_policy<W, K: Reports + 'static>(
     node: &Switchboard<W, K>,
     change: PolicyChange,
 ) -> Result<(), PolicyFailure> {
+    let steps = lock(&node.core).control().map_or(vec![change], |it| it.policy_steps(change));
+    for step in steps {
+        agree_on(node, step).await?;
+    }
+    Ok(())
+}
+
+async fn agree_on<W, K: Reports + 'static>(
+    node: &Switchboard<W, K>,
+    change: PolicyChange,
+) -> Result<(), PolicyFailure> {
     let now = node.clock.now();
     let request = |it: &mut Control| Ok((it.policy_entry(), it.request_policy(now, change)?));
     let requested = lock(&node.core).control_mut().map(request);

@@ -72,6 +72,14 @@ impl Control {
         self.topology.cluster().map_or(0, |cluster| cluster.absences.policy_entry())
     }
 
+    /// The steps in which to pass a change to [`Self::request_policy`].
+    pub(crate) fn policy_steps(&self, change: PolicyChange) -> Vec<PolicyChange> {
+        // Without a majority, the known policy may be out of date, and the request is refused.
+        let cluster =
+            self.topology.cluster().filter(|_| self.topology.reaches_majority(&self.peers));
+        change.entries(cluster.and_then(|it| it.absences.policy()))
+    }
+
     /// Starts to propose a policy, and returns it. [`Self::policy`] shows when it is in effect.
     pub(crate) fn request_policy(
         &mut self,

@@ -23,6 +23,19 @@ pub(crate) struct PolicyChange {
     pub hold_ms: Option<u64>,
 }
 
+impl PolicyChange {
+    /// The log entries to propose, in order. A resume is an entry that changes nothing but the hold, so it
+    /// follows a new delay, and a delay that the cluster has already gets none.
+    pub(crate) fn entries(self, current: Option<Policy>) -> Vec<Self> {
+        let after_ms = self.after_ms.filter(|ms| current.is_none_or(|it| it.after_ms != *ms));
+        let entries = match self.hold_ms {
+            Some(0) => [Self { after_ms, hold_ms: None }, Self { after_ms: None, ..self }],
+            _ => [Self { after_ms, ..self }, Self::default()],
+        };
+        entries.into_iter().filter(|it| *it != Self::default()).collect()
+    }
+}
+
 /// Why a node does not propose a policy. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PolicyRefused {
@@ -98,5 +111,21 @@ impl PolicyRequests {
         let is_first = is_coordinator && self.is_new_cluster && cluster.absences.policy().is_none();
         let first = Policy { after_ms: self.configured_ms, hold_until: Wall(0) };
         self.requested.map(|(policy, _)| policy).or(is_first.then_some(first))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_resume_proposes_an_entry_that_reads_as_one() {
+        let change = |after_ms, hold_ms| PolicyChange { after_ms, hold_ms };
+        let current = Some(Policy { after_ms: 10, hold_until: Wall(0) });
+        assert_eq!(change(Some(10), None).entries(current), []);
+        assert_eq!(change(Some(0), None).entries(None), [change(Some(0), None)]);
+        assert_eq!(change(Some(20), Some(5)).entries(current), [change(Some(20), Some(5))]);
+        let in_two_steps = [change(Some(20), None), change(None, Some(0))];
+        assert_eq!(change(Some(20), Some(0)).entries(current), in_two_steps);
     }
 }
