@@ -307,8 +307,8 @@ fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {
     let keep = if returned.is_delivering {
         "Keep it until the delivery ends."
     } else {
-        "Keep it until you have checked the cluster's data; `coterie salvage DIRECTORY --to BACKUP` \
-         turns it into a backup."
+        "Keep it until you have checked the cluster's data; `coterie salvage DIRECTORY --to BACKUP \
+         --accept-loss` turns it into a backup."
     };
     let wait = "The node deletes it once the members are in sync, unless it may have a last copy.";
     for (is_deletable, advice) in [(false, keep), (true, wait)] {
