@@ -268,13 +268,14 @@ fn healing_notes(healing: &HealingStatus) -> Vec<String> {
         format!("Healing is on hold for another {left}. To end it, run `coterie heal --resume`.")
     });
     let joins = healing.waiting_joins.iter().map(|it| sentence(it));
-    healing.removed.iter().map(removal_note).chain(activity).chain(hold).chain(joins).collect()
+    let removals = healing.removed.iter().map(|it| removal_note(it, healing.gc_pause_ms));
+    removals.chain(activity).chain(hold).chain(joins).collect()
 }
 
-fn removal_note(Removal { name, ago_ms, gc_pause_ms }: &Removal) -> String {
+fn removal_note(Removal { name, ago_ms }: &Removal, gc_pause_ms: u64) -> String {
     let pause = match gc_pause_ms {
         0 => String::new(),
-        left => format!(" Tombstone GC waits for it for another {}.", coarse(*left)),
+        left => format!(" Tombstone GC waits for it for another {}.", coarse(left)),
     };
     format!(
         "Healing: {name} was removed {} ago, because it was down.{pause} Start it, or run `coterie \

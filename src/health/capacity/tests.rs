@@ -155,8 +155,12 @@ fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
 #[test]
 fn a_member_that_healing_has_removed_is_named_with_the_pause_of_gc() {
     let mut cluster = Cluster::new(3, 1, 1000);
-    let removal = Removal { name: "node-3".into(), ago_ms: 7_200_000, gc_pause_ms: 36_000_000 };
-    cluster.own(0).healing = Some(HealingStatus { removed: vec![removal], ..Default::default() });
+    let removal = Removal { name: "node-3".into(), ago_ms: 7_200_000 };
+    cluster.own(0).healing = Some(HealingStatus {
+        removed: vec![removal],
+        gc_pause_ms: 36_000_000,
+        ..Default::default()
+    });
     let note = "Healing: node-3 was removed 2h ago, because it was down. Tombstone GC waits for it \
                 for another 10h. Start it, or run `coterie heal --resume` to accept that it is gone.";
     assert_eq!(cluster.capacity().notes(), [note]);

@@ -25,14 +25,19 @@ pub(crate) struct Absences {
     out: SmallSet<NodeName>,
     /// The zone and weight of each name that was taken out or force-removed.
     seats: SmallMap<NodeName, KeptSeat>,
-    /// When healing removed each name that has not returned.
-    healed: SmallMap<NodeName, Wall>,
-    /// Those of them whose removal no operator has accepted.
-    unaccepted: SmallSet<NodeName>,
+    /// The names that healing has removed, and that have not returned.
+    healed: SmallMap<NodeName, Healed>,
     /// The number of the last entry with a policy.
     policy_entry: u64,
     /// The most members since an operator last removed one or accepted the ring.
     baseline: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Healed {
+    at: Wall,
+    /// Whether an operator has accepted the removal.
+    is_accepted: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -88,12 +93,12 @@ impl Absences {
 
     /// The members that healing has removed, and when, until they return or an operator accepts it.
     pub(crate) fn unaccepted(&self) -> impl Iterator<Item = (&NodeName, Wall)> {
-        self.healed.iter().filter(|it| self.unaccepted.contains(it.0)).map(|it| (it.0, *it.1))
+        self.healed.iter().filter(|(_, it)| !it.is_accepted).map(|(name, it)| (name, it.at))
     }
 
     /// The latest pause of tombstone GC. A removal during a pause does not extend it.
     pub(crate) fn gc_pause(&self, length_ms: u64) -> Range<Wall> {
-        let removals: SmallSet<Wall> = self.healed.values().copied().collect();
+        let removals: SmallSet<Wall> = self.healed.values().map(|it| it.at).collect();
         removals.into_iter().fold(Range::default(), |pause, at| {
             if at < pause.end { pause } else { at..Wall(at.0.saturating_add(length_ms)) }
         })
@@ -118,7 +123,7 @@ impl Absences {
             Some(Note::Policy(policy)) => {
                 if self.policy.is_none_or(|before| policy.resumes(before)) {
                     self.baseline = members;
-                    self.unaccepted.clear();
+                    self.healed.values_mut().for_each(|it| it.is_accepted = true);
                 }
                 (self.policy, self.policy_entry) = (Some(*policy), admission.number);
             }
@@ -127,8 +132,7 @@ impl Absences {
                 self.set_seat(name, seat.as_ref(), true);
             }
             Some(Note::Healed { at, .. }) => {
-                self.healed.insert(name.clone(), *at);
-                self.unaccepted.insert(name.clone());
+                self.healed.insert(name.clone(), Healed { at: *at, is_accepted: false });
             }
             Some(Note::Forced(seat)) => {
                 self.set_seat(name, Some(seat), false);
@@ -140,7 +144,6 @@ impl Absences {
             }
             None if admission.enters() => {
                 self.healed.remove(name);
-                self.unaccepted.remove(name);
                 self.baseline = self.baseline.max(members);
             }
             Some(Note::HandedOff) | None => {}

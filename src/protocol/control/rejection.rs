@@ -3,6 +3,8 @@
 //! The wire format has no field for a [`Detail`], so every release reads it from the sentence. Those
 //! sentences are part of the protocol, and only this file writes and parses them.
 
+use std::net::SocketAddr;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +23,8 @@ const OTHER_CLUSTER: &str = "its cluster is ";
 const STRANGERS_MAX: usize = 64;
 /// A stranger is named in the log at most so often, in milliseconds.
 const LOG_EVERY_MS: u64 = 60_000;
+/// Two clusters that meet do so about once a second, but each time only one of them may notice.
+const NAMESAKE_MICROS: u64 = 30_000_000;
 
 /// Why a hello was rejected. Travels as its code, a colon and a sentence: `later: …`, `removed/3: …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,6 +184,8 @@ pub struct Stranger {
 pub(crate) struct Strangers {
     by_source: SmallMap<String, Seen>,
     pub(crate) count: u64,
+    /// When this node last met a node of another cluster with the same name, and its address.
+    namesake: Option<(Mono, SocketAddr)>,
 }
 
 struct Seen {
@@ -190,6 +196,15 @@ struct Seen {
 }
 
 impl Strangers {
+    pub(crate) fn on_namesake(&mut self, now: Mono, address: SocketAddr) {
+        self.namesake = Some((now, address));
+    }
+
+    /// The address of a node of another cluster with the same name, if one was met recently.
+    pub(crate) fn namesake(&self, now: Mono) -> Option<SocketAddr> {
+        self.namesake.filter(|(at, _)| now.micros_since(*at) < NAMESAKE_MICROS).map(|it| it.1)
+    }
+
     /// Counts a stranger. Says whether it should be named in the log.
     pub(crate) fn refused(&mut self, source: &str, why: &str, now: Mono) -> bool {
         self.count += 1;

@@ -19,7 +19,7 @@ use crate::modules::Modules;
 
 #[test]
 fn the_public_api_is_as_recorded() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = crate::files::root();
     let source = fs::read_to_string(root.join("src/lib.rs")).unwrap();
     let current = listing::lines(&Modules::parse(&source, &root.join("src")));
     let record = root.join("tests/repository/public_api/api.txt");

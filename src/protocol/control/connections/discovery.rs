@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::peers::Peers;
-use super::seed_answers::SeedAnswers;
+use super::seed_answers::{AwaitedSeed, SeedAnswers};
 use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::control::cluster::Cluster;
@@ -232,11 +232,11 @@ impl Discovery {
         env.cluster_id.is_none().then_some(&mut self.answers)
     }
 
-    /// Why this node may not bootstrap yet.
-    pub(crate) fn delays_bootstrap(&self, env: &Env, peers: &Peers) -> Option<String> {
+    /// A seed that may belong to a running cluster.
+    pub(crate) fn awaited_seed(&self, env: &Env, peers: &Peers) -> Option<AwaitedSeed> {
         let may_resolve = !self.has_resolved || env.is_within(env.started_at, RESOLVE_MICROS);
         if self.seeds.is_empty() && self.seed_kind != SeedKind::None && may_resolve {
-            return Some("resolving bootstrap.seeds".to_owned());
+            return Some(AwaitedSeed::Unresolved);
         }
         let is_initial_member = |seed: SocketAddr| {
             let mut known = peers.at(seed).into_iter().filter_map(|id| peers.get(id));
@@ -245,12 +245,7 @@ impl Discovery {
         };
         let is_awaited =
             |seed: &&SocketAddr| self.answers.may_be_member(**seed) && !is_initial_member(**seed);
-        let seed = self.seeds.iter().find(is_awaited)?;
-        Some(format!(
-            "waiting for the seed {seed}, which may belong to the cluster {:?} already; if it refuses \
-             this node, the log says why",
-            env.config.cluster_name
-        ))
+        self.seeds.iter().find(is_awaited).copied().map(AwaitedSeed::At)
     }
 
     /// Notes which node answered at an address that this node dialled.
@@ -405,15 +400,15 @@ mod tests {
         env.cluster_id = None;
         discovery.describe_start(SeedKind::Dns, Site::default());
         discovery.on_seeds(env, peers, Vec::new());
-        assert!(discovery.delays_bootstrap(env, peers).is_some());
+        assert!(discovery.awaited_seed(env, peers).is_some());
         env.now.mono = env.now.mono.after_millis(RESOLVE_MICROS / 1000);
-        assert_eq!(discovery.delays_bootstrap(env, peers), None);
+        assert_eq!(discovery.awaited_seed(env, peers), None);
 
         discovery.on_seeds(env, peers, vec![seed]);
         discovery.answers.on_rejection(seed, &RejectionCode::Stranger.with("plaintext is refused"));
-        assert!(discovery.delays_bootstrap(env, peers).is_some());
+        assert!(discovery.awaited_seed(env, peers).is_some());
         discovery.answers.on_rejection(seed, &Rejection::other_cluster("a", "b"));
-        assert_eq!(discovery.delays_bootstrap(env, peers), None);
+        assert_eq!(discovery.awaited_seed(env, peers), None);
     }
 
     #[test]

@@ -18,6 +18,25 @@ pub(crate) struct SeedAnswers {
     members: SmallSet<SocketAddr>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AwaitedSeed {
+    Unresolved,
+    At(SocketAddr),
+}
+
+impl AwaitedSeed {
+    pub(crate) fn explain(self, env: &Env) -> String {
+        match self {
+            Self::Unresolved => "resolving bootstrap.seeds".to_owned(),
+            Self::At(seed) => format!(
+                "waiting for the seed {seed}, which may belong to the cluster {:?} already; if it \
+                 refuses this node, the log says why",
+                env.config.cluster_name
+            ),
+        }
+    }
+}
+
 impl SeedAnswers {
     /// Returns whether that is news.
     pub(crate) fn on_dial_failed(&mut self, address: SocketAddr) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Control;
 use crate::collections::SmallMap;
-use crate::protocol::control::absences::Departure;
+use crate::protocol::control::absences::{Absences, Departure};
 use crate::protocol::control::healing::healer::silent_members;
 use crate::protocol::control::healing::policy::{PolicyChange, PolicyRefused};
 use crate::protocol::control::healing::status::{HealingStatus, Removal};
@@ -47,24 +47,20 @@ impl Control {
 
     pub(crate) fn healing_status(&self, now: Now) -> HealingStatus {
         let (policy, time) = (self.policy(), self.clocks.cluster_time(now).unwrap_or(now.wall));
+        let absences = self.topology.cluster().map(|cluster| &cluster.absences);
+        let pause = absences.map(|it| it.gc_pause(self.membership.healer.gc_pause_ms));
+        let removal = |(name, at): (&NodeName, Wall)| Removal {
+            name: name.to_string(),
+            ago_ms: time.0.saturating_sub(at.0),
+        };
         HealingStatus {
             after_ms: policy.after_ms,
             hold_ms: policy.hold_until.0.saturating_sub(time.0),
             activity: self.membership.healer.activity().cloned(),
             waiting_joins: self.membership.coordinator.joins.waiting(),
-            removed: self.removals(time),
+            removed: absences.into_iter().flat_map(Absences::unaccepted).map(removal).collect(),
+            gc_pause_ms: pause.map_or(0, |pause| pause.end.0.saturating_sub(time.0)),
         }
-    }
-
-    fn removals(&self, time: Wall) -> Vec<Removal> {
-        let Some(cluster) = self.topology.cluster() else { return Vec::new() };
-        let pause = cluster.absences.gc_pause(self.membership.healer.gc_pause_ms);
-        let removal = |(name, at): (&NodeName, Wall)| Removal {
-            name: name.to_string(),
-            ago_ms: time.0.saturating_sub(at.0),
-            gc_pause_ms: pause.end.0.saturating_sub(time.0),
-        };
-        cluster.absences.unaccepted().map(removal).collect()
     }
 
     /// The number of the last log entry with a policy, which may equal the one before.

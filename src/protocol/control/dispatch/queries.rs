@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Control;
 use crate::protocol::control::clocks::clock_skew_ms;
+use crate::protocol::control::connections::seed_answers::AwaitedSeed;
 use crate::protocol::control::interface::ControlInput;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roster};
@@ -80,17 +81,18 @@ impl Control {
             .or_else(|| self.recovery.fencing.is_restarting().then(|| restarting.to_owned()))
             .map(NotReady::other)
             .or_else(|| self.why_not_admitted())
-            .or_else(|| self.awaited_seed().map(NotReady::other))
+            .or_else(|| self.awaited_seed().map(|it| NotReady::other(it.explain(env))))
             .or_else(|| self.bootstrap.not_ready(env).map(NotReady::other))
             .or_else(|| why_not_in_ring(env, peers, topology).map(|it| Cause::RingChange.with(it)))
     }
 
-    fn awaited_seed(&self) -> Option<String> {
+    /// The seed that must answer before this node may bootstrap.
+    pub(super) fn awaited_seed(&self) -> Option<AwaitedSeed> {
         let Self { env, peers, .. } = self;
         let could_bootstrap = env.cluster_id.is_none()
             && env.is_initial_member(&env.identity.name)
             && self.bootstrap.missing(env).is_empty();
-        could_bootstrap.then(|| self.discovery.delays_bootstrap(env, peers)).flatten()
+        could_bootstrap.then(|| self.discovery.awaited_seed(env, peers)).flatten()
     }
 
     /// Whether this node is ready and reaches a majority of members. It is ready much earlier if all
@@ -137,7 +139,7 @@ impl Control {
 
     /// The address of a node of another cluster with the same name, if one was met recently.
     pub(crate) fn namesake(&self, now: Now) -> Option<std::net::SocketAddr> {
-        self.recovery.fencing.namesake(now.mono)
+        self.env.strangers.namesake(now.mono)
     }
 
     /// The length of the membership log.

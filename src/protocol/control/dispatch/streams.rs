@@ -307,7 +307,7 @@ impl Control {
         my_id: Option<NodeId>,
     ) {
         self.env.refuse(name.as_str(), "its cluster was bootstrapped with other node IDs");
-        self.recovery.fencing.on_namesake(&self.env, address);
+        self.env.strangers.on_namesake(self.env.now.mono, address);
         let known = self.topology.cluster().and_then(|cluster| cluster.ids.get(name).copied());
         self.peers.evict(&mut self.env, id, &reject_foreign(name, known));
         self.refresh_view();

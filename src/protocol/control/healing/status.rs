@@ -19,6 +19,8 @@ pub struct HealingStatus {
     /// The members that healing has removed, until they return or an operator accepts it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed: Vec<Removal>,
+    /// How much longer tombstone GC waits for removed members.
+    pub(crate) gc_pause_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -26,8 +28,6 @@ pub struct HealingStatus {
 pub(crate) struct Removal {
     pub name: String,
     pub ago_ms: u64,
-    /// How much longer tombstone GC waits for removed members.
-    pub gc_pause_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

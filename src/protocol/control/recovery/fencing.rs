@@ -42,8 +42,6 @@ pub(super) const REMOVED_KEY: &[u8] = b"control/removed";
 const REJECTION_MICROS: u64 = 5_000_000;
 /// A node that has just started reaches its majority within this time, so one peer must reject it for so long.
 const SOLE_REJECTION_MICROS: u64 = 3_000_000;
-/// Two clusters that meet do so about once a second, but each time only one of them may notice.
-const NAMESAKE_MICROS: u64 = 30_000_000;
 
 /// What a replacement's data directory has to do with the disk that it replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,8 +182,6 @@ pub(crate) struct Fencing {
     /// Set once this node has left the ring and has asked to be removed.
     leaving: Option<AfterLeaving>,
     rejections: SmallMap<SocketAddr, Rejected>,
-    /// When this node last met a node of another cluster with the same name, and its address.
-    namesake: Option<(Mono, SocketAddr)>,
 }
 
 impl Fencing {
@@ -299,15 +295,6 @@ impl Fencing {
             format!("{why}; it gets the new node ID {id} and is rebuilt from the other replicas");
         env.log(Level::Warn, why.clone());
         env.persist(replacement.to_stored(partitions), Pending::Restart(why));
-    }
-
-    pub(crate) fn on_namesake(&mut self, env: &Env, address: SocketAddr) {
-        self.namesake = Some((env.now.mono, address));
-    }
-
-    /// The address of a node of another cluster with the same name, if one was met recently.
-    pub(crate) fn namesake(&self, now: Mono) -> Option<SocketAddr> {
-        self.namesake.filter(|(at, _)| now.micros_since(*at) < NAMESAKE_MICROS).map(|it| it.1)
     }
 
     pub(crate) fn on_connected(&mut self, address: SocketAddr) {

@@ -9,8 +9,7 @@ use crate::protocol::lost::LOST_PREFIX;
 /// Kills a member, and has node 0 remove it.
 fn remove(world: &mut World, node: Index, rest: &[Index]) {
     world.kill_for(node, 10_000);
-    let name = world.nodes[node].name.clone();
-    give(world, 0, Order::Remove { name, force: true, accept_loss: false });
+    super::ring::order_removal(world, 0, node);
     settles(world, rest);
 }
 

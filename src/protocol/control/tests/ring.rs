@@ -83,7 +83,7 @@ fn remove(world: &World, at: Index) -> Order {
     Order::Remove { name: world.nodes[at].name.clone(), force: true, accept_loss: false }
 }
 
-fn order_removal(world: &mut World, at: Index, of: Index) -> OrderId {
+pub(super) fn order_removal(world: &mut World, at: Index, of: Index) -> OrderId {
     give(world, at, remove(world, of))
 }
 
