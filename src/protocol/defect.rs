@@ -210,6 +210,8 @@ seeded_defects! {
     HealWithTwoDown,
     /// A dead member is removed before the others have copied its partitions.
     FenceBeforeCopy,
+    /// The healing delay also runs while a guard blocks healing.
+    DelayRunsWhileBlocked,
     /// A returning node offers its old hints and records as if they were current.
     RelabelLateWrites,
     /// A turn writes its registers together with its journal.

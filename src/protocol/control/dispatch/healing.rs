@@ -42,7 +42,8 @@ impl Control {
     }
 
     pub(crate) fn policy(&self) -> Policy {
-        self.topology.cluster().and_then(|it| it.absences.policy()).unwrap_or_default()
+        let agreed = self.topology.cluster().and_then(|it| it.absences.policy());
+        agreed.or(self.membership.healer.policy.first()).unwrap_or_default()
     }
 
     pub(crate) fn healing_status(&self, now: Now) -> HealingStatus {

@@ -28,7 +28,7 @@ pub(crate) struct Facts<'a> {
     /// The live placement versions, oldest first, and the one that is read.
     pub live: &'a [Arc<Placement>],
     pub reads: &'a Placement,
-    /// The member that has been silent for longest, and for how many milliseconds.
+    /// The member that has been silent for longest, and how much of that counts toward the delay.
     pub dead: &'a NodeName,
     pub silent_ms: u64,
     pub is_out: bool,
@@ -91,6 +91,11 @@ pub(crate) fn judge(facts: &Facts<'_>) -> Verdict {
 /// Whether the verdict depends on the reports of the other members.
 pub(crate) fn needs_reports(facts: &Facts<'_>) -> bool {
     judge_locally(facts) == Ok(Verdict::NeedsReports)
+}
+
+/// Whether the member's silence counts toward the delay. The guards that need reports apply after it.
+pub(crate) fn is_exposed(facts: &Facts<'_>) -> bool {
+    judge_locally(facts).is_ok_and(|verdict| verdict != Verdict::Off)
 }
 
 /// The guards that need no report.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::guards::{Facts, Verdict, judge, needs_reports};
+use super::delay::Delays;
+use super::guards::{Facts, Verdict, is_exposed, judge, needs_reports};
 use super::policy::PolicyRequests;
 use super::status::{Activity, HealingState};
 use crate::collections::InsertAll as _;
@@ -14,7 +15,7 @@ use crate::protocol::control::membership::changes::ChangeContext;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::note::Note;
-use crate::protocol::defect::Defects;
+use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::feature::Capability;
 use crate::types::{Mono, NodeName, Wall};
 
@@ -25,6 +26,7 @@ pub(crate) struct Healer {
     pub(crate) policy: PolicyRequests,
     pub(crate) gc_pause_ms: u64,
     pub(crate) defects: Defects,
+    delays: Delays,
     activity: Option<Activity>,
     /// The state and guard that were last logged.
     logged: Option<(HealingState, String)>,
@@ -32,8 +34,8 @@ pub(crate) struct Healer {
 
 impl Default for Healer {
     fn default() -> Self {
-        let (policy, defects) = Default::default();
-        Self { policy, gc_pause_ms: GC_PAUSE_MS, defects, activity: None, logged: None }
+        let (policy, defects, delays) = Default::default();
+        Self { policy, gc_pause_ms: GC_PAUSE_MS, defects, delays, activity: None, logged: None }
     }
 }
 
@@ -62,7 +64,7 @@ impl Healer {
         else {
             return;
         };
-        let step = is_coordinator.then(|| self.next_step(cx, cluster, time)).flatten();
+        let step = self.next_step(cx, cluster, is_coordinator, time);
         let policy = self.policy.wanted(cx.env, cluster, is_coordinator);
         // A new hold takes precedence.
         let wanted = policy.map(|it| (cx.env.identity.name.clone(), Note::Policy(it))).or(step);
@@ -76,16 +78,19 @@ impl Healer {
         }
     }
 
+    /// Every node counts the delay, because any may become the coordinator.
     fn next_step(
         &mut self,
         cx: &mut ChangeContext<'_>,
         cluster: &Cluster,
+        is_coordinator: bool,
         time: Option<Wall>,
     ) -> Option<(NodeName, Note)> {
         let silent = silent_members(cx.env, cx.env.now.mono, cx.peers, cx.topology);
         let Some((dead, &silent_ms)) = silent.iter().max_by_key(|(_, ms)| **ms) else {
-            self.logged = None;
-            self.activity = cluster.absences.out().next().map(Activity::returning);
+            (self.logged, self.delays) = Default::default();
+            let returning = cluster.absences.out().next().filter(|_| is_coordinator);
+            self.activity = returning.map(Activity::returning);
             return None;
         };
         let policy = cluster.absences.policy().unwrap_or_default();
@@ -94,7 +99,7 @@ impl Healer {
         let reports = cx.reports.since(cx.env, Mono::default()).map(|reports| {
             cluster.ids.iter().filter_map(|(name, id)| Some((name, reports.get(id)?))).collect()
         });
-        let facts = Facts {
+        let mut facts = Facts {
             policy,
             time,
             live: cx.topology.live(),
@@ -107,6 +112,13 @@ impl Healer {
             reports,
             defects: self.defects,
         };
+        let counted_ms = self.delays.advance(&silent, is_exposed(&facts).then_some(dead));
+        if !self.defects.has(SeededDefect::DelayRunsWhileBlocked) {
+            facts.silent_ms = counted_ms;
+        }
+        if !is_coordinator {
+            return None;
+        }
         let verdict = judge(&facts);
         // A guard that needs no reports, such as a hold, may block for days.
         if needs_reports(&facts) {

@@ -10,6 +10,7 @@
 //! ring change waits for it. The membership coordinator proposes both log entries, each time from
 //! fresh reports of all other members.
 
+mod delay;
 pub(super) mod guards;
 pub(super) mod healer;
 pub(super) mod policy;

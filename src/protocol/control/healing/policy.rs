@@ -100,6 +100,11 @@ impl PolicyRequests {
         self.requested.take_if(|(policy, _)| admission.note == Some(Note::Policy(*policy)));
     }
 
+    /// The policy of a new cluster, until its log has one.
+    pub(crate) fn first(&self) -> Option<Policy> {
+        self.is_new_cluster.then_some(Policy { after_ms: self.configured_ms, hold_until: Wall(0) })
+    }
+
     /// The policy that this node should propose now.
     pub(crate) fn wanted(
         &mut self,
@@ -108,9 +113,8 @@ impl PolicyRequests {
         is_coordinator: bool,
     ) -> Option<Policy> {
         self.requested.take_if(|(_, since)| !env.is_within(*since, TIMEOUT_MICROS));
-        let is_first = is_coordinator && self.is_new_cluster && cluster.absences.policy().is_none();
-        let first = Policy { after_ms: self.configured_ms, hold_until: Wall(0) };
-        self.requested.map(|(policy, _)| policy).or(is_first.then_some(first))
+        let first = self.first().filter(|_| is_coordinator && cluster.absences.policy().is_none());
+        self.requested.map(|(policy, _)| policy).or(first)
     }
 }
 

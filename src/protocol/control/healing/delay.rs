@@ -1,0 +1,56 @@
+//! Counts the healing delay. It runs only while healing could replace the member, so the nodes of a zone
+//! that return one by one, or a node whose maintenance has outlasted its hold, still get all of it.
+
+use std::collections::BTreeMap;
+
+use crate::collections::SmallMap;
+use crate::types::NodeName;
+
+#[derive(Default)]
+pub(super) struct Delays(SmallMap<NodeName, Delay>);
+
+#[derive(Clone, Copy)]
+struct Delay {
+    silent_ms: u64,
+    counted_ms: u64,
+    was_running: bool,
+}
+
+impl Delays {
+    /// Takes how long each unreachable member has been silent, and the one that no guard protects.
+    /// Returns how much of that member's silence counts.
+    pub(super) fn advance(
+        &mut self,
+        silent: &BTreeMap<NodeName, u64>,
+        exposed: Option<&NodeName>,
+    ) -> u64 {
+        let advance = |(name, &silent_ms): (&NodeName, &u64)| {
+            let before = self.0.get(name).copied().filter(|it| it.silent_ms <= silent_ms);
+            let before = before.unwrap_or(Delay { silent_ms: 0, counted_ms: 0, was_running: true });
+            let is_running = exposed == Some(name);
+            let added =
+                if is_running && before.was_running { silent_ms - before.silent_ms } else { 0 };
+            let counted_ms = before.counted_ms + added;
+            (name.clone(), Delay { silent_ms, counted_ms, was_running: is_running })
+        };
+        self.0 = silent.iter().map(advance).collect();
+        exposed.and_then(|name| self.0.get(name)).map_or(0, |it| it.counted_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures::name;
+
+    #[test]
+    fn the_delay_pauses_while_a_guard_blocks_and_restarts_when_the_member_is_heard() {
+        let (mut delays, dead) = (Delays::default(), name(1));
+        let mut advance = |silent_ms, is_exposed: bool| {
+            delays.advance(&[(dead.clone(), silent_ms)].into(), is_exposed.then_some(&dead))
+        };
+        assert_eq!([advance(1, true), advance(5, true)], [1, 5]);
+        assert_eq!([advance(6, false), advance(100, true), advance(102, true)], [0, 5, 7]);
+        assert_eq!(advance(3, true), 3);
+    }
+}
