@@ -47,7 +47,7 @@ use super::range::{Bounds, Live};
 use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
-use super::{admission, layout, space};
+use super::{admission, layout};
 use crate::protocol::scan::{Direction, RangeScan};
 use crate::sync::lock;
 
@@ -474,6 +474,9 @@ impl Store for FjallStore {
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
         lock(&self.checkpoints).maintain(&self.trees);
         self.note_flushes();
+        if self.trees.keyspaces.iter().all(|it| it.tree.sealed_memtable_count() == 0) {
+            self.trees.disk.retest_quota(self.trees.usage());
+        }
         self.reclaimer.wake();
     }
 
@@ -487,7 +490,7 @@ impl Store for FjallStore {
 
     fn space(&self) -> Option<DiskSpace> {
         // The journal's size is not asked for: that waits for a commit under way.
-        let free = space::free_bytes(self.trees.disk.directory());
+        let free = self.trees.disk.free_bytes();
         Some(DiskSpace { free, tables: self.trees.views.table_bytes() })
     }
 

@@ -1,7 +1,6 @@
 //! A store on a simulated small volume, for the tests of compaction and reclaiming.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +11,7 @@ use fjall::Keyspace;
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::{Change, Durability, FjallStore, Space, Store as _, StoreError, StoreOptions, journal};
+use super::{Change, Durability, FjallStore, Space, Store as _, StoreError, StoreOptions};
 use crate::sync::lock;
 
 pub const MIB: u64 = 1 << 20;
@@ -181,13 +180,4 @@ pub fn free_bytes(directory: &Path) -> Option<u64> {
     Some(capacity.saturating_sub(allocated(directory)))
 }
 
-/// The bytes that a file or directory takes on disk.
-pub fn allocated(path: &Path) -> u64 {
-    match std::fs::metadata(path) {
-        Ok(found) if found.is_dir() => {
-            journal::entries(path).unwrap_or_default().iter().map(|path| allocated(path)).sum()
-        }
-        Ok(found) => found.blocks() * 512,
-        Err(_) => 0,
-    }
-}
+pub use super::space::allocated;

@@ -14,7 +14,7 @@ use super::filter::Filter;
 use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN, bytes_of};
 use super::strategies::{self, LEVEL_0_TABLES, Strategy};
 use crate::collections::InsertAll as _;
-use crate::store::space::{Reading, Reserve};
+use crate::store::space::{Reading, Reserve, is_full};
 use crate::store::trees::{ABSENT, Halt, Trees};
 use crate::store::{journal, layout, manifest};
 
@@ -236,14 +236,15 @@ impl<'a> Turn<'a> {
         let first_output = tree.next_table_id();
         let Err(error) = operation() else { return Ok(()) };
         self.trees.check_open()?;
+        let has_no_room = matches!(&error, lsm_tree::Error::Io(error) if is_full(error));
+        if has_no_room {
+            self.trees.disk.on_write_refused();
+        }
         if let Err(error) = self.delete_output(first_output) {
             self.trees.failure.get_or_init(|| error.to_string());
             return Err(error.into());
         }
-        match error {
-            lsm_tree::Error::Io(error) if is_full(&error) => Err(Halt::NoRoom(bytes.max(1))),
-            error => Err(error.into()),
-        }
+        Err(if has_no_room { Halt::NoRoom(bytes.max(1)) } else { error.into() })
     }
 
     /// Deletes the files from this table ID on that are not listed. The others come from flushes, which
@@ -269,8 +270,4 @@ impl<'a> Turn<'a> {
         }
         Ok(())
     }
-}
-
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

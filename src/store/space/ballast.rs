@@ -7,9 +7,10 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::free::free_bytes;
+use super::quota::{self, Quota};
 
 /// In the engine's directory. The file's contents mean nothing, and it may be missing.
-const NAME: &str = "ballast";
+pub(super) const NAME: &str = "ballast";
 
 pub struct Ballast {
     /// `None` if the file system cannot allocate space in advance.
@@ -61,13 +62,20 @@ pub fn remove_ballast(engine: &Path) {
     let _ = std::fs::remove_file(engine.join(NAME));
 }
 
-/// Empties the ballast if the disk has less free space than it holds. Opening a data directory writes
+/// Empties the ballast if the disk, or a quota, has less room than it holds. Opening a data directory writes
 /// small files and may flush the journal, and the ballast is sized for that.
 pub fn release_for_startup(engine: &Path) {
     let Ok(file) = File::options().write(true).open(engine.join(NAME)) else { return };
-    let bytes = file.metadata().map_or(0, |found| found.len());
-    if free_bytes(engine).is_some_and(|free| free < bytes) {
+    let bytes = file.metadata().map_or(0, |found| found.len()).max(quota::STEP);
+    let is_short = free_bytes(engine).is_some_and(|free| free < bytes);
+    let is_limited =
+        !is_short && quota::allocate(engine, bytes).is_err_and(|error| quota::is_full(&error));
+    let quota = is_limited.then(|| Quota::discover(engine)).flatten();
+    if is_short || is_limited {
         // If this fails, the next write reports the full disk.
         let _ = file.set_len(0);
+    }
+    if let Some(quota) = quota {
+        quota.remember(engine);
     }
 }

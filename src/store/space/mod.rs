@@ -9,6 +9,7 @@
 
 mod ballast;
 mod free;
+mod quota;
 mod reserve;
 
 use std::ops::RangeInclusive;
@@ -19,7 +20,11 @@ use std::time::{Duration, Instant};
 
 use self::ballast::Ballast;
 pub(super) use self::ballast::{release_for_startup, remove_ballast};
-pub(super) use self::free::free_bytes;
+use self::free::free_bytes;
+use self::quota::Quota;
+#[cfg(test)]
+pub use self::quota::allocated;
+pub(super) use self::quota::is_full;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, StoreError};
 pub(super) use crate::protocol::demand::Demand;
@@ -52,11 +57,14 @@ pub(super) struct Disk {
     reserved: AtomicU64,
     /// The free space, as the file system reports it, below which values were last refused.
     needed: AtomicU64,
+    /// The last room under the quota, or `u64::MAX` if none is known.
+    quota_room: AtomicU64,
     state: Mutex<State>,
 }
 
 struct State {
     ballast: Ballast,
+    quota: Option<Quota>,
     merge: Option<Merge>,
     /// The free space that a compaction needs and does not have, or zero.
     wanted: u64,
@@ -95,10 +103,38 @@ pub(super) struct Reading {
 
 impl Disk {
     pub fn new(directory: &Path, min_free: u64) -> Self {
-        let state =
-            State { ballast: Ballast::open(directory), merge: None, wanted: 0, logged: None };
-        let (reserved, needed) = (0.into(), min_free.into());
-        Self { directory: directory.into(), min_free, reserved, needed, state: state.into() }
+        let (ballast, quota) = (Ballast::open(directory), Quota::recall(directory));
+        let state = State { ballast, quota, merge: None, wanted: 0, logged: None }.into();
+        let (reserved, needed, quota_room) = (0.into(), min_free.into(), u64::MAX.into());
+        Self { directory: directory.into(), min_free, reserved, needed, quota_room, state }
+    }
+
+    /// The free space of the file system, or the room under a quota. It does not wait for a commit.
+    pub fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.directory).map(|free| free.min(self.quota_room.load(Ordering::Relaxed)))
+    }
+
+    /// Call it when a write has failed for lack of space, before its output is deleted.
+    pub fn on_write_refused(&self) {
+        if let Some(quota) = Quota::discover(&self.directory) {
+            let mut state = lock(&self.state);
+            state.make_room(0, quota::STEP);
+            quota.remember(&self.directory);
+            state.quota = Some(quota);
+        }
+    }
+
+    /// Looks whether a quota has been raised. No commit or flush may be running.
+    pub fn retest_quota(&self, usage: Usage) {
+        let mut state = lock(&self.state);
+        if state.quota.is_some() && state.merge.is_none() {
+            let Reading { free, min_free, .. } = self.reading(&mut state, usage);
+            let plenty = 4 * min_free.max(quota::STEP);
+            state
+                .quota
+                .take_if(|quota| free < plenty && !quota.retest(&self.directory, free, plenty));
+            self.reading(&mut state, usage);
+        }
     }
 
     pub fn directory(&self) -> &Path {
@@ -116,17 +152,17 @@ impl Disk {
 
     /// Whether a value would be refused now. It does not wait for a commit.
     pub fn is_full(&self) -> bool {
-        free_bytes(&self.directory).is_some_and(|free| free < self.needed_bytes())
+        self.free_bytes().is_some_and(|free| free < self.needed_bytes())
     }
 
     pub fn read(&self, usage: Usage) -> Reading {
-        self.reading(&lock(&self.state), usage)
+        self.reading(&mut lock(&self.state), usage)
     }
 
     /// Decides whether there is space for the changes, in the journal and then in a table.
     pub fn admit(&self, changes: &[Change], usage: Usage) -> Result<Admitted, StoreError> {
         let mut state = lock(&self.state);
-        let disk = self.reading(&state, usage);
+        let disk = self.reading(&mut state, usage);
         self.log(&mut state, disk, usage);
         let bytes = changes.iter().map(change_bytes).sum::<usize>() as u64;
         let fits = disk.available >= usage.reclaim_bytes() + 2 * bytes + OVERHEAD_BYTES;
@@ -148,6 +184,9 @@ impl Disk {
         if let Some(merge) = &mut state.merge {
             merge.free = merge.free.saturating_sub(2 * bytes);
         }
+        if let Some(quota) = &mut state.quota {
+            quota.spend(bytes);
+        }
         state.make_room(disk.free_now, bytes);
         state.grow_ballast(disk, Usage { unflushed: usage.unflushed + bytes, ..usage });
     }
@@ -155,7 +194,7 @@ impl Disk {
     /// Releases what the ballast must for a flush. Returns whether there is room for it.
     pub fn prepare_flush(&self, usage: Usage) -> bool {
         let mut state = lock(&self.state);
-        let disk = self.reading(&state, usage);
+        let disk = self.reading(&mut state, usage);
         let bytes = usage.unflushed + state.merge.map_or(0, |merge| merge.bytes);
         let fits = disk.available >= bytes + OVERHEAD_BYTES;
         if fits {
@@ -167,7 +206,7 @@ impl Disk {
     /// Sets as much of `bytes` aside for a merge as there is room for. Only one may run at a time.
     pub fn claim(&self, bytes: RangeInclusive<u64>, usage: Usage) -> Option<Claim<'_>> {
         let mut state = lock(&self.state);
-        let disk = self.reading(&state, usage);
+        let disk = self.reading(&mut state, usage);
         (*bytes.start() <= disk.merge_room).then(|| {
             let bytes = disk.merge_room.min(*bytes.end());
             let released = state.make_room(disk.free, bytes);
@@ -189,13 +228,16 @@ impl Disk {
         if state.ballast.bytes() > ballast_bytes(usage) {
             state.ballast.resize(ballast_bytes(usage));
         }
-        let disk = self.reading(&state, usage);
+        let disk = self.reading(&mut state, usage);
         state.grow_ballast(disk, usage);
     }
 
-    fn reading(&self, state: &State, usage: Usage) -> Reading {
+    fn reading(&self, state: &mut State, usage: Usage) -> Reading {
+        let (directory, ballast) = (&self.directory, state.ballast.bytes());
+        let room = state.quota.as_mut().map(|it| it.room(directory, usage.tables, ballast));
+        self.quota_room.store(room.unwrap_or(u64::MAX), Ordering::Relaxed);
         // If the file system does not answer, the write itself will report a full disk.
-        let free_now = free_bytes(&self.directory).unwrap_or(u64::MAX).min(u64::MAX / 2);
+        let free_now = self.free_bytes().unwrap_or(u64::MAX).min(u64::MAX / 2);
         let free = state.merge.map_or(free_now, |it| it.free.clamp(free_now, free_now + it.bytes));
         let (available, min_free) = (free + state.ballast.bytes(), usage.min_free(self.min_free));
         let reserve = Reserve::new(available, min_free);
