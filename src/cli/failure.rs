@@ -14,6 +14,7 @@ use crate::client::{
     Error as CallError, ErrorKind, TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED,
     TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };
+use crate::health::advice::Advice;
 
 /// What was tried with a request that has a name, as the context of its failure.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +24,25 @@ pub struct Tried {
     pub message: String,
     /// The request's name, to send it again.
     pub request_id: u128,
+}
+
+/// The ways out of a refusal, as its context. It repeats the refusal's message.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct Advised {
+    message: String,
+    lines: Vec<String>,
+}
+
+impl Advised {
+    pub(super) fn add(error: anyhow::Error, advice: &[Advice]) -> anyhow::Error {
+        if advice.is_empty() {
+            return error;
+        }
+        let lines = advice.iter().flat_map(Advice::lines).collect();
+        let message = error.to_string();
+        error.context(Self { message, lines })
+    }
 }
 
 /// A failure for programs. What it does not apply to is left out.
@@ -82,7 +102,7 @@ pub fn json(error: &anyhow::Error) -> String {
     written(&Document {
         error: error.to_string(),
         because: causes(error),
-        advice: call.and_then(advice),
+        advice: all_advice(error),
         exit: exit::of_error(error) as u8,
         request_id: tried.map(|tried| format!("{:032x}", tried.request_id)),
         call: call.map(|call| CallDocument {
@@ -122,9 +142,9 @@ pub fn text(error: &anyhow::Error) -> String {
         text.push_str("\n  because: ");
         text.push_str(&cause);
     }
-    if let Some(advice) = call_of(error).and_then(advice) {
+    if let Some(advice) = all_advice(error) {
         text.push_str("\n  ");
-        text.push_str(&advice);
+        text.push_str(&advice.replace('\n', "\n  "));
     }
     text
 }
@@ -132,6 +152,11 @@ pub fn text(error: &anyhow::Error) -> String {
 /// Whether credentials were rejected, so that a command need not wait or try again.
 pub fn is_denial(error: &anyhow::Error) -> bool {
     call_of(error).is_some_and(CallError::is_denial)
+}
+
+fn all_advice(error: &anyhow::Error) -> Option<String> {
+    let ways = error.downcast_ref::<Advised>().map(|it| it.lines.join("\n"));
+    ways.or_else(|| call_of(error).and_then(advice))
 }
 
 fn call_of(error: &anyhow::Error) -> Option<&CallError> {

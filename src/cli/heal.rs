@@ -8,8 +8,10 @@ use serde_json::json;
 use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
+use super::orders::space::Space;
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
+use crate::health::advice::{Advice, Problem, WayOut};
 use crate::proto::{HealingReport, SetPolicyRequest};
 use crate::term::{self, Output};
 
@@ -59,9 +61,11 @@ pub async fn heal(args: HealArgs) -> anyhow::Result<Exit> {
     if let Some(change) = args.change() {
         report = client.healing(&address, Some(change)).await?;
     }
+    let mut advice = Space::advice(&client, &address).await;
+    advice.retain(|it| it.problem == Problem::Down || it.problem.can_wait());
     exit::told(match args.show.output {
-        Output::Json => term::json(&document(&report)),
-        Output::Text => lines(&report).iter().try_for_each(term::line).map_err(Into::into),
+        Output::Json => term::json(&document(&report, &advice)),
+        Output::Text => lines(&report, &advice).iter().try_for_each(term::line).map_err(Into::into),
     })?;
     Ok(if report.has_majority { Exit::Ok } else { Exit::Degraded })
 }
@@ -88,7 +92,7 @@ fn hold(text: &str) -> Result<Duration, String> {
     hold.ok_or_else(|| "a hold can last at most 365d; to disable healing, use --off".to_owned())
 }
 
-fn document(report: &HealingReport) -> serde_json::Value {
+fn document(report: &HealingReport, advice: &[Advice]) -> serde_json::Value {
     let activity = (!report.state.is_empty())
         .then(|| json!({ "state": report.state, "guard": report.guard, "text": report.activity }));
     json!({
@@ -99,37 +103,33 @@ fn document(report: &HealingReport) -> serde_json::Value {
         "activity": activity,
         "removed": report.removed,
         "waiting_joins": report.waiting_joins,
+        "advice": advice,
     })
 }
 
-fn lines(report: &HealingReport) -> Vec<String> {
+fn lines(report: &HealingReport, advice: &[Advice]) -> Vec<String> {
     let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms.div_ceil(1000)));
     let mut lines = vec![match report.after_ms {
         _ if !report.supported => "Healing is unavailable below feature level 6. Upgrade every \
                                    node, and check upgrade.max_feature_level."
             .to_owned(),
-        0 => "Healing is off. To turn it on, run `coterie heal --after 30m`.".to_owned(),
+        0 => format!("Healing is off. To turn it on, {}.", WayOut::enable_healing().text),
         after_ms => format!(
             "Healing is on: a member is replaced once it has been down for {}.",
             seconds(after_ms)
         ),
     }];
     if report.hold_ms > 0 {
-        let left = seconds(report.hold_ms);
-        lines.push(format!(
-            "A hold suspends it for {left}. To end the hold, run `coterie heal --resume`."
-        ));
+        lines.push(format!("A hold suspends it for {}.", seconds(report.hold_ms)));
     }
     if !report.state.is_empty() {
         lines.push(format!("Activity ({}): {}", report.state, report.activity));
     }
     if !report.removed.is_empty() {
-        lines.push(format!(
-            "It has removed {}. To accept that, run `coterie heal --resume`.",
-            report.removed.join(", ")
-        ));
+        lines.push(format!("It has removed {}.", report.removed.join(", ")));
     }
     lines.extend(report.waiting_joins.iter().cloned());
+    lines.extend(advice.iter().flat_map(Advice::lines));
     if !report.has_majority {
         lines.push(
             "Warning: this node reaches no majority of the members, so the policy may be out of \

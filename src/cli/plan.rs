@@ -12,6 +12,7 @@ use super::nodes::{ask_any, client};
 use super::orders::space::{OutlookDocument, Space};
 use crate::client::Client;
 use crate::collections::{InsertAll as _, SmallMap};
+use crate::health::advice::Advice;
 use crate::health::capacity::Proposal;
 use crate::health::not_in_sync;
 use crate::proto::{
@@ -250,6 +251,7 @@ pub async fn plan(args: PlanArgs) -> anyhow::Result<Exit> {
     })?;
     if let Some(refusal) = space.refusal().filter(|_| args.show.output == Output::Text) {
         term::note(format_args!("`coterie apply` would be rejected, because {refusal}"));
+        space.capacity.advice().iter().flat_map(Advice::lines).for_each(term::note);
     }
     let fewest = stages(&plan).into_iter().map(|stage| stage.copies_min).min().unwrap_or(0);
     Ok(if args.at_least.is_some_and(|least| fewest < least) { Exit::Degraded } else { Exit::Ok })

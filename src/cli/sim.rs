@@ -22,7 +22,7 @@ starts, network partitions, wrong clocks, slow or corrupt disks, and lost or del
 runs begin at an older feature level, and are upgraded meanwhile. The run then heals all faults and
 checks the clients' replies against every replica's disk. The same seed always produces the same
 run. A failing run is shrunk to a smaller one that fails in the same way. The presets --keys,
---registers, --offers, --sick and --verdict narrow what a seed may draw.
+--registers, --offers, --sick, --verdict and --operator narrow what a seed may draw.
 
 Examples:
   coterie sim --seeds 1000                 run seeds 0 to 999
@@ -30,6 +30,7 @@ Examples:
   coterie sim --seed 42 --trace            print every event of one run
   coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds
   coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests
+  coterie sim --operator --seeds 1000      check that the advice of `status` leads out of every state
   coterie sim --registers --seeds 5000     check that operations on registers are linearizable
   coterie sim --offers --seeds 5000        check writes in one round trip between distant nodes
   coterie sim --sick --seeds 5000          check that one sick node hurts no other node's clients")]
@@ -81,6 +82,9 @@ pub struct SimArgs {
     /// Check the verdicts of `status` and `can-restart` in settled states with faults
     #[arg(long, group = "preset", conflicts_with_all = ["story", "ops"])]
     verdict: bool,
+    /// Give a cluster a history and overlapping faults, and follow the advice of `status`
+    #[arg(long, group = "preset", conflicts_with_all = ["story", "ops"])]
+    operator: bool,
     /// Run only clients of registers, and check that their histories are linearizable
     #[arg(long, group = "preset", conflicts_with = "story")]
     registers: bool,
@@ -215,6 +219,7 @@ impl SimArgs {
             (self.registers, Preset::Registers, "--registers"),
             (self.offers, Preset::Offers, "--offers"),
             (self.sick, Preset::Sick, "--sick"),
+            (self.operator, Preset::Operator, "--operator"),
             (self.verdict, Preset::Verdict, "--verdict"),
         ];
         flags.into_iter().find_map(|(is_set, preset, flag)| is_set.then_some((preset, flag)))

@@ -1,7 +1,6 @@
 //! Judges a collected view: the warnings of each node, and the summary of the cluster.
 
 use super::availability::{Availability, Counts};
-use super::capacity::WAYS_OUT;
 use super::causes::Causes;
 use super::headline::NO_CLUSTER;
 use super::ports::FullPort;
@@ -165,12 +164,12 @@ fn namesake_warning(address: std::net::SocketAddr) -> String {
 /// What makes a node refuse requests although it is ready.
 fn replica_troubles(replica: &Node) -> impl Iterator<Item = String> {
     let full = (replica.disk_fault == Some(DiskFault::Full))
-        .then(|| format!("has a full disk (storage.min_free): {WAYS_OUT}"));
+        .then_some("has a full disk (storage.min_free)");
     let unconfirmed = (!replica.is_confirmed)
         .then_some("serves no strict requests until a majority has confirmed it");
     let others = unconfirmed.into_iter().chain(replica.clock_fault.map(skew::refusal));
     let ports = replica.full_ports.iter().map(FullPort::warning);
-    full.into_iter().chain(others.map(str::to_owned)).chain(ports)
+    full.into_iter().chain(others).map(str::to_owned).chain(ports)
 }
 
 fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes) -> Vec<String> {

@@ -4,17 +4,19 @@
 //! another. A network partition has the same effect, but leaves no evidence with the survivors.
 
 use crate::proto::{ClusterView, MemberStatus, StatusResponse};
+use crate::protocol::placement::Placement;
 
 /// Why the dead member `name` and those that are being removed may have taken writes alone.
-pub(crate) fn risk(view: &ClusterView, name: &str) -> Option<String> {
+pub(crate) fn risk(view: &ClusterView, ring: &Placement, name: &str) -> Option<String> {
     // A name that is already removed is no longer listed.
     view.asked().members.iter().find(|member| member.home && member.name == name)?;
-    let ring = view.ring.as_ref()?;
     let is_seen = |member: &MemberStatus| member.name == name && member.state != "unknown";
     let has_seen = |status: &&StatusResponse| status.members.iter().any(is_seen);
     let witnesses: Vec<&str> = view.statuses().filter(has_seen).map(|it| &*it.name).collect();
-    ring.homes.chunks(ring.replicas.max(1) as usize).find_map(|replicas| {
-        let names = replicas.iter().filter_map(|&at| Some(&*ring.members.get(at as usize)?.name));
+    ring.table.chunks(ring.replicas.max(1).into()).find_map(|replicas| {
+        let names = replicas
+            .iter()
+            .filter_map(|&at| Some(ring.members.get(usize::from(at))?.name.as_str()));
         let others: Vec<&str> = names.filter(|other| *other != name).collect();
         let is_shared = (1..replicas.len()).contains(&others.len());
         (is_shared && !others.iter().any(|other| witnesses.contains(other))).then(|| {
@@ -29,7 +31,9 @@ pub(crate) fn risk(view: &ClusterView, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::{NodeReport, RingMember, RingResponse};
+    use crate::proto::NodeReport;
+    use crate::protocol::placement::Member;
+    use crate::types::NodeName;
 
     /// `c` is dead, and `a` and `b` report these states for it.
     fn is_risky(states: [&str; 2]) -> bool {
@@ -50,10 +54,9 @@ mod tests {
             let status = Some(status(&node.member().name, state));
             node.report = Some(NodeReport { status, ..NodeReport::default() });
         }
-        let member = |name: &str| RingMember { name: name.into(), ..RingMember::default() };
-        let (members, homes) = (["a", "b", "c"].map(member).into(), vec![0, 1, 2]);
-        view.ring = Some(RingResponse { members, homes, replicas: 3, ..RingResponse::default() });
-        risk(&view, "c").is_some()
+        let member =
+            |name| Member { name: NodeName::new(name).unwrap(), zone: String::new(), weight: 1 };
+        risk(&view, &Placement::found(["a", "b", "c"].map(member).into(), 3, 1), "c").is_some()
     }
 
     #[test]

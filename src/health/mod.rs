@@ -5,11 +5,13 @@
 //!                                             ├──▶ judge ──▶ ClusterHealth ──▶ document (CLI and HTTP)
 //!                                             ├──▶ zones ──▶ ZoneTolerance
 //!                                             └──▶ restart ──▶ CanRestartResponse
+//!               ClusterView ──▶ capacity, advice ──▶ document, console
 //! ```
 //!
 //! The node that receives a request runs this code. The CLI runs it only for nodes of older builds.
 //! Everything except `collect` is pure, apart from a cache in `capacity`.
 
+pub(crate) mod advice;
 mod availability;
 #[cfg(test)]
 mod availability_tests;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::advice::Advice;
 use super::capacity::Capacity;
 use crate::proto::{ClusterView, NodeView, StatusResponse, Wait};
 use crate::text::{coarse, grouped};
@@ -84,7 +85,7 @@ impl UnderWay {
     /// The same, with remedies that take disk space and healing into account.
     pub(crate) fn explained_by(mut self, capacity: &Capacity) -> Self {
         for held in &mut self.waits {
-            if let Some(remedy) = capacity.remedy(&held.name, &held.stage, held.reachable) {
+            if let Some(remedy) = capacity.remedy(&held.stage, held.reachable) {
                 held.remedy = remedy;
             }
         }
@@ -168,6 +169,17 @@ impl UnderWay {
         self.waits.iter().map(ToString::to_string)
     }
 
+    /// The same with the unreachable members first, and without the remedies that `advice` repeats.
+    pub(crate) fn waits_beside(&self, advice: &[Advice]) -> Vec<String> {
+        let (near, away): (Vec<&Held>, Vec<&Held>) =
+            self.waits.iter().partition(|held| held.reachable);
+        let line = |held: &Held| {
+            let is_repeated = advice.iter().any(|it| held.remedy.ends_with(&it.in_line()));
+            if is_repeated { held.heading() } else { held.to_string() }
+        };
+        away.into_iter().chain(near).map(line).collect()
+    }
+
     /// Whom it waits for and cannot reach, a line each.
     pub fn away(&self) -> impl Iterator<Item = String> {
         self.waits.iter().filter(|held| !held.reachable).map(ToString::to_string)
@@ -181,10 +193,15 @@ impl From<Wait> for Held {
     }
 }
 
+impl Held {
+    fn heading(&self) -> String {
+        let away = if self.reachable { "" } else { ", unreachable" };
+        format!("{} ({} for {}{away})", self.name, self.stage, coarse(self.since_ms))
+    }
+}
+
 impl fmt::Display for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, stage, since_ms, reachable, remedy } = self;
-        let away = if *reachable { "" } else { ", unreachable" };
-        write!(f, "{name} ({stage} for {}{away}): {remedy}", coarse(*since_ms))
+        write!(f, "{}: {}", self.heading(), self.remedy)
     }
 }

@@ -1,7 +1,9 @@
 //! Queries on a collected view.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use super::vitals::Vitals;
 use crate::proto::{
     ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView, StatusResponse,
 };
@@ -40,6 +42,14 @@ impl ClusterView {
     /// The statuses of the nodes that answered.
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
         self.nodes.iter().filter_map(NodeView::status)
+    }
+
+    /// The nodes that answered, with their vitals. Those of the other nodes are out of date.
+    pub(crate) fn with_vitals<'a>(
+        &'a self,
+        vitals: &'a BTreeMap<String, Vitals>,
+    ) -> impl Iterator<Item = (&'a NodeView, &'a Vitals)> {
+        self.nodes.iter().filter_map(|node| Some((node, vitals.get(&node.status()?.node_id)?)))
     }
 
     /// The ring member with this name. A replacement that is not admitted yet has the same name.

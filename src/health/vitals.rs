@@ -7,12 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use super::ports::FullPort;
 use super::refusals::{self, Refusal};
-use crate::collections::{ColdSort as _, SmallMap};
+use crate::collections::{ColdSort as _, InsertAll as _, SmallMap};
 use crate::proto::ClusterView;
 use crate::protocol::capacity::DiskUse;
-use crate::protocol::control::{HealingStatus, NotReady};
+use crate::protocol::control::{
+    Cause, Control, HealingStatus, MembershipReport, NodeReport, NotReady,
+};
 use crate::protocol::expiry::ClockFault;
+use crate::protocol::feature::Capability;
+use crate::protocol::message::PlacementTag;
 use crate::protocol::worker::ReplicaLag;
+use crate::types::{NodeName, Now};
 
 /// One node's counters since it started, and its recent membership events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -89,6 +94,8 @@ pub struct Vitals {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) healing: Option<HealingStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) membership: Option<MembershipReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) returned: Option<Returned>,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -110,6 +117,37 @@ impl Vitals {
             *keys += usize::from(!partition.holds_registers());
         }
         self.replica_lag.extend(peers.into_iter().map(|(id, lag)| (id.to_string(), lag)));
+    }
+
+    /// Adds what the control core knows about healing and membership.
+    pub(crate) fn add_control(&mut self, control: &Control, now: Now) {
+        let silent = control.silent_members(now).into_iter();
+        self.silent = silent.map(|(name, silent_ms)| (name.to_string(), silent_ms)).insert_all();
+        self.has_unlimited_log = !control.has_log_limit();
+        let can_heal = control.view().is_some_and(|view| view.supports(Capability::Healing));
+        let status = control.healing_status(now);
+        self.healing = (can_heal || !status.waiting_joins.is_empty()).then_some(status);
+        (self.membership, self.namesake) = (control.membership_report(), control.namesake(now));
+    }
+
+    /// What healing and joins decide by.
+    pub(crate) fn report(&self) -> NodeReport {
+        // A node that is full, joining or leaving still serves its replicas.
+        let cause = self.not_ready.as_ref().map(|why| why.cause);
+        let is_serving = matches!(cause, None | Some(Cause::DiskFull | Cause::RingChange));
+        let is_intact =
+            self.replica.as_ref().is_some_and(|it| it.is_sound() && it.rebuilding.is_empty());
+        let silent = self.silent.iter();
+        NodeReport {
+            disk: self.disk.map(Disk::usage),
+            // Brief vitals leave out the partitions that are being rebuilt.
+            is_in_sync: is_serving && is_intact && !self.is_brief,
+            silent: silent
+                .filter_map(|(name, ms)| Some((NodeName::new(name).ok()?, *ms)))
+                .insert_all(),
+            copied: self.copied.map(|(number, hash)| PlacementTag { number, hash }),
+            holds_join: self.returned.as_ref().is_some_and(|it| it.holds_join),
+        }
     }
 
     /// The part that is small enough for response metadata.
@@ -256,4 +294,23 @@ pub(crate) struct Event {
     pub(crate) member: String,
     /// `started`, `joined`, `left`, `replaced`, `down` or `back`.
     pub(crate) kind: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_node_is_in_sync_unlike_one_that_rebuilds_or_cannot_read() {
+        let is_in_sync = |not_ready, rebuilding: &[u16], disk| {
+            let replica = ReplicaState { rebuilding: rebuilding.into(), is_confirmed: true, disk };
+            Vitals { not_ready, replica: Some(replica), ..Vitals::default() }.report().is_in_sync
+        };
+        assert!(is_in_sync(None, &[], None));
+        assert!(is_in_sync(Some(NotReady::disk_full()), &[], Some(DiskFault::Full)));
+        assert!(!is_in_sync(Some(NotReady::other("loading")), &[], None));
+        assert!(!is_in_sync(None, &[7], None));
+        assert!(!is_in_sync(None, &[], Some(DiskFault::Unreadable)));
+        assert!(!Vitals::default().report().is_in_sync);
+    }
 }

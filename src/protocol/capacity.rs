@@ -58,7 +58,12 @@ struct Moved {
 impl DiskUse {
     /// Whether the disk is full, or nearly so.
     pub(crate) fn is_low(self) -> bool {
-        self.free < self.min_free.saturating_mul(2)
+        self.shortfall() > 0
+    }
+
+    /// How much more free space the disk needs, not to be low.
+    pub(crate) fn shortfall(self) -> u64 {
+        self.min_free.saturating_mul(2).saturating_sub(self.free)
     }
 }
 
@@ -79,11 +84,23 @@ impl Forecast {
     }
 
     /// Half as much data again, and a disk that does not become [low](DiskUse::is_low).
-    fn with_margin(self) -> Self {
+    pub(crate) fn with_margin(self) -> Self {
         let now = DiskUse { min_free: self.now.min_free.saturating_mul(2), ..self.now };
         let raise = |bytes: u64| bytes.saturating_add(bytes / 2);
         let sharing = Sharing { gained: raise(self.sharing.gained), ..self.sharing };
         Self { now, gained: raise(self.gained), sharing, ..self }
+    }
+
+    /// How much more free space the node needs, to take its data and not be [low](DiskUse::is_low).
+    pub(crate) fn shortfall(&self) -> u64 {
+        self.needed().saturating_sub(self.now.free).max(self.now.shortfall())
+    }
+
+    /// The disk once the change has ended and moved data is deleted.
+    pub(crate) fn after(&self) -> DiskUse {
+        let data = self.now.data.saturating_add(self.gained).saturating_sub(self.freed);
+        let free = self.now.free.saturating_add(self.freed).saturating_sub(self.gained);
+        DiskUse { data, used: self.used_after(), free, ..self.now }
     }
 
     /// The used space once the change has ended and moved data is deleted.

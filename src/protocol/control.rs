@@ -64,17 +64,23 @@ pub use self::env::Traffic;
 #[cfg(test)]
 pub(crate) use self::failure_detection::swim::DATAGRAM_BYTES_MAX;
 pub use self::failure_detection::views::{Difference, Says};
+pub(crate) use self::healing::guards;
 pub(crate) use self::healing::policy::{PolicyChange, PolicyRefused};
-pub(crate) use self::healing::status::{Activity, HealingState, HealingStatus, Removal};
+pub(crate) use self::healing::status::{
+    Activity, HealingState, HealingStatus, Removal, explain as explain_guard,
+};
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };
 pub(crate) use self::log_usage::LogUsage;
+pub(crate) use self::membership::joins::SPARE_VERSIONS;
+pub(crate) use self::membership::report::MembershipReport;
 pub(crate) use self::node_reports::NodeReport;
 pub(crate) use self::not_ready::{Cause, NotReady};
 pub use self::persistence::META_PREFIX;
 pub(crate) use self::recovery::consent::{Consent, expired_consent};
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};
+pub(crate) use self::recovery::last_copy::may_be_last_copy;
 pub(crate) use self::recovery::past::{
     Recovered, Traces, has_consent_expired, is_consent_stale, knows_cluster, may_recover,
     needs_recovery, own_fingerprint, predecessor, recovered_entries,
@@ -83,10 +89,12 @@ pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};
 pub(crate) use self::stored::{HealingStep, StoredCluster, healing_step};
 pub use self::topology::report::{ChangeReport, GaveWay, Waits};
+pub(crate) use self::topology::situation::{Disks, Outlook, Room, Situation};
 pub use self::upgrade::FeatureReport;
 pub(crate) use self::upgrade::level_to_store;
 pub(crate) use self::wire::messages::{Hello, Said};
 pub use self::wire::messages::{MemberState, Trackers};
+pub(crate) use self::wire::note::Policy;
 
 /// Asks whether a peer answers calls for its report. The driver of a build that does intercepts
 /// it. Older builds drop it without a warning, as a message from a process that they do not know.

@@ -212,6 +212,16 @@ seeded_defects! {
     FenceBeforeCopy,
     /// The healing delay also runs while a guard blocks healing.
     DelayRunsWhileBlocked,
+    /// New nodes do not help to replace a dead member while the ring is changing.
+    JoinsWaitForDeadMember,
+    /// The initial members bootstrap without asking their seeds.
+    BootstrapWithoutSeeds,
+    /// A removed node believes only a majority of the present members.
+    RemovalNeedsMajority,
+    /// An empty node whose name was removed joins with all partitions marked as lost.
+    RejoinWithMarkers,
+    /// A returning node deletes its old engine although another disk has been lost since.
+    DeleteEngineAfterLoss,
     /// A returning node offers its old hints and records as if they were current.
     RelabelLateWrites,
     /// A turn writes its registers together with its journal.

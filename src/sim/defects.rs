@@ -83,6 +83,13 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::ReplayAfterRefusal,
         SeededDefect::PlaceIgnored,
         SeededDefect::LateWriteKeepsPlaces,
+        // The tests of the simulated operator search for these.
+        SeededDefect::BootstrapWithoutSeeds,
+        SeededDefect::RemovalNeedsMajority,
+        SeededDefect::RejoinWithMarkers,
+        SeededDefect::DeleteEngineAfterLoss,
+        SeededDefect::JoinsWaitForDeadMember,
+        SeededDefect::DelayRunsWhileBlocked,
     ];
     for defect in SeededDefect::ALL {
         let lists = [schedules::SCHEDULED, turns::SCHEDULED, &scenarios];

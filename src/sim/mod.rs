@@ -24,7 +24,7 @@
 //! A rule of the protocol that can be told as a story is a [`Scenario`]; see its tests.
 //!
 //! Imports point one way: `model` ← `observer` ← `world` ← `faults` ← `workload` ← `checks`, `story`
-//! ← `report` ← `run` ← `scenarios`, `sick`, `verdict` ← `presets` ← `shrink` ← `batch`.
+//! ← `report` ← `run` ← `scenarios`, `sick`, `verdict` ← `operator` ← `presets` ← `shrink` ← `batch`.
 //!
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
@@ -39,6 +39,7 @@ mod defects;
 mod faults;
 mod model;
 mod observer;
+mod operator;
 mod presets;
 #[cfg(test)]
 mod registers;

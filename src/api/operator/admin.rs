@@ -135,8 +135,7 @@ impl<B: NodeApi> Admin for AdminService<B> {
         let proto::RemoveRequest { name, force, accept_loss } = request.into_inner();
         let order = Order::Remove { name: orders::name(&name)?, force, accept_loss };
         if force && !accept_loss {
-            let newest = self.0.view().map(|it| ring(it.name.to_string(), &it.newest().placement));
-            orders::check_hints(&self.0, newest, &name).await?;
+            orders::check_hints(&self.0, &name).await?;
         }
         orders::give(&self.0, order, within).await.map(Response::new)
     }
@@ -234,7 +233,7 @@ fn hints(status: NodeStatus, held: HintsHeld) -> proto::HintsResponse {
     }
 }
 
-fn repair(report: &RepairReport) -> proto::Repair {
+pub(crate) fn repair(report: &RepairReport) -> proto::Repair {
     proto::Repair {
         partitions: report.partitions,
         rebuilding: report.rebuilding,

@@ -45,18 +45,16 @@ pub(super) async fn give<B: Administration>(
 
 /// Refuses a removal that may lose hinted writes. The control core cannot judge that, because it
 /// takes the reports of other nodes.
-pub(super) async fn check_hints<B: Administration>(
-    backend: &B,
-    ring: Option<proto::RingResponse>,
-    name: &str,
-) -> Result<(), Status> {
+pub(super) async fn check_hints<B: Administration>(backend: &B, name: &str) -> Result<(), Status> {
     // A removed member still counts in the ring change, but is no longer listed.
     let status = backend.status();
     if status.change.members <= status.members.iter().filter(|member| member.home).count() {
         return Ok(());
     }
     let view = backend.cluster_view(proto::CollectRequest::default(), None).await;
-    let risk = view.and_then(|view| lost_hints::risk(&proto::ClusterView { ring, ..view }, name));
+    let risk = view.zip(backend.view());
+    let risk =
+        risk.and_then(|(view, ring)| lost_hints::risk(&view, &ring.newest().placement, name));
     let Some(risk) = risk else { return Ok(()) };
     let message =
         format!("{risk}: start {name}; if its disk is permanently lost, add --accept-loss");

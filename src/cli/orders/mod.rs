@@ -20,7 +20,8 @@ use tokio::task::JoinSet;
 
 use super::args::Show;
 use super::cluster_view;
-use super::exit::{Coded, Exit};
+use super::exit::{self, Coded, Exit};
+use super::failure::{Advised, is_denial};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
 use crate::client::{Client, Error, Options};
@@ -176,7 +177,7 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
         parent: plan.parent.clone(),
         tag: planned.tag.unwrap_or_else(|| plan.tag.clone()),
     };
-    let agreed = client.apply(&taker.address, asked).await?;
+    let agreed = taker.advised(&client, client.apply(&taker.address, asked).await).await?;
     let document = Some(PlanDocument::new(&plan, &space));
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(document, &Goal::version(&agreed.tag)).await
@@ -197,7 +198,8 @@ pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
         let space = args.space.ask(&client, &taker.address, Proposal::Change(change)).await?;
         args.space.check(&space)?;
     }
-    let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown)?;
+    let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown);
+    let agreed = taker.advised(&client, agreed).await?;
     let goal = Goal::version(&agreed.tag).without(&args.name, taker.member(&args.name));
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(None, &goal).await
@@ -294,13 +296,15 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
     // The node rejects a live or unknown member, and gives the better reason.
     if let Some(dead) = taker.member(name).filter(|member| force && !member.reachable) {
         if !accept_loss {
-            is_elsewhere(&asking, &taker.knows, &dead, args.show.target.pinned).await?;
+            let safe = is_elsewhere(&asking, &taker.knows, &dead, args.show.target.pinned).await;
+            taker.advised(&client, safe).await?;
         }
         let space = args.space.ask(&client, &taker.address, Proposal::Removal(dead.name)).await?;
-        args.space.check(&space)?;
+        taker.advised(&client, args.space.check(&space)).await?;
     }
     let asked = RemoveRequest { name: name.clone(), force, accept_loss };
-    let agreed = client.remove(&taker.address, asked).await.map_err(unless_unknown)?;
+    let agreed = client.remove(&taker.address, asked).await.map_err(unless_unknown);
+    let agreed = taker.advised(&client, agreed).await?;
     if taker.member(name).is_some() && taker.is_removal_running() {
         term::note(format_args!(
             "warning: if {name} and another removed node kept running while cut off, they may have \
@@ -330,6 +334,24 @@ struct Taker {
 impl Taker {
     fn member(&self, name: &str) -> Option<MemberStatus> {
         self.knows.members.iter().find(|member| member.home && member.name == name).cloned()
+    }
+
+    /// Adds the ways out of the cluster's problems to a refusal.
+    async fn advised<T>(
+        &self,
+        client: &Client,
+        result: Result<T, impl Into<anyhow::Error>>,
+    ) -> anyhow::Result<T> {
+        let error = match result {
+            Ok(value) => return Ok(value),
+            Err(error) => error.into(),
+        };
+        if !matches!(exit::of_error(&error), Exit::Error | Exit::Degraded) || is_denial(&error) {
+            return Err(error);
+        }
+        let mut advice = Box::pin(Space::advice(client, &self.address)).await;
+        advice.retain(|it| !it.problem.can_wait());
+        Err(Advised::add(error, &advice))
     }
 
     /// A removed member still counts in the ring change, but is no longer listed.

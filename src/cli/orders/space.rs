@@ -6,9 +6,12 @@ use serde::Serialize;
 use tonic::Response;
 
 use crate::cli::exit::{Coded, Exit};
+use crate::cli::failure::Advised;
 use crate::client::{Client, Error};
-use crate::health::capacity::{Capacity, DiskDocument, Outlook, Proposal, wire};
+use crate::health::advice::Advice;
+use crate::health::capacity::{Capacity, DiskDocument, Proposal, reason, wire};
 use crate::proto::ClusterHealthRequest;
+use crate::protocol::control::Outlook;
 use crate::term::{self, table};
 use crate::text::some_of;
 
@@ -66,7 +69,9 @@ impl SpaceArgs {
             term::note(format_args!("warning: disk space was not checked on {names}: no report"));
         }
         match space.refusal() {
-            Some(why) if !self.ignore_disk_space => Err(Coded::error(Exit::Error, why)),
+            Some(why) if !self.ignore_disk_space => {
+                Err(Advised::add(Coded::error(Exit::Error, why), space.capacity.advice()))
+            }
             Some(_) | None => Ok(()),
         }
     }
@@ -89,14 +94,19 @@ impl Space {
         Ok(answer.await?.map(space).unwrap_or_default())
     }
 
-    /// Why the change is refused, and what to do instead.
+    /// The advice of the node at `address`, if it gives any in time.
+    pub(in crate::cli) async fn advice(client: &Client, address: &str) -> Vec<Advice> {
+        let space = Self::ask(client, address, None).await.unwrap_or_default();
+        space.capacity.advice().to_vec()
+    }
+
+    /// Why the change is refused.
     pub(in crate::cli) fn refusal(&self) -> Option<String> {
         let refused = self.outlooks.iter().filter(|it| it.is_refused);
-        let reasons: Vec<String> = refused.map(Outlook::reason).collect();
+        let reasons: Vec<String> = refused.map(reason).collect();
         (!reasons.is_empty()).then(|| {
             format!(
-                "this change would fill a disk: {}. First add a node, enlarge the volume, free \
-                 space or lower that node's weight; to proceed anyway, pass --ignore-disk-space",
+                "this change would fill a disk: {}. To proceed anyway, pass --ignore-disk-space",
                 some_of(&reasons, "; ")
             )
         })

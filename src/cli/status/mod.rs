@@ -14,6 +14,7 @@ use super::cluster_view;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use crate::client::Client;
+use crate::health::advice::Advice;
 use crate::health::refusals::{LISTED_MAX, Refusal};
 use crate::health::{Build, Grade, Health, Row, is_present, skew_label};
 use crate::proto::{GaveWay, MemberStatus, StatusResponse};
@@ -34,8 +35,8 @@ served. The second line gives the fault tolerance. The table lists each node, un
 With more than 20 nodes, it lists only those that need attention.
 
 During a ring change, the output shows its progress and the nodes that it waits for. During an
-upgrade, it shows why the feature level has not risen. It also shows what healing is doing, and
-warns if the disks could not absorb the loss of a node.
+upgrade, it shows why the feature level has not risen. It also shows what healing is doing, what
+would stop it, and the ways out of each problem.
 
 Exit codes: 0 if the cluster is healthy, 4 if it is not or the ring is changing.
 
@@ -201,7 +202,8 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
     if let Some(warning) = health.log_usage.warning() {
         term::line(format_args!("Warning: {warning}."))?;
     }
-    for note in health.capacity.notes() {
+    let advice = health.capacity.advice();
+    for note in health.capacity.notes().into_iter().chain(advice.iter().flat_map(Advice::lines)) {
         say(note)?;
     }
     if !level.blockers().is_empty() {
@@ -211,9 +213,7 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
     if let Some(change) = &health.change {
         term::line(format_args!("\nRing change {}: {}", change.way(), change.stage()))?;
         term::line(format_args!("  left: {}", change.left()))?;
-        let away: Vec<String> = change.away().collect();
-        let others = change.waits().filter(|held| !away.contains(held));
-        for held in brief::lines(away.iter().cloned().chain(others)) {
+        for held in brief::lines(change.waits_beside(advice)) {
             term::line(format_args!("  waiting for {held}"))?;
         }
         for line in change.meanwhile(level.has_early_copy()) {

@@ -1,11 +1,13 @@
-//! Whether the other nodes have room for the data of a member that is lost.
+//! Whether healing could replace each member, if it failed. It asks healing's guards about supposed losses.
 
 use std::cmp::Reverse;
 use std::sync::{Arc, Mutex};
 
-use super::inputs::Disks;
 use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::capacity::{DiskUse, Forecast, healing_forecast};
+use crate::health::advice::Known;
+use crate::protocol::capacity::{DiskUse, healing_forecast};
+use crate::protocol::control::guards::{Guard, check_ring};
+use crate::protocol::control::{Disks, Situation, explain_guard};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Member, Placement};
 use crate::sync::lock;
@@ -21,16 +23,42 @@ type Successor = (PlacementTag, NodeName, Arc<Placement>);
 /// Consoles and scrapes ask every few seconds, and a successor takes milliseconds to compute.
 static SUCCESSORS: Mutex<Vec<Successor>> = Mutex::new(Vec::new());
 
-/// Why the cluster could not absorb the loss of some member.
-pub(super) fn headroom_warning(ring: &Placement, disks: &Disks) -> Option<String> {
-    worst_losses(ring).into_iter().find_map(|lost| {
-        let short = after_loss(ring, &lost.name, disks).into_iter().find(|it| !it.fits())?;
-        Some(format!(
-            "the cluster has too little disk space to replace a failed node: without {} and with a \
-             safety margin, {short}. Add nodes, enlarge the volumes, or delete data",
-            lost.name
-        ))
-    })
+/// A member of a stable ring, and the guard that would keep healing from replacing it.
+pub(super) struct Exposure {
+    pub lost: NodeName,
+    pub guard: Guard,
+}
+
+impl Exposure {
+    pub(super) fn of_disks(situation: &Situation) -> Option<Self> {
+        worst_losses(situation.newest()).into_iter().find_map(|lost| {
+            let next = without(situation.newest(), &lost.name)?;
+            let short = situation.short_of_margin(&next).into_iter().next()?;
+            Some(Self { lost: lost.name.clone(), guard: Guard::WouldFill(short) })
+        })
+    }
+
+    /// `None` if healing is off, and for one or two members, which obviously cannot heal.
+    pub(super) fn of_ring(
+        Known { situation, healing, membership, .. }: &Known<'_>,
+    ) -> Option<Self> {
+        let members = &situation.newest().members;
+        members.iter().filter(|_| healing.after_ms > 0 && members.len() > 2).find_map(|lost| {
+            let guard = check_ring(&situation.live, &lost.name, membership.baseline).err()?;
+            Some(Self { lost: lost.name.clone(), guard })
+        })
+    }
+
+    pub(super) fn text(&self) -> String {
+        let (lost, (_, why)) = (&self.lost, explain_guard(&self.guard, &self.lost));
+        match self.guard {
+            Guard::WouldFill(_) => format!(
+                "the cluster has too little disk space to replace a failed node: without {lost} and {why}"
+            ),
+            Guard::Zone(_) => format!("healing would not replace {lost}, because {why}"),
+            _ => format!("healing would not replace a failed member, because {why}"),
+        }
+    }
 }
 
 /// The free space that the member `name` would need if another one failed. It uses no peer's report,
@@ -38,12 +66,13 @@ pub(super) fn headroom_warning(ring: &Placement, disks: &Disks) -> Option<String
 pub(crate) fn needed_after_loss(ring: &Placement, name: &NodeName, disk: DiskUse) -> u64 {
     let disks = Disks::from([(name.clone(), disk)]);
     let others = worst_losses(ring).into_iter().filter(|lost| lost.name != *name);
-    let forecasts = others.flat_map(|lost| after_loss(ring, &lost.name, &disks));
+    let successors = others.filter_map(|lost| without(ring, &lost.name));
+    let forecasts = successors.flat_map(|next| healing_forecast(ring, &next, &disks));
     forecasts.map(|it| it.needed()).max().unwrap_or(0)
 }
 
 /// The version that follows `ring` once the member `name` is removed.
-pub(super) fn without(ring: &Placement, name: &NodeName) -> Option<Arc<Placement>> {
+fn without(ring: &Placement, name: &NodeName) -> Option<Arc<Placement>> {
     let is_it = |it: &&Successor| it.0 == ring.tag && it.1 == *name;
     let cached = lock(&SUCCESSORS).iter().find(is_it).map(|it| it.2.clone());
     cached.or_else(|| {
@@ -55,10 +84,6 @@ pub(super) fn without(ring: &Placement, name: &NodeName) -> Option<Arc<Placement
         cache.push((ring.tag, name.clone(), next.clone()));
         Some(next)
     })
-}
-
-fn after_loss(ring: &Placement, lost: &NodeName, disks: &Disks) -> Vec<Forecast> {
-    without(ring, lost).map(|next| healing_forecast(ring, &next, disks)).unwrap_or_default()
 }
 
 /// The members whose loss moves the most data. A zone's data usually stays in that zone, so each

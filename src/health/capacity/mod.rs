@@ -7,7 +7,6 @@
 //!
 //! Only a node knows the placement version that is read, so it does the arithmetic for the CLI.
 
-mod inputs;
 mod losses;
 mod outlook;
 #[cfg(test)]
@@ -19,21 +18,17 @@ use std::collections::BTreeMap;
 use indicatif::HumanBytes;
 use serde::{Deserialize, Serialize};
 
-use self::inputs::{Disks, Live};
+use self::losses::Exposure;
 pub(crate) use self::losses::needed_after_loss;
-use self::outlook::Preview;
-pub(crate) use self::outlook::{Outlook, Proposal};
+pub(crate) use self::outlook::{Proposal, reason};
+use super::advice::{self, Act, Advice, Known, Problem};
 use super::vitals::{Returned, Vitals};
 use crate::collections::SmallMap;
-use crate::proto::{ClusterView, NodeView};
-use crate::protocol::capacity::{DiskUse, low_receivers};
-use crate::protocol::control::{HealingState, HealingStatus, Removal};
-use crate::protocol::placement::View;
+use crate::proto::ClusterView;
+use crate::protocol::capacity::DiskUse;
+use crate::protocol::control::{HealingStatus, Removal};
+use crate::protocol::placement::{LIVE_MAX, View};
 use crate::text::{coarse, count, some_of};
-use crate::types::NodeName;
-
-/// What relieves a disk.
-pub(crate) const WAYS_OUT: &str = "free space, enlarge the volume, add nodes, or lower its weight";
 
 /// Each forecast of a removal costs a placement, so only this many dead members get one.
 const REMOVALS_MAX: usize = 4;
@@ -48,6 +43,9 @@ pub(crate) struct Capacity {
     /// Why the other nodes could not absorb the loss of some member.
     #[serde(skip_serializing_if = "Option::is_none")]
     headroom_warning: Option<String>,
+    /// Why healing would not replace some member, whatever the disks hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    healing_note: Option<String>,
     /// The nodes that are to receive data in the current ring change, but are low on space.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     receivers_low_on_space: Vec<String>,
@@ -68,6 +66,9 @@ pub(crate) struct Capacity {
     /// What nodes keep from before their removal, by name.
     #[serde(skip_serializing_if = "SmallMap::is_empty")]
     returned: SmallMap<String, Returned>,
+    /// What an operator can do, most urgent first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    advice: Vec<Advice>,
 }
 
 /// A node's disk, for programs.
@@ -87,46 +88,72 @@ impl Capacity {
         ring: Option<&View>,
         vitals: &BTreeMap<String, Vitals>,
     ) -> Self {
-        Self::judge(view, ring.map(Live::of), vitals)
+        let known = ring.map(|ring| Known::new(view, ring, vitals));
+        let mut this = Self::of_reports(view, known.as_ref(), vitals);
+        match &known {
+            Some(known) => this.advise(known),
+            None => this.advice.extend(advice::without_ring(view, vitals)),
+        }
+        this
     }
 
-    fn judge(
+    /// The part that costs no placement.
+    fn of_reports(
         view: &ClusterView,
-        live: Option<Live<'_>>,
+        known: Option<&Known<'_>>,
         vitals: &BTreeMap<String, Vitals>,
     ) -> Self {
         let mut this = Self::default();
-        for (node, own) in reported(view, vitals) {
+        for (node, own) in view.with_vitals(vitals) {
             let member = node.member();
             this.disks.extend(own.disk.map(|disk| (member.node_id.clone(), disk.usage())));
             this.returned.extend(own.returned.clone().map(|it| (member.name.clone(), it)));
         }
         // Only the membership coordinator reports an activity and the joins that wait.
-        let healing = reported(view, vitals).filter_map(|(_, own)| own.healing.as_ref());
+        let healing = view.with_vitals(vitals).filter_map(|(_, own)| own.healing.as_ref());
         this.healing =
             healing.max_by_key(|it| (it.activity.is_some(), it.waiting_joins.len())).cloned();
-        let Some(live) = live else { return this };
-        let disks = disks_by_name(view, vitals);
-        if live.read.tag == live.newest.tag {
-            this.headroom_warning = losses::headroom_warning(live.newest, &disks);
-        } else {
-            let low = low_receivers(live.read, live.newest, live.sends_to_all, &disks);
-            this.receivers_low_on_space = low.map(ToString::to_string).collect();
-            this.further_changes = live.spare_versions.filter(|_| this.is_stalled());
+        if let Some(Known { situation, .. }) = known {
+            this.receivers_low_on_space =
+                situation.low_receivers().map(ToString::to_string).collect();
+            let spare = LIVE_MAX.saturating_sub(situation.live.len());
+            this.further_changes = (situation.may_overlap && this.is_stalled()).then_some(spare);
         }
-        let members = view.nodes.iter().map(NodeView::member);
-        let dead: Vec<_> = members.filter(|it| it.home && !it.reachable).collect();
-        for member in dead.iter().take(REMOVALS_MAX) {
-            let preview = Preview::new(&Proposal::Removal(member.name.clone()), view, live, &disks);
-            let refusal = preview.outlooks.iter().find(|it| it.is_refused);
-            this.refused_removals.extend(refusal.map(|it| (member.name.clone(), it.reason())));
-        }
-        let is_out = live.read.members.len() > live.newest.members.len();
-        this.is_healing = dead.len() == 1
-            && (is_out || live.newest.members.len() > usize::from(live.newest.wanted))
-            && this.refused_removals.is_empty()
-            && this.healing.as_ref().is_some_and(is_under_way);
         this
+    }
+
+    fn advise(&mut self, known: &Known<'_>) {
+        let situation = &known.situation;
+        for name in situation.down.iter().take(REMOVALS_MAX) {
+            let outlook = situation.removal_outlook(std::slice::from_ref(name));
+            let refusal = outlook.iter().find(|it| it.is_refused);
+            self.refused_removals.extend(refusal.map(|it| (name.to_string(), reason(it))));
+        }
+        self.advice = advice::advise(known);
+        let mut ways = self.advice_on(Problem::Down).into_iter().flat_map(|it| &it.ways_out);
+        let is_dead = |name: &String| situation.down.iter().any(|it| it.as_str() == name);
+        let is_healing = ways.any(|it| it.act == Act::Wait && it.nodes.iter().any(is_dead));
+        self.is_healing = is_healing;
+        if situation.is_changing() {
+            return;
+        }
+        let of_disks = Exposure::of_disks(situation);
+        let of_ring = Exposure::of_ring(known).filter(|_| situation.down.is_empty());
+        self.headroom_warning = of_disks.as_ref().map(Exposure::text);
+        self.healing_note = of_ring.as_ref().map(Exposure::text);
+        if self.advice.iter().all(|it| it.problem.can_wait()) && situation.down.is_empty() {
+            let exposure = of_disks.or(of_ring);
+            self.advice
+                .extend(exposure.and_then(|it| advice::for_exposure(known, &it.lost, &it.guard)));
+        }
+    }
+
+    pub(crate) fn advice(&self) -> &[Advice] {
+        &self.advice
+    }
+
+    pub(crate) fn advice_on(&self, problem: Problem) -> Option<&Advice> {
+        self.advice.iter().find(|it| it.problem == problem)
     }
 
     pub(crate) fn disk(&self, node_id: &str) -> Option<DiskDocument> {
@@ -147,20 +174,6 @@ impl Capacity {
         &self.unchecked
     }
 
-    /// What relieves a receiver of a stalled change.
-    fn ways_out(&self) -> &'static str {
-        match self.further_changes {
-            None => "free space or enlarge the volume, or finish the upgrade to feature level 6",
-            Some(0) => "free space or enlarge the volume",
-            // Automatic joins leave the last version to an operator.
-            Some(1) => {
-                "free space, enlarge the volume, lower its weight, or add nodes with `coterie \
-                 apply --join`"
-            }
-            Some(_) => WAYS_OUT,
-        }
-    }
-
     /// What to do instead of `coterie remove --force` for the dead member `name`, if anything.
     pub(crate) fn instead_of_removal(&self, name: &str) -> Option<&'static str> {
         if self.refused_removals.contains_key(name) {
@@ -174,14 +187,12 @@ impl Capacity {
     }
 
     /// Replaces the remedy for a member that a ring change waits for, which ignores disks and healing.
-    pub(super) fn remedy(&self, name: &str, stage: &str, is_reachable: bool) -> Option<String> {
+    pub(super) fn remedy(&self, stage: &str, is_reachable: bool) -> Option<String> {
         if !is_reachable {
-            return self.instead_of_removal(name).map(|instead| {
-                format!(
-                    "start {name}; if its disk is lost, start it with an empty data directory; if \
-                     it is permanently down, {instead}"
-                )
-            });
+            return self
+                .advice_on(Problem::Down)
+                .or(self.advice_on(Problem::CutOff))
+                .map(Advice::in_line);
         }
         self.stall().filter(|_| stage == "sync")
     }
@@ -190,30 +201,27 @@ impl Capacity {
     pub(crate) fn stall(&self) -> Option<String> {
         self.is_stalled().then(|| {
             let low = some_of(&self.receivers_low_on_space, ", ");
-            format!("the change needs disk space on {low}: {}", self.ways_out())
+            let ways = self.advice_on(Problem::DiskSpace).map(|it| format!(": {}", it.in_line()));
+            format!("the change needs disk space on {low}{}", ways.unwrap_or_default())
         })
     }
 
-    /// Everything that an operator should know, a paragraph each.
+    /// Everything that an operator should know, a paragraph each. The advice says what to do about it.
     pub(crate) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if self.is_stalled() {
             let low = some_of(&self.receivers_low_on_space, ", ");
             notes.push(format!(
-                "Warning: the ring change sends data to nodes that are low on disk space: {low}. \
-                 For each, {}.",
-                self.ways_out()
+                "Warning: the ring change sends data to nodes that are low on disk space: {low}."
             ));
         }
         notes.extend(self.refused_removals.iter().map(|(name, why)| {
-            format!(
-                "Warning: `coterie remove {name} --force` would be refused, because {why}. If \
-                 {name} is permanently down, add a node or enlarge the volumes first."
-            )
+            format!("Warning: a removal of {name} would be refused, because {why}.")
         }));
         if self.refused_removals.is_empty() {
             notes.extend(self.headroom_warning.iter().map(|it| format!("Warning: {it}.")));
         }
+        notes.extend(self.healing_note.iter().map(|it| format!("Note: {it}.")));
         notes.extend(self.healing.iter().flat_map(healing_notes));
         notes.extend(self.returned.iter().flat_map(|(name, it)| returned_notes(name, it)));
         notes
@@ -234,39 +242,11 @@ impl DiskDocument {
     }
 }
 
-/// The nodes that have answered for this view. The vitals of the others are out of date.
-fn reported<'a>(
-    view: &'a ClusterView,
-    vitals: &'a BTreeMap<String, Vitals>,
-) -> impl Iterator<Item = (&'a NodeView, &'a Vitals)> {
-    view.nodes.iter().filter_map(|node| Some((node, vitals.get(&node.status()?.node_id)?)))
-}
-
-/// If a ring member and another node share a name, the member counts.
-fn disks_by_name(view: &ClusterView, vitals: &BTreeMap<String, Vitals>) -> Disks {
-    let mut disks = Disks::new();
-    for (node, own) in reported(view, vitals) {
-        if let (Ok(name), Some(disk)) = (NodeName::new(&node.member().name), own.disk)
-            && (node.member().home || view.ring_member(name.as_str()).is_none())
-        {
-            disks.insert(name, disk.usage());
-        }
-    }
-    disks
-}
-
-fn is_under_way(healing: &HealingStatus) -> bool {
-    let is_stopped = healing.activity.as_ref().is_some_and(|it| it.state == HealingState::Blocked);
-    healing.after_ms > 0 && healing.hold_ms == 0 && !is_stopped
-}
-
 fn healing_notes(healing: &HealingStatus) -> Vec<String> {
     let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
     let activity = healing.activity.iter().map(|it| format!("Healing: {}", sentence(&it.text)));
-    let hold = (healing.hold_ms > 0).then(|| {
-        let left = coarse(healing.hold_ms);
-        format!("Healing is on hold for another {left}. To end it, run `coterie heal --resume`.")
-    });
+    let hold = (healing.hold_ms > 0)
+        .then(|| format!("Healing is on hold for another {}.", coarse(healing.hold_ms)));
     let joins = healing.waiting_joins.iter().map(|it| sentence(it));
     let removals = healing.removed.iter().map(|it| removal_note(it, healing.gc_pause_ms));
     removals.chain(activity).chain(hold).chain(joins).collect()
@@ -277,11 +257,7 @@ fn removal_note(Removal { name, ago_ms }: &Removal, gc_pause_ms: u64) -> String 
         0 => String::new(),
         left => format!(" Tombstone GC waits for it for another {}.", coarse(left)),
     };
-    format!(
-        "Healing: {name} was removed {} ago, because it was down.{pause} Start it, or run `coterie \
-         heal --resume` to accept that it is gone.",
-        coarse(*ago_ms)
-    )
+    format!("Healing: {name} was removed {} ago, because it was down.{pause}", coarse(*ago_ms))
 }
 
 fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {

@@ -1,14 +1,17 @@
+use std::sync::Arc;
+
 use tonic::Response;
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::metadata::MetadataMap;
 
 use super::*;
-use crate::health::vitals::Disk;
+use crate::health::vitals::{Disk, ReplicaState};
 use crate::proto::{
-    ClusterHealth, MemberStatus, NewWeight, NodeReport, RingChange, StatusResponse,
+    ClusterHealth, MemberStatus, NewWeight, NodeReport, Repair, RingChange, StatusResponse,
 };
-use crate::protocol::capacity::sends_to_all;
-use crate::protocol::control::{Activity, HealingState};
+use crate::protocol::control::{Activity, HealingState, MembershipReport};
+use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::placement::{Change, Member, Placement};
+use crate::types::{Boot, ClusterId, NodeId, NodeName};
 
 const GIB: u64 = 1 << 30;
 
@@ -17,12 +20,17 @@ struct Cluster {
     view: ClusterView,
     vitals: BTreeMap<String, Vitals>,
     read: Placement,
-    newest: Placement,
-    spare_versions: Option<usize>,
+    /// The versions that follow the one that is read.
+    later: Vec<Placement>,
+    level: FeatureLevel,
 }
 
 fn name(at: usize) -> NodeName {
     NodeName::new(&format!("node-{at}")).unwrap()
+}
+
+fn id(at: usize) -> NodeId {
+    NodeId(at as u128 + 1)
 }
 
 fn weight(at: usize, weight: u32) -> Proposal {
@@ -36,31 +44,46 @@ impl Cluster {
         let read = Placement::found((0..size).map(member).collect(), 3, 256);
         let listed = |at| MemberStatus {
             name: name(at).to_string(),
-            node_id: name(at).to_string(),
+            node_id: id(at).to_string(),
             home: true,
             reachable: true,
             ..MemberStatus::default()
         };
         let members = (0..size).map(listed).collect();
-        let mut view = ClusterView::pending(StatusResponse { members, ..Default::default() });
+        let asked = StatusResponse { members, node_id: id(0).to_string(), ..Default::default() };
+        let mut view = ClusterView::pending(asked);
         for node in &mut view.nodes {
-            let node_id = node.member().node_id.clone();
-            let status = Some(StatusResponse { node_id, ..StatusResponse::default() });
+            let MemberStatus { node_id, name, .. } = node.member().clone();
+            let repair = Some(Repair { partitions: 1, ..Repair::default() });
+            let status = Some(StatusResponse {
+                node_id,
+                name,
+                repair,
+                ready: true,
+                ..StatusResponse::default()
+            });
             node.report = Some(NodeReport { status, ..NodeReport::default() });
         }
         let mut this = Self {
             view,
             vitals: BTreeMap::new(),
-            newest: read.clone(),
             read,
-            spare_versions: Some(2),
+            later: Vec::new(),
+            level: FeatureLevel::NEWEST,
         };
+        this.own(0).membership = Some(MembershipReport {
+            voters: size,
+            has_majority: true,
+            baseline: size,
+            ..Default::default()
+        });
         (0..size).for_each(|at| this.set_free(at, free_gib));
         this
     }
 
     fn own(&mut self, at: usize) -> &mut Vitals {
-        self.vitals.entry(name(at).to_string()).or_default()
+        let replica = Some(ReplicaState { is_confirmed: true, ..ReplicaState::default() });
+        self.vitals.entry(id(at).to_string()).or_insert(Vitals { replica, ..Vitals::default() })
     }
 
     fn set_free(&mut self, at: usize, gib: u64) {
@@ -78,13 +101,30 @@ impl Cluster {
     fn kill(&mut self, at: usize) {
         self.view.nodes[at].report = None;
         self.view.nodes[at].member.as_mut().unwrap().reachable = false;
+        self.view.status.as_mut().unwrap().members[at].reachable = false;
+        self.vitals.values_mut().for_each(|it| _ = it.silent.insert(name(at).to_string(), 5_000));
     }
 
-    fn heal(&mut self, state: HealingState) {
-        let activity = Activity { state, guard: String::new(), text: "why".into() };
-        self.own(0).healing = Some(HealingStatus { after_ms: 1, ..HealingStatus::default() });
-        self.own(1).healing =
-            Some(HealingStatus { after_ms: 1, activity: Some(activity), ..Default::default() });
+    fn heal(&mut self, hold_ms: u64) {
+        let activity =
+            Activity { state: HealingState::Waiting, guard: String::new(), text: "why".into() };
+        let healing = HealingStatus { after_ms: 1, hold_ms, ..HealingStatus::default() };
+        self.own(1).healing = Some(HealingStatus { activity: Some(activity), ..healing.clone() });
+        self.own(0).healing = Some(healing);
+    }
+
+    fn ring(&self) -> View {
+        let live: Vec<_> =
+            [&self.read].into_iter().chain(&self.later).cloned().map(Arc::new).collect();
+        let ids = (0..self.view.nodes.len()).map(|at| (name(at), id(at))).collect();
+        View::new(id(0), name(0), Boot(0), ClusterId(0), live[0].clone(), ids)
+            .with_live(&live, self.read.tag, None)
+            .at_feature_level(self.level)
+    }
+
+    fn acts(&self, problem: Problem) -> Vec<Act> {
+        let advice = self.capacity().advice_on(problem).cloned().unwrap_or_default();
+        advice.ways_out.iter().map(|it| it.act).collect()
     }
 
     /// The response that the CLI gets.
@@ -92,17 +132,8 @@ impl Cluster {
         let mut request = MetadataMap::new();
         wire::ask(&mut request, proposal);
         let view = Some(self.view.clone());
-        let mut response = Response::new(ClusterHealth { view, ..ClusterHealth::default() });
-        let live = Some(Live {
-            read: &self.read,
-            newest: &self.newest,
-            sends_to_all: sends_to_all([&self.read, &self.newest].into_iter()),
-            spare_versions: self.spare_versions,
-        });
-        for (key, value) in wire::values(&request, &self.view, live, &self.vitals) {
-            response.metadata_mut().insert_bin(key, MetadataValue::from_bytes(&value));
-        }
-        response
+        let response = Response::new(ClusterHealth { view, ..ClusterHealth::default() });
+        wire::answer(&request, response, Some(&self.ring()), &self.vitals)
     }
 
     fn capacity(&self) -> Capacity {
@@ -131,25 +162,39 @@ fn a_change_is_refused_only_for_a_reporting_node_that_it_would_fill() {
 fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
     let mut cluster = Cluster::new(6, 1, 1000);
     let change = Change { reweighed: vec![(name(3), 150)], ..Change::default() };
-    cluster.newest = cluster.read.next(&change).unwrap();
+    cluster.later.push(cluster.read.next(&change).unwrap());
     cluster.set_free(2, 0);
-    assert_eq!(cluster.capacity().remedy("node-0", "sync", true), None, "node-2 only sends");
+    assert_eq!(cluster.capacity().remedy("sync", true), None, "node-2 only sends");
     cluster.set_free(3, 0);
-    let remedy = cluster.capacity().remedy("node-0", "sync", true).unwrap();
-    assert!(remedy.contains("disk space on node-3: free space"), "{remedy}");
+    let remedy = cluster.capacity().remedy("sync", true).unwrap();
+    assert!(remedy.contains("disk space on node-3: add "), "{remedy}");
     assert!(cluster.refusing(&weight(3, 120)).is_empty());
     assert_eq!(cluster.refusing(&weight(3, 200)), ["node-3"]);
 
-    for (spare, is_allowed, end) in [
-        (Some(2), true, "lower its weight"),
-        (Some(1), true, "`coterie apply --join`"),
-        (Some(0), false, "free space or enlarge the volume"),
-        (None, false, "feature level 6"),
-    ] {
-        cluster.spare_versions = spare;
-        assert_eq!(cluster.capacity().allows_further_change(), is_allowed);
-        assert!(cluster.capacity().stall().unwrap().ends_with(end), "{spare:?}");
+    assert!(cluster.capacity().allows_further_change());
+    assert_eq!(cluster.acts(Problem::DiskSpace), [Act::AddNodes, Act::FreeSpace]);
+
+    cluster.level = Capability::TimeChecks.level();
+    assert!(!cluster.capacity().allows_further_change());
+    assert_eq!(cluster.acts(Problem::DiskSpace), [Act::FreeSpace], "changes cannot overlap");
+
+    cluster.level = FeatureLevel::NEWEST;
+    for weight in [160, 170] {
+        let change = Change { reweighed: vec![(name(3), weight)], ..Change::default() };
+        cluster.later.push(cluster.later.last().unwrap().next(&change).unwrap());
     }
+    assert!(!cluster.capacity().allows_further_change());
+    assert_eq!(cluster.acts(Problem::DiskSpace), [Act::FreeSpace], "no version is left");
+}
+
+#[test]
+fn a_change_that_would_fill_a_disk_gets_the_ways_to_make_room() {
+    let cluster = Cluster::new(4, 1, 10);
+    let leave =
+        Proposal::Change(RingChange { leaves: vec!["node-3".into()], ..RingChange::default() });
+    let capacity = wire::capacity(&cluster.ask(Some(&leave)));
+    let ways = &capacity.advice()[0].ways_out;
+    assert_eq!(ways.iter().map(|it| it.act).collect::<Vec<_>>(), [Act::AddNodes, Act::FreeSpace]);
 }
 
 #[test]
@@ -162,8 +207,9 @@ fn a_member_that_healing_has_removed_is_named_with_the_pause_of_gc() {
         ..Default::default()
     });
     let note = "Healing: node-3 was removed 2h ago, because it was down. Tombstone GC waits for it \
-                for another 10h. Start it, or run `coterie heal --resume` to accept that it is gone.";
+                for another 10h.";
     assert_eq!(cluster.capacity().notes(), [note]);
+    assert_eq!(cluster.acts(Problem::Healed), [Act::Start, Act::Resume]);
 }
 
 #[test]
@@ -181,17 +227,26 @@ fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless(
     let mut cluster = Cluster::new(4, 1, 1000);
     cluster.kill(3);
     assert_eq!(cluster.capacity().instead_of_removal("node-3"), None);
-    cluster.heal(HealingState::Waiting);
+    assert_eq!(
+        cluster.acts(Problem::Down),
+        [Act::Start, Act::Replace, Act::EnableHealing, Act::Remove]
+    );
+    cluster.heal(0);
     assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("automatically"));
     assert_eq!(cluster.capacity().notes(), ["Healing: why."]);
-    cluster.heal(HealingState::Blocked);
+    cluster.heal(1_000);
     assert_eq!(cluster.capacity().instead_of_removal("node-3"), None);
+    assert_eq!(cluster.acts(Problem::Down), [Act::Start, Act::Replace, Act::Resume, Act::Remove]);
 
     cluster.set_free(0, 10);
     let removal = Proposal::Removal("node-3".into());
     assert_eq!(cluster.refusing(&removal), ["node-0"]);
     assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("add a node"));
-    cluster.newest = cluster.read.without(vec![name(3)]).unwrap();
+    assert_eq!(
+        cluster.acts(Problem::Down),
+        [Act::Start, Act::Replace, Act::AddNodes, Act::FreeSpace]
+    );
+    cluster.later.push(cluster.read.without(vec![name(3)]).unwrap());
     assert!(cluster.refusing(&removal).is_empty(), "the copy has begun");
     cluster.set_free(0, 1);
     assert_eq!(cluster.refusing(&removal), ["node-0"], "the copy has paused");
@@ -202,7 +257,7 @@ fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless(
 fn headroom_depends_on_zones_and_needs_somewhere_to_copy() {
     let warns = |size, zones, free| {
         let cluster = Cluster::new(size, zones, free);
-        let disk = cluster.vitals["node-0"].disk.unwrap().usage();
+        let disk = cluster.vitals[&id(0).to_string()].disk.unwrap().usage();
         let is_short = needed_after_loss(&cluster.read, &name(0), disk) > disk.free;
         assert_eq!(cluster.capacity().headroom_warning.is_some(), is_short);
         is_short
@@ -210,10 +265,29 @@ fn headroom_depends_on_zones_and_needs_somewhere_to_copy() {
     assert!(warns(4, 1, 10) && !warns(4, 1, 1000));
     assert!(!warns(3, 1, 0));
     let mut cluster = Cluster::new(4, 1, 1000);
-    let disk = cluster.vitals["node-0"].disk.unwrap();
+    let disk = cluster.vitals[&id(0).to_string()].disk.unwrap();
     cluster.set_free(0, disk.data / GIB / 2);
     assert!(cluster.capacity().headroom_warning.is_some(), "a third fits, but not with the margin");
     assert!(warns(6, 3, 55) && !warns(6, 1, 55), "the other node of a zone takes everything");
+}
+
+#[test]
+fn every_guard_of_the_ring_is_announced_beforehand() {
+    let note = |size, zones, baseline| {
+        let mut cluster = Cluster::new(size, zones, 1000);
+        cluster.heal(0);
+        cluster.own(0).membership.as_mut().unwrap().baseline = baseline;
+        (cluster.capacity().healing_note.unwrap_or_default(), cluster.acts(Problem::Exposed))
+    };
+    assert_eq!(note(4, 1, 4), (String::new(), Vec::new()));
+    for ((text, acts), reason, expected) in [
+        (note(3, 1, 3), "too few members would remain for 3 copies", &[Act::AddNodes][..]),
+        (note(4, 3, 4), "last member in zone \"1\"", &[Act::AddNodes]),
+        (note(6, 1, 8), "a quarter of its 8 members", &[Act::AddNodes, Act::Resume]),
+    ] {
+        assert!(text.ends_with(reason), "{text}");
+        assert_eq!(acts, expected);
+    }
 }
 
 #[test]
@@ -228,7 +302,7 @@ fn a_large_cluster_tries_few_losses_and_fits_into_metadata() {
         cluster.own(at).returned =
             Some(Returned { refused_path, quarantined, ..Returned::default() });
     }
-    assert!(cluster.capacity().disk("node-99").is_some());
+    assert!(cluster.capacity().disk(&id(99).to_string()).is_some());
     assert!(cluster.capacity().notes().concat().contains("restore /refused --missing-only"));
     let headers = cluster.ask(None).metadata().clone().into_headers();
     assert!(headers.values().map(|it| it.as_bytes().len()).sum::<usize>() < 8 << 10);

@@ -11,12 +11,15 @@ use prost::Message as _;
 use tonic::Response;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::{Capacity, Live, Outlook, Preview, Proposal, disks_by_name};
+use super::outlook::Preview;
+use super::{Capacity, Proposal};
 use crate::collections::ColdSort as _;
+use crate::health::advice::Known;
 use crate::health::vitals::Vitals;
 use crate::proto::{ClusterHealth, ClusterView, RingChange};
 use crate::protocol::capacity::{DiskUse, Forecast, Sharing};
 use crate::protocol::codec::{Reader, Write as _};
+use crate::protocol::control::Outlook;
 use crate::protocol::placement::View;
 use crate::types::NodeName;
 
@@ -31,7 +34,7 @@ const DISKS: &str = "coterie-disks-bin";
 /// Response metadata with a row for each outlook of a node that shares its file system.
 const SHARING: &str = "coterie-sharing-bin";
 
-const FINDINGS_BYTES_MAX: usize = 2_400;
+const FINDINGS_BYTES_MAX: usize = 3_400;
 /// Enough for 140 nodes with terabytes. `status` also gets zones and refusals with them.
 const DISKS_BYTES_MAX: usize = 3_500;
 /// Enough for 160 such nodes.
@@ -58,7 +61,7 @@ pub(crate) fn answer(
     if let Some(view) = &response.get_ref().view
         && request.get_bin(CAPACITY).is_some()
     {
-        for (key, value) in values(request, view, ring.map(Live::of), vitals) {
+        for (key, value) in values(request, view, ring, vitals) {
             put(response.metadata_mut(), key, &value);
         }
     }
@@ -98,19 +101,24 @@ pub(crate) fn outlooks(response: &Response<ClusterHealth>) -> Vec<Outlook> {
     outlooks
 }
 
-pub(super) fn values(
+fn values(
     request: &MetadataMap,
     view: &ClusterView,
-    live: Option<Live<'_>>,
+    ring: Option<&View>,
     vitals: &BTreeMap<String, Vitals>,
 ) -> [(&'static str, Vec<u8>); 3] {
-    let mut capacity = Capacity::judge(view, live, vitals);
+    let proposed =
+        proposal(request).zip(ring).map(|(it, ring)| (it, Known::new(view, ring, vitals)));
+    let mut capacity = match &proposed {
+        Some((_, known)) => Capacity::of_reports(view, Some(known), vitals),
+        None => Capacity::new(view, ring, vitals),
+    };
     let members = || (0_u64..).zip(view.nodes.iter().map(crate::proto::NodeView::member));
     let mut shared = Vec::new();
-    let table = if let Some((proposal, live)) = proposal(request).zip(live) {
-        let Preview { mut outlooks, unchecked } =
-            Preview::new(&proposal, view, live, &disks_by_name(view, vitals));
-        capacity.unchecked = unchecked;
+    let table = if let Some((proposal, known)) = &proposed {
+        let Preview { mut outlooks, unchecked, advice } =
+            Preview::new(proposal, known).unwrap_or_default();
+        (capacity.unchecked, capacity.advice) = (unchecked, advice.into_iter().collect());
         // The refusals must survive the cut.
         outlooks.cold_sort_by_key(|it| !it.is_refused);
         let rows = outlooks.iter().filter_map(|Outlook { forecast, is_refused }| {
@@ -159,7 +167,8 @@ fn findings(mut capacity: Capacity) -> Vec<u8> {
             || capacity.returned.pop_last().is_some()
             || capacity.unchecked.pop().is_some()
             || capacity.receivers_low_on_space.pop().is_some()
-            || capacity.refused_removals.pop_last().is_some();
+            || capacity.refused_removals.pop_last().is_some()
+            || capacity.advice.pop().is_some();
         if !is_shorter {
             return Vec::new();
         }

@@ -14,6 +14,7 @@ use self::gossip::{Downtime, Entry, Sight};
 pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
 use super::Availability;
+use super::advice::Advice;
 use super::builds::Build;
 use super::capacity::Capacity;
 use super::commits::Commits;
@@ -40,6 +41,7 @@ pub(crate) struct State {
     security_warnings: Vec<SecurityWarning>,
     /// What `coterie status` says about disk space and healing.
     capacity_notes: Vec<String>,
+    advice: Vec<Advice>,
     /// The bounds of the latency buckets.
     latency_bounds_micros: &'static [u64],
     /// In order of name.
@@ -141,6 +143,7 @@ impl State {
             zones,
             security_warnings,
             capacity_notes: capacity.notes(),
+            advice: capacity.advice().to_vec(),
             latency_bounds_micros,
             events,
             ring: ring.map(|ring| Ring::new(ring, &view, availability, &capacity)),

@@ -10,17 +10,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::healing::Healing as _;
 use super::reports::Reports;
 use crate::api::calls::Calls;
-use crate::collections::InsertAll as _;
 use crate::config::Config;
 use crate::health::own_commit;
 use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
 use crate::node::host::hosted::HostedWorker;
 use crate::node::lifecycle::wires::Switchboard;
-use crate::protocol::control::Control;
-use crate::protocol::feature::Capability;
-use crate::store::Store;
+use crate::store::{DiskSpace, Store};
 use crate::sync::lock;
-use crate::types::Now;
 
 pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
     node: &Switchboard<W, K>,
@@ -74,28 +70,19 @@ pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
     }
     vitals.add_replica_lag(node.host.replica_lag());
     if let Some(control) = lock(&node.core).control() {
-        vitals.namesake = control.namesake(node.clock.now());
-        add_healing(&mut vitals, control, node.clock.now());
+        vitals.add_control(control, node.clock.now());
     }
     vitals
-}
-
-fn add_healing(vitals: &mut Vitals, control: &Control, now: Now) {
-    let silent = control.silent_members(now).into_iter();
-    vitals.silent = silent.map(|(name, silent_ms)| (name.to_string(), silent_ms)).insert_all();
-    vitals.has_unlimited_log = !control.has_log_limit();
-    let can_heal = control.view().is_some_and(|view| view.supports(Capability::Healing));
-    let status = control.healing_status(now);
-    vitals.healing = (can_heal || !status.waiting_joins.is_empty()).then_some(status);
 }
 
 pub(crate) fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {
     let found = rustix::fs::statvfs(directory).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    let (tables, reserve) = (store.space()?.tables, store.reserve());
+    let (DiskSpace { tables, free }, reserve) = (store.space()?, store.reserve());
     Some(Disk {
         used: bytes(found.f_blocks.saturating_sub(found.f_bfree)),
-        free: bytes(found.f_bavail),
+        // The store also knows of quotas.
+        free: free.unwrap_or(bytes(found.f_bavail)),
         tables,
         data: tables + reserve.map_or(0, |it| it.unflushed),
         min_free: reserve.map_or(0, |it| it.min_free),

@@ -22,7 +22,7 @@ use super::persistence::Pending;
 use super::wire::encoding::put;
 use super::wire::messages::{Descriptor, Founded, Promise, Push};
 use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::defect::{Defects, SeededDefect};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
 use crate::types::{NodeId, NodeName};
@@ -58,17 +58,12 @@ pub(crate) struct Bootstrap {
     logged_conflicts: BTreeMap<NodeName, u64>,
     /// The cluster was bootstrapped without this initial member.
     excluded: bool,
-    defects: Defects,
 }
 
 impl Bootstrap {
     pub(crate) fn new(env: &Env) -> Self {
         let me = env.own_record().descriptor;
         Self { descriptors: SmallMap::from([(me.name.clone(), me)]), ..Self::default() }
-    }
-
-    pub(crate) fn seed_defect(&mut self, defect: SeededDefect) {
-        self.defects.insert(defect);
     }
 
     /// Restores this node's promise. If the configuration has changed, only its round counts.
@@ -128,7 +123,7 @@ impl Bootstrap {
     pub(crate) fn advance(&mut self, env: &mut Env, may_finish: bool) -> Option<Box<Cluster>> {
         let (name, all) = (&env.identity.name, env.config.founders.len());
         let needed =
-            if self.defects.has(SeededDefect::FoundWithoutAll) { majority(all) } else { all };
+            if env.defects.has(SeededDefect::FoundWithoutAll) { majority(all) } else { all };
         let is_ready = self.phase == Phase::Collecting && env.is_initial_member(name);
         if !is_ready || all - self.missing(env).len() < needed {
             return None;

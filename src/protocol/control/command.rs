@@ -76,11 +76,7 @@ pub enum Refusal {
     #[error(transparent)]
     Plan(#[from] PlanRefused),
     /// Who is to leave cannot be reached, and could hand nothing over.
-    #[error(
-        "{0} is unreachable, but must hand off its data: start it; if its disk is lost, start it \
-         with an empty data directory; if it is permanently down, run `coterie remove {0} \
-         --force`"
-    )]
+    #[error("{0} is unreachable, but must hand off its data")]
     Unreachable(NodeName),
     /// A member is removed only by force.
     #[error(

@@ -13,6 +13,7 @@ use super::rejection::Strangers;
 use super::wire::features::Steps;
 use super::wire::gossip_id::{GossipId, SwimTimer};
 use super::wire::messages::{Descriptor, PeerRecord};
+use crate::protocol::defect::Defects;
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::step::{Change, Conditions};
 use crate::protocol::timers::Timers;
@@ -81,6 +82,7 @@ pub(crate) struct Env {
     pub(crate) traffic: Traffic,
     pub(crate) persistence: Persistence,
     pub(crate) strangers: Strangers,
+    pub(crate) defects: Defects,
     timers: Timers<Timer>,
     effects: Vec<ControlEffect>,
     conditions: Conditions,
@@ -102,6 +104,7 @@ impl Env {
             traffic: Traffic::default(),
             persistence: Persistence::default(),
             strangers: Strangers::default(),
+            defects: Defects::default(),
             timers: Timers::default(),
             effects: Vec::new(),
             conditions: Conditions::default(),

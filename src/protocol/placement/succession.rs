@@ -10,7 +10,7 @@ use crate::protocol::message::PlacementTag;
 use crate::types::NodeName;
 
 /// The default of `node.weight`, which a plan assumes for a node that has not been discovered.
-const DEFAULT_WEIGHT: u32 = 100;
+pub(crate) const DEFAULT_WEIGHT: u32 = 100;
 
 /// What the successor of a version has different. Lists may be in any order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -135,7 +135,16 @@ impl Placement {
     /// # Errors
     /// [`PlanRefused`] if nobody is left.
     pub fn without(&self, removed: Vec<NodeName>) -> Result<Self, PlanRefused> {
-        self.successor(self, &Change { leaves: removed, ..Change::default() }, true)
+        self.without_from(self, removed)
+    }
+
+    /// The same, but with a table that stays close to that of the ancestor `base`.
+    pub(crate) fn without_from(
+        &self,
+        base: &Self,
+        removed: Vec<NodeName>,
+    ) -> Result<Self, PlanRefused> {
+        self.successor(base, &Change { leaves: removed, ..Change::default() }, true)
     }
 
     fn successor(

@@ -1,9 +1,12 @@
 //! The state of a run with sized disks or healing.
 
+use std::net::SocketAddr;
+
 use super::clock::Time;
 use super::disk::Disk;
 use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::late::LateWrite;
+use crate::protocol::placement::Member;
 use crate::protocol::record::Record;
 use crate::protocol::step::Ticket;
 use crate::types::{Key, NodeId, NodeName, Partition};
@@ -22,8 +25,19 @@ pub(crate) struct Lifecycle {
     /// When each node's driver last did its periodic work.
     pub(crate) last_turn: SmallMap<usize, Time>,
     pub(crate) returning: SmallMap<usize, Returning>,
+    /// The nodes whose configuration is not the world's usual one.
+    pub(crate) hosts: SmallMap<usize, Host>,
     pub(crate) delivered: u64,
     pub(crate) refused: u64,
+}
+
+/// A node's configuration.
+#[derive(Clone, Debug)]
+pub(crate) struct Host {
+    pub(crate) member: Member,
+    pub(crate) seeds: Vec<SocketAddr>,
+    /// Whether its data directory has a quarantined engine.
+    pub(crate) has_past: bool,
 }
 
 /// What a node has yet to offer of the disks that it had before its removals.
@@ -34,6 +48,8 @@ pub(crate) struct Returning {
     /// Each write, and the process that has offered it and has no answer yet.
     pub(crate) writes: SmallMap<Ticket, (LateWrite, Option<u64>)>,
     pub(crate) last_ticket: u64,
+    /// The disks of healed node IDs whose writes have been selected. They are not deleted yet.
+    pub(crate) kept: Vec<(NodeId, Disk)>,
 }
 
 /// What the checks of healing remember.

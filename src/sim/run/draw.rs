@@ -45,6 +45,8 @@ pub(crate) enum Preset {
     Offers,
     Sick,
     Verdict,
+    /// Clusters with a past, and an operator who follows the advice of `status`.
+    Operator,
 }
 
 /// How to run a seed.
@@ -77,6 +79,7 @@ impl RunConfig {
     pub(crate) fn level_limit(&self, seed: u64) -> Option<FeatureLevel> {
         let lowest = match self.preset {
             _ if self.defect.is_some() => FeatureLevel::NEWEST,
+            Preset::Operator => FeatureLevel::NEWEST,
             Preset::Registers => Capability::Registers.level(),
             Preset::Offers => Capability::Offers.level(),
             Preset::Sick => Capability::SlowNodeDetection.level(),

@@ -81,7 +81,7 @@ impl Setup {
                 setup.workload.stopped = true;
                 setup.add_registers(seed);
             }
-            Preset::Mixed | Preset::Keys | Preset::Sick | Preset::Verdict => {}
+            Preset::Mixed | Preset::Keys | Preset::Sick | Preset::Verdict | Preset::Operator => {}
         }
         // Their keys would draw disk faults away from the keys that expose a seeded defect.
         setup.clients.sequential = options.defect.is_none().then(|| Sequential::new(seed, length));

@@ -13,7 +13,7 @@
 mod claims;
 mod compare;
 mod probe;
-mod reports;
+pub(super) mod reports;
 mod state;
 #[cfg(test)]
 mod tests;

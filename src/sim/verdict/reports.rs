@@ -18,19 +18,19 @@ use crate::sim::world::state::World;
 
 /// What one running node reports.
 #[derive(Clone)]
-pub(super) struct Report {
-    pub(super) node: usize,
-    pub(super) status: StatusResponse,
-    pub(super) vitals: Vitals,
-    pub(super) placements: Vec<Arc<Placement>>,
+pub(in crate::sim) struct Report {
+    pub(in crate::sim) node: usize,
+    pub(in crate::sim) status: StatusResponse,
+    pub(in crate::sim) vitals: Vitals,
+    pub(in crate::sim) placements: Vec<Arc<Placement>>,
 }
 
 /// The reports of all running nodes.
-pub(super) struct Reports(pub(super) Vec<Report>);
+pub(in crate::sim) struct Reports(pub(in crate::sim) Vec<Report>);
 
 /// Which peers a node can query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
+pub(in crate::sim) enum Access {
     /// Only those that it is connected to, as in a secured cluster.
     Connected,
     /// Also the others, at their client addresses. They send brief vitals.
@@ -38,16 +38,17 @@ pub(super) enum Access {
 }
 
 /// What one node has collected and computed.
-pub(super) struct Collected {
-    pub(super) access: Access,
-    pub(super) view: ClusterView,
-    pub(super) availability: Availability,
+pub(in crate::sim) struct Collected {
+    pub(in crate::sim) access: Access,
+    pub(in crate::sim) view: ClusterView,
+    pub(in crate::sim) vitals: BTreeMap<String, Vitals>,
+    pub(in crate::sim) availability: Availability,
     /// Whether the node knows the placement versions that the ready nodes use.
-    pub(super) knows_ring: bool,
+    pub(in crate::sim) knows_ring: bool,
     /// Whether it also has everything that the members could have told it.
-    pub(super) is_complete: bool,
+    pub(in crate::sim) is_complete: bool,
     /// The partitions in which a replica has missed a register write.
-    pub(super) missed: Vec<usize>,
+    pub(in crate::sim) missed: Vec<usize>,
 }
 
 impl Report {
@@ -99,30 +100,34 @@ impl Report {
 }
 
 impl Reports {
-    pub(super) fn of(world: &World) -> Self {
+    pub(in crate::sim) fn of(world: &World) -> Self {
         Self((0..world.config.nodes).filter_map(|at| Report::of(world, at)).collect())
     }
 
-    pub(super) fn is_same(&self, other: &Self) -> bool {
+    pub(in crate::sim) fn is_same(&self, other: &Self) -> bool {
         self.is_same_without(other, "")
     }
 
     /// Whether the two states differ only in the node `name`.
-    pub(super) fn is_same_without(&self, other: &Self, name: &str) -> bool {
+    pub(in crate::sim) fn is_same_without(&self, other: &Self, name: &str) -> bool {
         let others = |it: &&Report| it.status.name != name;
         let (ours, theirs) = (self.0.iter().filter(others), other.0.iter().filter(others));
         ours.map(|it| it.essence(name)).eq(theirs.map(|it| it.essence(name)))
     }
 
     /// The view of every node that knows a placement, with each kind of access.
-    pub(super) fn views(&self, accesses: [Access; 2], falsify: fn(&mut Report)) -> Vec<Collected> {
+    pub(in crate::sim) fn views(
+        &self,
+        accesses: [Access; 2],
+        falsify: fn(&mut Report),
+    ) -> Vec<Collected> {
         let mut told = Self(self.0.clone());
         told.0.iter_mut().for_each(falsify);
         let asked = told.0.iter().filter(|it| !it.placements.is_empty());
         asked.flat_map(|asked| accesses.map(|access| told.collect(asked, access))).collect()
     }
 
-    pub(super) fn collect(&self, asked: &Report, access: Access) -> Collected {
+    pub(in crate::sim) fn collect(&self, asked: &Report, access: Access) -> Collected {
         let (mut view, mut vitals) = (ClusterView::pending(asked.status.clone()), BTreeMap::new());
         let newest = asked.placements.last();
         view.ring = newest.map(|it| admin::ring(asked.status.name.clone(), it));
@@ -156,6 +161,7 @@ impl Reports {
             knows_ring,
             availability: Availability::with_placements(&view, &asked.placements, &vitals),
             view,
+            vitals,
         }
     }
 }

@@ -13,7 +13,9 @@ use rand::RngExt;
 
 use super::state::World;
 use crate::collections::SmallMap;
-use crate::protocol::control::{Control, ControlConfig, ControlEffect, ControlInput, Identity};
+use crate::protocol::control::{
+    Control, ControlConfig, ControlEffect, ControlInput, Identity, Traces,
+};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Conditions, Reach, Space};
 use crate::protocol::worker::WorkerInput;
@@ -52,9 +54,11 @@ impl World {
         let members = &self.nodes[..self.config.nodes];
         let founders = members[..self.config.founders].iter();
         let founders: Vec<_> = founders.map(|node| node.name.clone()).collect();
-        let seeds: Vec<SocketAddr> = members.iter().map(|node| node.address).collect();
+        let host = self.lifecycle.as_ref().and_then(|it| it.hosts.get(&at)).cloned();
+        let all = || members.iter().map(|node| node.address).collect();
+        let seeds: Vec<SocketAddr> = host.as_ref().map_or_else(all, |it| it.seeds.clone());
         let placement = self.observer.founded();
-        let spare = self.spare_member(at);
+        let spare = host.as_ref().map(|it| it.member.clone()).or_else(|| self.spare_member(at));
         let member =
             placement.members.iter().find(|m| m.name == self.nodes[at].name).or(spare.as_ref());
         let (zone, weight) = member.map_or((String::new(), 1), |m| (m.zone.clone(), m.weight));
@@ -67,7 +71,7 @@ impl World {
             client: format!("{}:0", node.address.ip()),
             admin: format!("{}:0", node.address.ip()),
             founders,
-            replicas: placement.replicas,
+            replicas: placement.wanted,
             partitions: placement.partitions,
             skew_ms_max: self.config.tuning.skew_ms_max,
             auto_join: self.config.auto_join,
@@ -100,6 +104,9 @@ impl World {
             control.limit_feature_level(limit);
         }
         control.configure_recovery(self.orders.consent.clone());
+        if host.is_some_and(|it| it.has_past) {
+            control.note_past(Traces { was_resized: true, fingerprint: None });
+        }
         if let Some(lifecycle) = &self.lifecycle {
             control.configure_healing(lifecycle.heal_after_ms);
             lifecycle.gc_pause_ms.into_iter().for_each(|pause| control.set_gc_pause(pause));

@@ -21,7 +21,9 @@ impl World {
         let mut controls = self.nodes.iter().filter_map(SimNode::control);
         let was_member =
             controls.any(|it| it.departure_of(node.id).is_some()) || goes_on_as(meta).is_none();
-        if let Some(lifecycle) = self.lifecycle.as_mut().filter(|_| was_member) {
+        let Some(lifecycle) = &mut self.lifecycle else { return };
+        lifecycle.hosts.get_mut(&at).into_iter().for_each(|host| host.has_past = true);
+        if was_member {
             lifecycle.returning.entry(at).or_default().disks.push((node.id, node.disk.copy()));
         }
     }
@@ -83,7 +85,7 @@ impl World {
         }
     }
 
-    fn report_of(&self, node: &SimNode, holds_join: bool) -> Option<NodeReport> {
+    pub(crate) fn report_of(&self, node: &SimNode, holds_join: bool) -> Option<NodeReport> {
         let (control, workers) = (node.control()?, &node.process.as_ref()?.workers);
         let copied = workers[0].copied_version();
         Some(NodeReport {
@@ -104,7 +106,7 @@ impl World {
         else {
             return;
         };
-        let Some((_, disk)) = returning.disks.pop() else { return };
+        let Some((id, disk)) = returning.disks.pop() else { return };
         let is_supported =
             control.view().is_some_and(|view| view.supports(Capability::LateDelivery));
         if departure == Departure::HandedOff || !is_supported {
@@ -122,6 +124,9 @@ impl World {
         for write in writes {
             returning.last_ticket += 1;
             returning.writes.insert(Ticket(returning.last_ticket), (write, None));
+        }
+        if matches!(departure, Departure::Healed { .. }) {
+            returning.kept.push((id, disk));
         }
     }
 

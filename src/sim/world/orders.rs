@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    fn give(&mut self, taker: usize, what: Option<Move>, order: Order) {
+    pub(crate) fn give(&mut self, taker: usize, what: Option<Move>, order: Order) {
         if self.lifecycle.is_some() {
             self.collect_reports(taker);
         }
@@ -126,6 +126,7 @@ impl World {
     /// A member has answered an order.
     pub(crate) fn order_answered(&mut self, order: OrderId, refused: Option<&Refusal>) {
         let given = usize::try_from(order.0).ok().and_then(|at| *self.orders.given.get(at)?);
+        self.orders.refusal = refused.cloned();
         if let Some(Refusal::Lives(_)) = refused {
             self.orders.lives = given.and_then(Move::node);
         }

@@ -22,7 +22,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::control::{Consent, ControlEffect};
+use crate::protocol::control::{Consent, ControlEffect, Refusal};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{Body, Packet, PeerMessage, PlacementTag};
@@ -234,6 +234,10 @@ pub(crate) struct Orders {
     pub(crate) consent: Consent,
     /// `None` for a change that no fault has asked for.
     pub(super) given: Vec<Option<Move>>,
+    /// Whether the operator has followed advice that can lose data.
+    pub(crate) has_accepted_loss: bool,
+    /// Why the last answered order was refused, if it was.
+    pub(crate) refusal: Option<Refusal>,
     /// Who was not removed by the last order, for it lives.
     pub(super) lives: Option<usize>,
     /// Who was stopped to be removed.

@@ -1,8 +1,8 @@
-// The nodes that are down, and what to do about them.
+// The nodes that are down, and the advice of `coterie status`.
 
 import { h } from "./dom.js";
-import { byName, duration, names } from "./format.js";
-import { badge, card, muted, table } from "./parts.js";
+import { brief, byName, duration } from "./format.js";
+import { badge, card, table } from "./parts.js";
 
 /** @import { ClusterNode, Content, State } from "./types" */
 
@@ -13,39 +13,26 @@ export function downNodes(state) {
     [node.name, " ", badge("bad", "down")],
     node.address ? h("code", {}, node.address) : "not known",
     downtime(node),
-    h("p", { class: "advice" }, nextStep(node, state)),
   ]);
-  return down.length > 0 && card("Nodes that are down", table("Nodes that are down", ["Node", "Address", "Down for", "Next step"], rows), muted(lastResort(state)));
+  return down.length > 0 && card("Nodes that are down", table("Nodes that are down", ["Node", "Address", "Down for"], rows));
+}
+
+/** @type {(state: State) => Content} */
+export function waysOut({ advice }) {
+  const items = advice.map(({ goal, ways_out }) => [
+    h("p", {}, brief(goal), ways_out.length > 1 ? ", do one of these:" : ":"),
+    h("ul", { class: "findings" }, ways_out.map(({ text }) => h("li", {}, withCode(text)))),
+  ]);
+  return items.length > 0 && card("What to do", items);
+}
+
+/** A text whose commands are in backticks. @type {(text: string) => Content} */
+export function withCode(text) {
+  return brief(text).split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
 }
 
 /** @type {(node: ClusterNode) => string} */
 function downtime({ downtime }) {
   if (!downtime) return "not confirmed yet";
   return `${downtime.is_lower_bound ? "at least " : ""}${duration(downtime.ms)}`;
-}
-
-/** @type {(node: ClusterNode, state: State) => string} */
-function nextStep(node, { nodes, served_by }) {
-  if (nodes.some((other) => other.name === node.name && other.report)) return "Another process has its name. Read that node's state in the overview.";
-  const at = nodes.indexOf(node);
-  const witnesses = nodes.filter((other) => other.report && other.sees[at] === "alive").map((other) => other.name);
-  return witnesses.length
-    ? `It is still connected to ${names(witnesses)}. Check that it is not frozen, and that ${served_by} can reach it.`
-    : "Start it again with its data directory. If it is running, check its log and the network.";
-}
-
-/** What to do about a node that cannot be started again. @type {(state: State) => Content} */
-function lastResort({ nodes, ring }) {
-  if (!ring) return "A new cluster needs all of its initial members.";
-  const members = ring.owners.length;
-  const running = ring.owners.filter(({ name }) => nodes.some((node) => node.name === name && node.grade !== "down")).length;
-  if (2 * running <= members) {
-    return ["No node can be replaced or removed until a majority is running. If the disks are lost, follow ", h("code", {}, "docs/disaster-recovery.md"), "."];
-  }
-  const instead = nodes.find((node) => node.instead_of_removal)?.instead_of_removal;
-  const removal = instead ? ` If it is permanently down, ${instead}.` : [" To remove a node permanently, run ", h("code", {}, "coterie remove NAME --force"), "."];
-  return [
-    "If a node's disk is lost, start it under the same name with an empty data directory.",
-    members > ring.replicas && removal,
-  ];
 }

@@ -1,7 +1,7 @@
 // The verdict, the load and the nodes.
 
 import { h } from "./dom.js";
-import { downNodes } from "./down.js";
+import { downNodes, waysOut, withCode } from "./down.js";
 import { UNKNOWN, brief, bytes, duration, latency, number } from "./format.js";
 import { badge, bar, byAttention, card, muted, table, tile, verdict } from "./parts.js";
 
@@ -29,6 +29,7 @@ export function overview(state, history) {
       state.zones && card("Must quorum writes reach two zones?", verdict(state.zones.durability)),
     ),
     downNodes(state),
+    waysOut(state),
     capacity(state),
     security(state),
     h(
@@ -47,8 +48,7 @@ export function overview(state, history) {
 function capacity({ capacity_notes }) {
   const items = capacity_notes.map((note) => {
     const text = note.replace(/^Warning: /, "");
-    const parts = brief(text).split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
-    return h("li", {}, text !== note && [badge("warn", "warning"), " "], parts);
+    return h("li", {}, text !== note && [badge("warn", "warning"), " "], withCode(text));
   });
   return items.length > 0 && card("Disk space and healing", h("ul", { class: "findings" }, items));
 }

@@ -1,7 +1,7 @@
 // The state of the partitions, ownership, and the progress of ring changes and rebuilds.
 
 import { h } from "./dom.js";
-import { downNodes } from "./down.js";
+import { downNodes, waysOut } from "./down.js";
 import { UNKNOWN, byName, count, duration, names, number, percent } from "./format.js";
 import { sum } from "./history.js";
 import { partitions } from "./partitions.js";
@@ -30,6 +30,7 @@ export function ring(state, history) {
     card("Status", verdict(state.summary)),
     partitions(ring, nodes),
     downNodes(state),
+    waysOut(state),
     change
       ? card(
           `Ring change ${change.way}`,

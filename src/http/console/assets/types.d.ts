@@ -8,6 +8,7 @@ export interface State {
   zones?: { availability: string; durability: string };
   security_warnings: { nodes: string[]; message: string }[];
   capacity_notes: string[];
+  advice: { goal: string; ways_out: { text: string }[] }[];
   latency_bounds_micros: number[];
   nodes: ClusterNode[];
   events: { at_ms: number; member: string; kind: string; seen_by: string[] }[];

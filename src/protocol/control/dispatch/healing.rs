@@ -5,12 +5,17 @@ use std::collections::BTreeMap;
 use super::Control;
 use crate::collections::SmallMap;
 use crate::protocol::control::absences::{Absences, Departure};
+use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::healing::healer::silent_members;
 use crate::protocol::control::healing::policy::{PolicyChange, PolicyRefused};
 use crate::protocol::control::healing::status::{HealingStatus, Removal};
+use crate::protocol::control::membership::report::MembershipReport;
 use crate::protocol::control::node_reports::NodeReport;
+use crate::protocol::control::topology::report::joins_by_itself;
 use crate::protocol::control::wire::note::Policy;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
+use crate::protocol::quorum::majority;
 use crate::types::{Mono, NodeId, NodeName, Now, Wall};
 
 impl Control {
@@ -62,6 +67,20 @@ impl Control {
             removed: absences.into_iter().flat_map(Absences::unaccepted).map(removal).collect(),
             gc_pause_ms: pause.map_or(0, |pause| pause.end.0.saturating_sub(time.0)),
         }
+    }
+
+    pub(crate) fn membership_report(&self) -> Option<MembershipReport> {
+        let Cluster { absences, ids, .. } = self.topology.cluster()?;
+        let reached = ids.keys().filter(|name| self.topology.is_reachable(&self.peers, name));
+        let blocking = self.removal_to_order();
+        Some(MembershipReport {
+            voters: ids.len(),
+            has_majority: reached.count() >= majority(ids.len()),
+            baseline: absences.baseline(),
+            out: absences.out().map(ToString::to_string).collect(),
+            joins_by_itself: joins_by_itself(&self.env, &self.peers, &self.topology),
+            blocking_removal: blocking.map(|name| (name.to_string(), self.is_in_the_way(name))),
+        })
     }
 
     /// The number of the last log entry with a policy, which may equal the one before.
@@ -120,7 +139,8 @@ impl Control {
     /// Whether the disk of the removed node ID `old` may have the last copy of some data, even if all
     /// members are in sync.
     pub(crate) fn may_need_disk_of(&self, old: NodeId) -> bool {
-        self.topology.cluster().is_none_or(|cluster| cluster.has_lost_disk_since(old))
+        !self.env.defects.has(SeededDefect::DeleteEngineAfterLoss)
+            && self.topology.cluster().is_none_or(|cluster| cluster.has_lost_disk_since(old))
     }
 
     /// Whether the membership log is limited to [`LogUsage::MAX`](crate::protocol::control::LogUsage) entries.

@@ -13,6 +13,7 @@ use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roste
 use crate::protocol::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
 use crate::protocol::control::upgrade::FeatureReport;
 use crate::protocol::control::wire::messages::Hello;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::step::Conditions;
 use crate::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
@@ -91,7 +92,8 @@ impl Control {
         let Self { env, peers, .. } = self;
         let could_bootstrap = env.cluster_id.is_none()
             && env.is_initial_member(&env.identity.name)
-            && self.bootstrap.missing(env).is_empty();
+            && self.bootstrap.missing(env).is_empty()
+            && !env.defects.has(SeededDefect::BootstrapWithoutSeeds);
         could_bootstrap.then(|| self.discovery.awaited_seed(env, peers)).flatten()
     }
 

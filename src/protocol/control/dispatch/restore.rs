@@ -96,10 +96,9 @@ impl Control {
 
     /// Enables a seeded defect from now on.
     pub(crate) fn seed_defect(&mut self, defect: crate::protocol::defect::SeededDefect) {
-        self.bootstrap.seed_defect(defect);
+        self.env.defects.insert(defect);
         self.topology.seed_defect(defect);
         self.clocks.defects.insert(defect);
-        self.membership.healer.defects.insert(defect);
     }
 
     fn restore(&mut self, durable: Vec<(Bytes, Bytes)>) -> Result<(), ControlError> {

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::collections::{ColdSort as _, SmallMap, SmallSet};
-use crate::protocol::capacity::{Forecast, healing_forecast, low_copy_receiver};
+use crate::protocol::capacity::{Forecast, low_copy_receiver};
 use crate::protocol::control::node_reports::NodeReport;
+use crate::protocol::control::topology::situation::Situation;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::placement::{LIVE_MAX, Placement};
@@ -27,7 +28,7 @@ pub(crate) struct Facts<'a> {
     pub time: Option<Wall>,
     /// The live placement versions, oldest first, and the one that is read.
     pub live: &'a [Arc<Placement>],
-    pub reads: &'a Placement,
+    pub reads: &'a Arc<Placement>,
     /// The member that has been silent for longest, and how much of that counts toward the delay.
     pub dead: &'a NodeName,
     pub silent_ms: u64,
@@ -111,7 +112,7 @@ fn judge_locally(facts: &Facts<'_>) -> Result<Verdict, Guard> {
     if let Some(&other) = facts.others_down.first().filter(|_| !ignores_others) {
         return Err(Guard::SecondMember(other.clone()));
     }
-    check_ring(facts, &facts.live[facts.live.len() - 1])?;
+    check_ring(facts.live, facts.dead, facts.baseline)?;
     if facts.silent_ms < policy.after_ms {
         return Ok(Verdict::Wait(policy.after_ms - facts.silent_ms));
     }
@@ -149,12 +150,13 @@ fn judge_reports(
 
     let disks = reports.iter().filter_map(|(name, it)| Some(((*name).clone(), it.disk?))).collect();
     if !facts.is_out {
-        let next = newest.without(vec![dead.clone()]);
-        let forecasts = healing_forecast(facts.reads, next.as_ref().unwrap_or(newest), &disks);
         if let Some(&name) = survivors.iter().find(|name| reports[*name].disk.is_none()) {
             return Err(Guard::UnknownSpace(name.clone()));
         }
-        let overflow = forecasts.into_iter().find(|it| !it.fits());
+        let ring = Situation::new(facts.live.to_vec(), facts.reads.clone(), disks);
+        let ring = Situation { defects: facts.defects, ..ring };
+        let next = ring.without(std::slice::from_ref(dead));
+        let overflow = ring.short_of_margin(next.as_ref().unwrap_or(newest)).into_iter().next();
         return overflow.map_or(Ok(Verdict::TakeOut), |it| Err(Guard::WouldFill(it)));
     }
     let has_copied = |name: &&NodeName| reports[*name].copied == Some(newest.tag);
@@ -167,23 +169,28 @@ fn judge_reports(
 }
 
 /// The guards on the ring that would remain.
-fn check_ring(facts: &Facts<'_>, newest: &Placement) -> Result<(), Guard> {
-    let remaining = || newest.members.iter().filter(|member| member.name != *facts.dead);
-    let has_few_copies = facts.live.iter().any(|version| version.replicas < REPLICAS_MIN);
+pub(crate) fn check_ring(
+    live: &[Arc<Placement>],
+    dead: &NodeName,
+    baseline: usize,
+) -> Result<(), Guard> {
+    let newest = &live[live.len() - 1];
+    let remaining = || newest.members.iter().filter(|member| member.name != *dead);
+    let has_few_copies = live.iter().any(|version| version.replicas < REPLICAS_MIN);
     if has_few_copies || remaining().count() < newest.wanted.into() {
         return Err(Guard::Replicas(newest.wanted));
     }
-    let members = facts.live.iter().rev().flat_map(|version| &version.members);
-    let zone = members.filter(|it| it.name == *facts.dead).map(|it| &it.zone).next();
+    let members = live.iter().rev().flat_map(|version| &version.members);
+    let zone = members.filter(|it| it.name == *dead).map(|it| &it.zone).next();
     if let Some(zone) =
         zone.filter(|zone| !zone.is_empty() && remaining().all(|it| it.zone != **zone))
     {
         return Err(Guard::Zone(zone.clone()));
     }
-    if remaining().count() * 4 < facts.baseline * 3 {
-        return Err(Guard::Shrunk(facts.baseline));
+    if remaining().count() * 4 < baseline * 3 {
+        return Err(Guard::Shrunk(baseline));
     }
-    if facts.live.len() == LIVE_MAX && newest.member(facts.dead).is_some() {
+    if live.len() == LIVE_MAX && newest.member(dead).is_some() {
         return Err(Guard::RingChange);
     }
     Ok(())

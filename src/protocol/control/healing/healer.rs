@@ -15,7 +15,7 @@ use crate::protocol::control::membership::changes::ChangeContext;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::note::Note;
-use crate::protocol::defect::{Defects, SeededDefect};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
 use crate::types::{Mono, NodeName, Wall};
 
@@ -25,7 +25,6 @@ const GC_PAUSE_MS: u64 = 12 * 3_600_000;
 pub(crate) struct Healer {
     pub(crate) policy: PolicyRequests,
     pub(crate) gc_pause_ms: u64,
-    pub(crate) defects: Defects,
     delays: Delays,
     activity: Option<Activity>,
     /// The state and guard that were last logged.
@@ -34,8 +33,8 @@ pub(crate) struct Healer {
 
 impl Default for Healer {
     fn default() -> Self {
-        let (policy, defects, delays) = Default::default();
-        Self { policy, gc_pause_ms: GC_PAUSE_MS, defects, delays, activity: None, logged: None }
+        let (policy, delays) = Default::default();
+        Self { policy, gc_pause_ms: GC_PAUSE_MS, delays, activity: None, logged: None }
     }
 }
 
@@ -46,8 +45,8 @@ impl Healer {
 
     pub(crate) fn on_admitted(&mut self, admission: &Admission) {
         self.policy.on_admitted(admission);
-        if matches!(admission.note, Some(Note::Policy(_))) {
-            // It was judged by the earlier policy.
+        if matches!(admission.note, Some(Note::Policy(_) | Note::Healed { .. })) {
+            // It is out of date.
             self.activity = None;
         }
     }
@@ -110,10 +109,10 @@ impl Healer {
             others_down: silent.keys().filter(|name| *name != dead).chain(unreplaced).collect(),
             baseline: cluster.absences.baseline(),
             reports,
-            defects: self.defects,
+            defects: cx.env.defects,
         };
         let counted_ms = self.delays.advance(&silent, is_exposed(&facts).then_some(dead));
-        if !self.defects.has(SeededDefect::DelayRunsWhileBlocked) {
+        if !cx.env.defects.has(SeededDefect::DelayRunsWhileBlocked) {
             facts.silent_ms = counted_ms;
         }
         if !is_coordinator {

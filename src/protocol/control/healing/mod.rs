@@ -11,7 +11,7 @@
 //! fresh reports of all other members.
 
 mod delay;
-pub(super) mod guards;
+pub(crate) mod guards;
 pub(super) mod healer;
 pub(super) mod policy;
 pub(super) mod status;

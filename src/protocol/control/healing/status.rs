@@ -71,12 +71,9 @@ impl HealingState {
 impl Activity {
     pub(super) fn of(verdict: &Verdict, dead: &NodeName) -> Self {
         match verdict {
-            Verdict::Off => Self::new(
-                HealingState::Off,
-                format!(
-                    "healing is off, so {dead} stays a member; `coterie heal --after 30m` turns it on"
-                ),
-            ),
+            Verdict::Off => {
+                Self::new(HealingState::Off, format!("healing is off, so {dead} stays a member"))
+            }
             Verdict::Wait(ms) => Self::new(
                 HealingState::Waiting,
                 format!(
@@ -119,76 +116,38 @@ impl Activity {
     }
 }
 
-/// The name of a guard, and its reason with the way out.
-fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
+/// The name of a guard, and its reason.
+pub(crate) fn explain(guard: &Guard, dead: &NodeName) -> (&'static str, String) {
     match guard {
-        Guard::Hold => ("hold", "healing is on hold; `coterie heal --resume` ends the hold".into()),
+        Guard::Hold => ("hold", "healing is on hold".into()),
         Guard::SecondMember(other) => (
             "members_down",
-            format!(
-                "{other} is also down or cut off, so this may be a network partition; start or \
-                 reconnect one of them, or remove those that are permanently down"
-            ),
+            format!("{other} is also down or cut off, so this may be a network partition"),
         ),
-        Guard::Heard(by) => {
-            ("heard", format!("{by} still hears from it; repair the network, or stop {dead}"))
-        }
+        Guard::Heard(by) => ("heard", format!("{by} still hears from it")),
         Guard::Rebuilding(other) => (
             "rebuilding",
             format!(
-                "{other} is starting, or has not received all its data, and may need that of {dead}; \
-                 if that does not end, see the warnings of {other}, or start {dead}"
+                "{other} is starting, or has not received all its data, and may need that of {dead}"
             ),
         ),
         Guard::Replicas(wanted @ 0..3) => (
             "replicas",
-            format!(
-                "with a replication factor of {wanted}, it may hold the only copy of a write; start {dead}"
-            ),
+            format!("with a replication factor of {wanted}, it may hold the only copy of a write"),
         ),
-        Guard::Replicas(wanted) => (
-            "replicas",
-            format!(
-                "too few members would remain for {wanted} copies; start {dead}, or replace it under the same name"
-            ),
-        ),
-        Guard::Zone(zone) => (
-            "zone",
-            format!(
-                "it is the last member in zone {zone:?}; start {dead}, or replace it under the same name"
-            ),
-        ),
-        Guard::Shrunk(baseline) => (
-            "shrunk",
-            format!(
-                "the ring would lose more than a quarter of its {baseline} members; add a node, or \
-                 run `coterie heal --resume` to accept its present size"
-            ),
-        ),
-        Guard::RingChange => (
-            "ring_change",
-            format!(
-                "too many ring changes are in progress; start {dead}, or run `coterie remove {dead} --force`"
-            ),
-        ),
-        Guard::WouldFill(forecast) => (
-            "disk",
-            format!(
-                "with a safety margin, {forecast}; add a node, free space, or replace {dead} under the same name"
-            ),
-        ),
-        Guard::Low(other) => (
-            "disk",
-            format!(
-                "the copy has paused because {other} is nearly full; add a node, or free space"
-            ),
-        ),
-        Guard::UnknownSpace(other) => (
-            "disk",
-            format!(
-                "{other} does not report its free space; start {dead}, or run `coterie remove {dead} --force`"
-            ),
-        ),
+        Guard::Replicas(wanted) => {
+            ("replicas", format!("too few members would remain for {wanted} copies"))
+        }
+        Guard::Zone(zone) => ("zone", format!("it is the last member in zone {zone:?}")),
+        Guard::Shrunk(baseline) => {
+            ("shrunk", format!("the ring would lose more than a quarter of its {baseline} members"))
+        }
+        Guard::RingChange => ("ring_change", "too many ring changes are in progress".into()),
+        Guard::WouldFill(forecast) => ("disk", format!("with a safety margin, {forecast}")),
+        Guard::Low(other) => {
+            ("disk", format!("the copy has paused because {other} is nearly full"))
+        }
+        Guard::UnknownSpace(other) => ("disk", format!("{other} does not report its free space")),
     }
 }
 

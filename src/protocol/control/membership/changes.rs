@@ -1,15 +1,14 @@
 //! What a membership change needs: it admits or removes names, and then plans a placement version.
 
-use crate::protocol::capacity::{low_receivers, sends_to_all};
 use crate::protocol::control::admission::proposer::Admissions;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::node_reports::NodeReports;
 use crate::protocol::control::topology::planner::Planner;
+use crate::protocol::control::topology::situation::Situation;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::note::Seat;
-use crate::protocol::feature::Capability;
-use crate::protocol::placement::LIVE_MAX;
+use crate::protocol::placement::{Change, LIVE_MAX};
 use crate::types::NodeName;
 
 pub(crate) struct ChangeContext<'a> {
@@ -22,20 +21,32 @@ pub(crate) struct ChangeContext<'a> {
 }
 
 impl ChangeContext<'_> {
-    /// Whether another version may be planned, with `spare` more left for later. Changes run one at a
-    /// time, unless the running one may never end because a node has no room for it.
-    pub(crate) fn may_change_ring(&self, spare: usize) -> bool {
-        let Some((reads, newest)) = self.topology.read_version().zip(self.topology.newest()) else {
+    /// The ring, with the disks in the fresh reports.
+    pub(crate) fn situation(&self) -> Option<Situation> {
+        self.topology.situation(self.env, self.peers, self.reports.disks(self.env, self.peers))
+    }
+
+    /// Whether a change may start, with `spare` more versions left for later.
+    pub(crate) fn allows(&self, situation: &Situation, change: &Change, spare: usize) -> bool {
+        (situation.is_changing() || !self.planner.has_plan()) && situation.allows(change, spare)
+    }
+
+    /// Creates a version without the members that are removed or out. Returns whether that takes
+    /// precedence over other changes.
+    pub(crate) fn drop_removed(&mut self) -> bool {
+        let Some((cluster, newest)) = self.topology.cluster().zip(self.topology.newest()) else {
             return false;
         };
-        if !self.topology.is_changing() {
-            return !self.planner.has_plan();
+        let names = newest.members.iter().map(|member| &member.name);
+        let is_gone =
+            |name: &&NodeName| cluster.removed.contains(*name) || cluster.absences.is_out(name);
+        let gone: Vec<_> = names.filter(is_gone).cloned().collect();
+        if gone.is_empty() || self.topology.live().len() == LIVE_MAX {
+            return !gone.is_empty();
         }
-        let disks = self.reports.disks(self.env, self.peers);
-        let sends_to_all = sends_to_all(self.topology.live().iter().map(AsRef::as_ref));
-        self.env.supports(Capability::DeferredCopies)
-            && self.topology.live().len() + spare < LIVE_MAX
-            && low_receivers(reads, newest, sends_to_all, &disks).next().is_some()
+        let Some(version) = self.situation().and_then(|it| it.without(&gone)) else { return false };
+        self.planner.apply_removal(self.env, newest, version);
+        true
     }
 
     /// What a member gets back if it returns after its removal. `None` if it is leaving anyway.

@@ -6,7 +6,6 @@
 use std::task::Poll;
 
 use super::changes::ChangeContext;
-use crate::collections::ColdSort as _;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::command::{Agreed, Order, Refusal};
 use crate::protocol::control::connections::peers::Peers;
@@ -129,7 +128,8 @@ fn validate_change(
     let is_leaving = |member: &Member| {
         newest.member(&member.name).is_none() && cx.topology.is_in_ring(&member.name)
     };
-    if !cx.may_change_ring(0) || change.joins.iter().any(is_leaving) {
+    let is_allowed = cx.situation().is_some_and(|it| cx.allows(&it, &change, 0));
+    if !is_allowed || change.joins.iter().any(is_leaving) {
         let waits = describe_stragglers(cx.peers, cx.topology);
         return Err(Refusal::UnderWay { newest: newest.tag.number, waits });
     }
@@ -170,15 +170,7 @@ fn validate_removal(
     if cx.topology.is_reachable(cx.peers, &name) && !(accept_loss && is_blocking) {
         return Err(Refusal::Lives(name));
     }
-    let earlier = cx.topology.check_earlier_removals(&name, accept_loss)?;
-    let gone = earlier.into_iter().chain([name.clone()]);
-    let mut leaves: Vec<NodeName> = gone.filter(|gone| newest.member(gone).is_some()).collect();
-    leaves.cold_sort();
-    leaves.dedup();
-    // No node can join before a blocking removal, so that may leave too few replicas.
-    if !leaves.is_empty() && !is_blocking {
-        newest.next(&Change { leaves, ..Change::default() })?;
-    }
+    cx.situation().map_or(Ok(()), |it| it.check_removal(&name, accept_loss, is_blocking))?;
     let members = cluster.ids.len();
     let there = cluster.ids.keys().filter(|name| cx.topology.is_reachable(cx.peers, name)).count();
     if there < cluster.majority() {
@@ -233,7 +225,7 @@ fn remove_member(
         return Ok(Poll::Pending);
     }
     cx.env.emit(ControlEffect::Answer(id, Ok(Agreed { placement: None })));
-    cx.planner.drop_removed(cx.env, cx.topology);
+    cx.drop_removed();
     Ok(Poll::Ready(()))
 }
 

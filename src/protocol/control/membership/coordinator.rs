@@ -35,7 +35,7 @@ impl Coordinator {
         let Some(cluster) = cx.topology.cluster().filter(|_| may_act) else {
             return self.joins.pause();
         };
-        if cx.planner.is_writing() || cx.planner.drop_removed(cx.env, cx.topology) {
+        if cx.planner.is_writing() || cx.drop_removed() {
             return;
         }
         if settled.is_some() && !cx.topology.is_changing() && !cx.planner.has_plan() {

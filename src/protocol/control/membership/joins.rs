@@ -2,7 +2,6 @@
 
 use super::changes::ChangeContext;
 use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::capacity::forecast;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::topology::report::check_zone;
@@ -14,6 +13,9 @@ use crate::types::{Mono, NodeId, NodeName};
 
 /// A new node that sends no report for this long after it has connected joins unchecked.
 const REPORT_MICROS: u64 = 30_000_000;
+
+/// Automatic joins leave the last live version to a removal, or to an operator.
+pub(crate) const SPARE_VERSIONS: usize = 1;
 
 #[derive(Default)]
 pub(crate) struct Joins {
@@ -57,13 +59,9 @@ impl Joins {
         let Some(reports) = settled.and_then(|since| cx.reports.since(cx.env, since)) else {
             return;
         };
-        // The last live version is left to an operator.
-        if !cx.may_change_ring(1) {
-            for Member { name, .. } in candidates.into_iter().map(|it| it.member) {
-                let why = format!("{name} joins when the ring change in progress has ended");
-                self.waiting.insert(name, why);
-            }
-            return;
+        let Some(situation) = cx.situation().filter(|_| !candidates.is_empty()) else { return };
+        if !situation.may_allow_change(SPARE_VERSIONS) {
+            return self.wait_for_change(&change(&candidates));
         }
         let is_recent = settled.is_some_and(|since| cx.env.is_within(since, REPORT_MICROS));
         if is_recent
@@ -77,18 +75,26 @@ impl Joins {
                 self.returned.get(&it.id).is_some_and(|at| is_too_soon_to_rejoin(cx.env, *at));
             !is_early && reports.get(&it.id).is_none_or(|report| !report.holds_join)
         });
-        while self.drop_those_without_room(cx, &mut candidates) {}
+        let mut change = change(&candidates);
+        for short in situation.drop_those_without_room(&mut change) {
+            let why = format!("{} waits for room before it joins: {short}", short.name);
+            self.waiting.insert(short.name, why);
+        }
         for (_, why) in self.waiting.iter().filter(|(name, _)| !self.logged.contains(*name)) {
             cx.env.log(Level::Warn, why.clone());
         }
         self.logged = self.waiting.keys().cloned().collect();
 
-        for Candidate { id, member } in candidates.iter().filter(|it| !cluster.is_voter(it.id)) {
+        if change.joins.is_empty() || !cx.allows(&situation, &change, SPARE_VERSIONS) {
+            return self.wait_for_change(&change);
+        }
+        let is_new =
+            |it: &&Candidate| change.joins.contains(&it.member) && !cluster.is_voter(it.id);
+        for Candidate { id, member } in candidates.iter().filter(is_new) {
             cx.admissions.propose(cx.env, member.name.clone(), *id, NOBODY);
         }
-        if !candidates.is_empty()
-            && !cx.admissions.has_proposals()
-            && let Err(refused) = cx.planner.apply(cx.env, cx.topology, change(&candidates), None)
+        if !cx.admissions.has_proposals()
+            && let Err(refused) = cx.planner.apply(cx.env, cx.topology, change, None)
         {
             cx.env.log(Level::Warn, format!("new nodes cannot join: {refused}"));
         }
@@ -132,32 +138,11 @@ impl Joins {
         candidates
     }
 
-    /// Returns whether it dropped any, which raises the shares of the others. Members are not checked,
-    /// because a join is how a full one gets room.
-    fn drop_those_without_room(
-        &mut self,
-        cx: &ChangeContext<'_>,
-        candidates: &mut Vec<Candidate>,
-    ) -> bool {
-        let disks = cx.reports.disks(cx.env, cx.peers);
-        let (Some(reads), Ok(next)) =
-            (cx.topology.read_version(), cx.topology.successor(&change(candidates)))
-        else {
-            return false;
-        };
-        let before = candidates.len();
-        for overflow in forecast(reads, &next, &disks).into_iter().filter(|it| !it.fits()) {
-            if let Some(at) = candidates.iter().position(|it| it.member.name == overflow.name) {
-                candidates.remove(at);
-                let why = format!(
-                    "{} waits for room before it joins: {overflow}; free space on it, lower its \
-                     node.weight, or add more nodes at once",
-                    overflow.name
-                );
-                self.waiting.insert(overflow.name, why);
-            }
+    fn wait_for_change(&mut self, change: &Change) {
+        for Member { name, .. } in &change.joins {
+            let why = format!("{name} joins when the ring change in progress has ended");
+            self.waiting.insert(name.clone(), why);
         }
-        candidates.len() < before
     }
 }
 

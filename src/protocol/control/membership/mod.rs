@@ -4,7 +4,8 @@ pub(super) mod changes;
 pub(super) mod commands;
 pub(super) mod coordinator;
 pub(super) mod exchange;
-mod joins;
+pub(super) mod joins;
+pub(super) mod report;
 
 use self::commands::Commands;
 use self::coordinator::Coordinator;

@@ -29,6 +29,7 @@ use crate::protocol::control::stored::StoredCluster;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::encoding::{delete, put, put_u64, whole};
 use crate::protocol::control::wire::messages::MemberState;
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::lost;
 use crate::protocol::quorum::majority;
 use crate::protocol::step::Change;
@@ -268,7 +269,7 @@ impl Fencing {
     /// An empty disk whose name was removed replaces nobody. A ring change brings it its data before it
     /// serves, so markers would only keep it from voting for as long as another replica is down.
     fn join_as_new(&mut self, env: &mut Env, topology: &Topology) {
-        if self.replacement.take().is_some() {
+        if !env.defects.has(SeededDefect::RejoinWithMarkers) && self.replacement.take().is_some() {
             let partitions = topology.newest().map_or(0, |it| it.partitions);
             let markers = (0..partitions).map(|partition| lost::unmark(Partition(partition)));
             self.is_unmarking = true;
@@ -349,7 +350,8 @@ impl Fencing {
             let is_proof = is_final
                 && !by.is_outvoted
                 && by.listing != Listing::Reassigned
-                && !env.is_within(first, SOLE_REJECTION_MICROS);
+                && !env.is_within(first, SOLE_REJECTION_MICROS)
+                && !env.defects.has(SeededDefect::RemovalNeedsMajority);
             if !is_proof && !self.is_rejected_by_majority(env, topology) {
                 let why = format!(
                     "it does not recognize this node, but a majority of members has not said so: \

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
 use super::consent::Consent;
 use super::fencing::Origin;
@@ -127,7 +128,7 @@ fn way_out(
     peers: &Peers,
     topology: &Topology,
 ) -> Option<NotReady> {
-    let (cluster, newest) = (topology.cluster()?, topology.newest()?);
+    let cluster = topology.cluster()?;
     if cluster.ids.values().filter(|id| peers.is_reachable(**id)).count() < cluster.majority() {
         let (cause, advice) = advice_without_majority(origin);
         return Some(cause.with(format!(
@@ -146,15 +147,18 @@ fn way_out(
             "If there is none, restart {me} with `--set recovery.accept_rollback=true` to {kept}"
         )));
     }
-    let accept = format!(
+    Some(Cause::NeedsLossConsent.with(format!(
         "If the disk is permanently lost, restart {me} with `--set recovery.accept_loss={old}`"
-    );
-    // A removal must leave a member for each replica.
-    if newest.members.len() <= usize::from(newest.replicas) {
-        return Some(Cause::NeedsLossConsent.with(accept));
-    }
-    let text = format!("{accept}, or run `coterie remove {me} --force --accept-loss`");
-    Some(Cause::NeedsLossConsent.with(text))
+    )))
+}
+
+/// Whether some partition of the member `name` has no other replica that `has_copy`.
+pub(crate) fn may_be_last_copy(
+    live: &[Arc<Placement>],
+    name: &NodeName,
+    has_copy: impl Fn(&NodeName) -> bool,
+) -> bool {
+    live.iter().any(|version| Exposure::of(version, name, &has_copy).partitions > 0)
 }
 
 fn is_replacement(cluster: &Cluster, id: NodeId) -> bool {

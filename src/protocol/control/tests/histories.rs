@@ -1,9 +1,8 @@
 //! Nodes that return to a cluster which has grown or shrunk since they last saw it.
 
 use super::net::{Index, World, address, name};
-use super::ring::{CHANGE_MS, give, settles};
+use super::ring::{CHANGE_MS, settles};
 use super::settled;
-use crate::protocol::control::Order;
 use crate::protocol::lost::LOST_PREFIX;
 
 /// Kills a member, and has node 0 remove it.

@@ -31,6 +31,7 @@ mod chain;
 pub(super) mod planner;
 pub(super) mod report;
 mod ring;
+pub(super) mod situation;
 pub(super) mod state;
 mod trackers;
 pub(super) mod view;

@@ -18,9 +18,7 @@ use crate::protocol::control::wire::encoding::{
 };
 use crate::protocol::control::wire::messages::Push;
 use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{
-    Change, LIVE_MAX, Member, Placement, PlanRefused, ZONE_BYTES_MAX,
-};
+use crate::protocol::placement::{Change, Member, Placement, PlanRefused, ZONE_BYTES_MAX};
 use crate::types::NodeName;
 
 /// Where the plan of the last version that this node has made is stored.
@@ -125,19 +123,8 @@ impl Planner {
     }
 
     /// Creates a version without the members that are removed or out. It needs no plan, because the
-    /// membership log records them. Returns whether this takes precedence over other changes.
-    pub(crate) fn drop_removed(&mut self, env: &mut Env, topology: &Topology) -> bool {
-        let Some((cluster, newest)) = topology.cluster().zip(topology.newest()) else {
-            return false;
-        };
-        let names = newest.members.iter().map(|member| &member.name);
-        let is_gone =
-            |name: &&NodeName| cluster.removed.contains(*name) || cluster.absences.is_out(name);
-        let removed: Vec<_> = names.filter(is_gone).cloned().collect();
-        if removed.is_empty() || topology.live().len() == LIVE_MAX {
-            return !removed.is_empty();
-        }
-        let Ok(version) = newest.without(removed) else { return false };
+    /// membership log records them.
+    pub(crate) fn apply_removal(&mut self, env: &mut Env, newest: &Placement, version: Placement) {
         if version.replicas < newest.replicas {
             // Another change was agreed to at the same time.
             let Placement { replicas, wanted, .. } = version;
@@ -149,7 +136,6 @@ impl Planner {
         }
         self.writing = true;
         env.persist(vec![put_version(&version)], Pending::Planned(Arc::new(version), None));
-        true
     }
 
     pub(crate) fn on_durable(

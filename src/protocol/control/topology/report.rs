@@ -157,6 +157,20 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
     ))
 }
 
+/// Whether this node joins without a command. `None` if it does not wait to join, or no join would help.
+pub(crate) fn joins_by_itself(env: &Env, peers: &Peers, topology: &Topology) -> Option<bool> {
+    let (cluster, me, id) = (topology.cluster()?, &env.identity.name, env.identity.id);
+    let is_leaving =
+        topology.ring()?.0.own.left || cluster.absences.is_out(me) || env.conditions().draining;
+    if is_leaving || topology.is_in_ring(me) || !cluster.is_current(me, id) {
+        return None;
+    }
+    let is_zone_new = cluster.absences.seat(me).is_none()
+        && check_zone(env, peers, topology, me, &env.config.zone).is_some();
+    let is_welcome = env.config.auto_join || cluster.absences.is_invited(me);
+    (!is_zone_new || !env.zones_are_detected).then_some(is_welcome && !is_zone_new)
+}
+
 /// Why a node's zone keeps it from joining automatically. A misspelt zone would count as a separate
 /// failure domain, so an operator must confirm a new one. An initial member may return to its own.
 pub(crate) fn check_zone(
@@ -207,10 +221,7 @@ fn in_words(stage: Stage) -> &'static str {
 
 fn remedy(name: &NodeName, stage: Stage, reachable: bool) -> String {
     if !reachable {
-        return format!(
-            "start {name}; if its disk is lost, start it with an empty data directory; if it is \
-             permanently down, run `coterie remove {name} --force`"
-        );
+        return format!("start {name}; `coterie status` lists the other ways out");
     }
     match stage {
         Stage::Ack => format!(

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::chain::{Chain, NotTaken, Taken};
 use super::ring::{Disks, Ring, Stage};
+use super::situation::{self, Situation};
 use crate::collections::{ColdSort as _, InsertAll as _, SmallMap};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
@@ -21,10 +22,10 @@ use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
 use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
 use crate::protocol::defect::{Defects, SeededDefect};
+use crate::protocol::feature::Capability;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{self, LIVE_MAX, Placement, PlanRefused};
 use crate::protocol::progress::{Progress, Waiting};
-use crate::protocol::quorum::majority;
 use crate::protocol::step::Change;
 use crate::types::{Mono, NodeId, NodeName};
 
@@ -236,21 +237,41 @@ impl Topology {
         })
     }
 
-    /// Returns the removed members that are still in the ring. Removing `name` as well needs
-    /// `accept_loss` if together they may hold every copy of a quorum write.
+    /// The ring with these disks, once the cluster is bootstrapped.
+    pub(crate) fn situation(
+        &self,
+        env: &Env,
+        peers: &Peers,
+        disks: situation::Disks,
+    ) -> Option<Situation> {
+        let members = self.cluster()?.ids.keys();
+        let down = members.filter(|it| !self.is_reachable(peers, it) && self.is_in_ring(it));
+        Some(Situation {
+            disks,
+            down: down.cloned().collect(),
+            may_overlap: env.supports(Capability::DeferredCopies),
+            ..self.ring_alone()?
+        })
+    }
+
+    /// What follows from the log and the versions, whoever is reachable.
+    fn ring_alone(&self) -> Option<Situation> {
+        let removed = self.cluster()?.removed.iter().filter(|it| self.is_in_ring(it));
+        let (live, reads) = (self.live().to_vec(), self.read_version()?.clone());
+        Some(Situation {
+            removed: removed.cloned().collect(),
+            defects: self.defects,
+            ..Situation::new(live, reads, SmallMap::new())
+        })
+    }
+
+    /// See [`Situation::check_earlier_removals`].
     pub(crate) fn check_earlier_removals(
         &self,
         name: &NodeName,
         accept_loss: bool,
-    ) -> Result<Vec<NodeName>, Refusal> {
-        let removed = self.cluster().into_iter().flat_map(|cluster| &cluster.removed);
-        let earlier: Vec<NodeName> = removed.filter(|it| self.is_in_ring(it)).cloned().collect();
-        let is_gone = |member: &NodeName| member == name || earlier.contains(member);
-        let is_safe = || !self.live().iter().any(|version| form_a_quorum(version, is_gone));
-        if earlier.is_empty() || accept_loss || earlier.contains(name) || is_safe() {
-            return Ok(earlier);
-        }
-        Err(Refusal::NotRepaired { name: name.clone(), earlier })
+    ) -> Result<(), Refusal> {
+        self.ring_alone().map_or(Ok(()), |it| it.check_earlier_removals(name, accept_loss))
     }
 
     /// Appends a durable admission. Returns whether it changed the node ID of its name.
@@ -452,14 +473,6 @@ pub(crate) fn is_too_soon_to_rejoin(env: &Env, since: Mono) -> bool {
     env.is_within(since, env.config.settle_ms.saturating_mul(1000 * REJOIN_SETTLES))
 }
 
-/// Whether the selected members are a majority of the replicas of any partition.
-fn form_a_quorum(version: &Placement, is_selected: impl Fn(&NodeName) -> bool) -> bool {
-    let selected: Vec<bool> = version.members.iter().map(|it| is_selected(&it.name)).collect();
-    version.table.chunks(version.replicas.into()).any(|replicas| {
-        replicas.iter().filter(|&&at| selected[usize::from(at)]).count() >= majority(replicas.len())
-    })
-}
-
 fn disks_of(cluster: &Cluster) -> Disks<'_> {
     Disks { ids: &cluster.ids, removed: &cluster.removed }
 }
@@ -616,6 +629,6 @@ mod tests {
         let (mut topology, second) = (fixtures::topology(), fixtures::name(2));
         assert!(topology.admit(&mut fixtures::env(), &fixtures::removal(3)));
         assert!(topology.check_earlier_removals(&second, false).is_err());
-        assert_eq!(topology.check_earlier_removals(&second, true), Ok(vec![fixtures::name(3)]));
+        assert_eq!(topology.check_earlier_removals(&second, true), Ok(()));
     }
 }

@@ -1,0 +1,207 @@
+//! Advice on members that are down or cut off.
+
+use std::collections::BTreeMap;
+
+use super::known::{Known, name_of};
+use super::way_out::{WayOut, listed};
+use super::{Advice, Problem, growth, space};
+use crate::collections::SmallMap;
+use crate::health::causes::Causes;
+use crate::health::vitals::Vitals;
+use crate::health::{in_sync_without, lost_hints, removal_risks};
+use crate::proto::{ClusterView, NodeView};
+use crate::protocol::control::guards::{self, Facts, Verdict};
+use crate::protocol::control::{Cause, NodeReport, Policy, Room, Situation, may_be_last_copy};
+use crate::protocol::feature::Capability;
+use crate::protocol::quorum::majority;
+use crate::types::{NodeName, Wall};
+
+/// Each removal that is tried costs placements. The others are offered once these members are dealt with.
+const REMOVALS_MAX: usize = 2;
+
+/// A member that runs, but that some other one cannot reach.
+pub(super) fn cut_off(known: &Known<'_>) -> Option<Advice> {
+    let mut members =
+        known.view.nodes.iter().filter(|it| it.member().home && is_running(known, it));
+    members.find_map(|node| {
+        let cut = known.view.observers(node.member()).find(|(_, reaches)| !reaches).map(|it| it.0);
+        let is_silent = node.status().is_none() && !node.is_unverified();
+        let peer = cut.or(is_silent.then_some(&known.view.asked().name))?;
+        let (name, peer) = (name_of(node)?, NodeName::new(peer).ok()?);
+        Advice::new(
+            Problem::CutOff,
+            format!("To reconnect {name}"),
+            vec![WayOut::reconnect(&name, &peer)],
+        )
+    })
+}
+
+fn is_running(known: &Known<'_>, node: &NodeView) -> bool {
+    node.status().is_some() || known.view.observers(node.member()).any(|(_, reaches)| reaches)
+}
+
+/// An earlier command to remove a member may have been accepted. Nothing else is decided until it is.
+pub(super) fn blocking_removal(known: &Known<'_>) -> Option<Advice> {
+    let (name, needs_its_vote) = known
+        .reported()
+        .find_map(|(_, _, own)| own.membership.as_ref()?.blocking_removal.clone())?;
+    let name = NodeName::new(&name).ok()?;
+    let way = if needs_its_vote {
+        WayOut::remove_accepting_loss(&name)
+    } else {
+        WayOut::remove(&name, &format!("stop {name} and "))
+    };
+    Advice::new(Problem::BlockingRemoval, format!("To finish the removal of {name}"), vec![way])
+}
+
+pub(super) fn down(known: &Known<'_>) -> Option<Advice> {
+    let has_majority = known.membership.has_majority;
+    let needs_help = |name: &&NodeName| {
+        let is_being_replaced =
+            has_majority && known.replacement_of(name) == Some(Cause::Replacing);
+        !is_being_replaced
+            && !known.view.ring_member(name.as_str()).is_some_and(|it| is_running(known, it))
+    };
+    let names: Vec<NodeName> = known.situation.down.iter().filter(needs_help).cloned().collect();
+    if names.is_empty() {
+        return None;
+    }
+    let mut ways = vec![WayOut::start(&names)];
+    if has_majority {
+        let (replacements, losses) = replacements(known, &names);
+        ways.extend(replacements.into_iter().chain(doing_without(known, &names)).chain(losses));
+    } else {
+        ways.extend(without_majority(known, &names));
+    }
+    Advice::new(Problem::Down, format!("To restore the replicas of {}", listed(&names)), ways)
+}
+
+/// The ways to give members other disks: those that are safe, and those that need consent.
+fn replacements(known: &Known<'_>, names: &[NodeName]) -> (Option<WayOut>, Vec<WayOut>) {
+    let (mut safe, mut rolled_back, mut lost) = (Vec::new(), Vec::new(), None);
+    for name in names {
+        match known.replacement_of(name) {
+            Some(Cause::NeedsRollbackConsent) => rolled_back.push(name.clone()),
+            None if !is_last_copy(known, name) => safe.push(name.clone()),
+            Some(_) | None => {
+                lost = lost.or_else(|| Some(WayOut::accept_loss(name, *known.ring.ids.get(name)?)));
+            }
+        }
+    }
+    let rollback = (!rolled_back.is_empty()).then(|| WayOut::accept_rollback(&rolled_back));
+    ((!safe.is_empty()).then(|| WayOut::replace(&safe)), rollback.into_iter().chain(lost).collect())
+}
+
+fn is_last_copy(known: &Known<'_>, name: &NodeName) -> bool {
+    let in_sync = in_sync_without(known.view, name.as_str());
+    may_be_last_copy(&known.situation.live, name, |other| {
+        known.is_reachable(other)
+            && known.ring.ids.get(other).is_some_and(|id| in_sync.contains(id))
+    })
+}
+
+/// The ways to go on without these members: healing, a removal, or else what makes room for them.
+fn doing_without(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
+    let mut ways: Vec<WayOut> =
+        names.first().and_then(|name| healing(known, name)).into_iter().collect();
+    let situation = &known.situation;
+    let is_cramped = situation.room_without(&situation.down) == Room::Short;
+    if ways.is_empty() && is_cramped {
+        let allows = |room| move |it: &Situation| it.room_without(&it.down) >= room;
+        let mut rooms = [Room::Ample, Room::Enough].into_iter();
+        ways.extend(
+            rooms.find_map(|room| growth::grow(known, names, &situation.down, &allows(room))),
+        );
+        ways.extend(space::for_removal(situation, &situation.down));
+    }
+    ways.extend(names.iter().take(REMOVALS_MAX).filter_map(|name| removal(known, name)));
+    ways
+}
+
+/// What lets healing replace the member, if anything does.
+fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
+    let Known { situation, healing, membership, .. } = known;
+    let members = known.reported().filter(|(_, node, _)| node.member().home);
+    let reports: SmallMap<NodeName, NodeReport> =
+        members.map(|(name, _, own)| (name, own.report())).collect();
+    let would_heal = |baseline| {
+        let others = situation.down.iter().chain(&situation.removed).filter(|name| *name != dead);
+        // The delay is as good as over.
+        let verdict = guards::judge(&Facts {
+            policy: Policy { after_ms: 1, hold_until: Wall(0) },
+            time: None,
+            live: &situation.live,
+            reads: &situation.reads,
+            dead,
+            silent_ms: 1,
+            is_out: membership.out.iter().any(|name| name == dead.as_str()),
+            others_down: others.collect(),
+            baseline,
+            reports: Some(reports.iter().collect()),
+            defects: situation.defects,
+        });
+        !matches!(verdict, Verdict::Blocked(_))
+    };
+    let purpose = format!("to let healing replace {dead}");
+    let can_heal = known.ring.supports(Capability::Healing);
+    let heals_unheld = can_heal && healing.hold_ms == 0 && would_heal(membership.baseline);
+    match healing.after_ms {
+        0 => heals_unheld.then(|| WayOut::enable_healing().so_that(&purpose)),
+        _ if heals_unheld => Some(WayOut::wait_for_healing(dead)),
+        // A resume also accepts the present size of the ring.
+        _ => would_heal(known.membership.voters).then(|| WayOut::resume().so_that(&purpose)),
+    }
+}
+
+/// The form of `coterie remove` that would pass. It accepts a loss wherever there can be one.
+fn removal(known: &Known<'_>, name: &NodeName) -> Option<WayOut> {
+    let Known { situation, view, .. } = known;
+    situation.check_removal(name, true, false).ok()?;
+    if situation.removal_outlook(std::slice::from_ref(name)).iter().any(|it| it.is_refused) {
+        return None;
+    }
+    let may_have_hints = || {
+        !situation.removed.is_empty()
+            && lost_hints::risk(view, situation.newest(), name.as_str()).is_some()
+    };
+    let is_risky = situation.check_removal(name, false, false).is_err()
+        || !removal_risks(view, view.asked(), name.as_str()).is_empty()
+        || may_have_hints()
+        || is_last_copy(known, name);
+    Some(if is_risky {
+        WayOut::remove_accepting_loss(name)
+    } else {
+        WayOut::remove(name, &format!("if {name} is permanently down, "))
+    })
+}
+
+/// Rolled-back disks vote in place of their old IDs once too many of those are known to be gone. A member whose
+/// disk is lost shows that by starting on an empty one.
+fn without_majority(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
+    let is_rolled_back =
+        |name: &NodeName| known.replacement_of(name) == Some(Cause::NeedsRollbackConsent);
+    let (claimed, silent): (Vec<_>, Vec<_>) =
+        names.iter().cloned().partition(|it| known.replacement_of(it).is_some());
+    let voters = known.membership.voters;
+    let resumption = if !names.iter().any(is_rolled_back) {
+        None
+    } else if voters - claimed.len() < majority(voters) {
+        Some(WayOut::accept_rollback(&[]))
+    } else {
+        Some(WayOut::replace(&silent))
+    };
+    resumption.into_iter().chain([WayOut::salvage()]).collect()
+}
+
+/// The advice of a node that waits to be admitted. It does not know the ring.
+pub(crate) fn without_ring(
+    view: &ClusterView,
+    vitals: &BTreeMap<String, Vitals>,
+) -> Option<Advice> {
+    let causes = Causes::new(view, vitals);
+    let is_waiting = |status: &_| causes.of(status) == Some(Cause::NeedsRollbackConsent);
+    let are_all_waiting = view.statuses().all(|it| causes.is_replacement(it));
+    let ways = (are_all_waiting && view.statuses().any(is_waiting))
+        .then(|| vec![WayOut::accept_rollback(&[]), WayOut::salvage()]);
+    Advice::new(Problem::Down, "If no current data directories exist".to_owned(), ways?)
+}

@@ -1,0 +1,90 @@
+//! What the collecting node knows, in the terms of the control core.
+
+use std::collections::BTreeMap;
+
+use crate::health::causes::Causes;
+use crate::health::vitals::Vitals;
+use crate::proto::{ClusterView, NodeView};
+use crate::protocol::control::{Cause, Disks, HealingStatus, MembershipReport, Situation};
+use crate::protocol::feature::Capability;
+use crate::protocol::placement::View;
+use crate::types::NodeName;
+
+pub(crate) struct Known<'a> {
+    pub view: &'a ClusterView,
+    pub ring: &'a View,
+    pub situation: Situation,
+    /// The defaults, if no node reports them.
+    pub healing: HealingStatus,
+    pub membership: MembershipReport,
+    vitals: &'a BTreeMap<String, Vitals>,
+    causes: Causes,
+}
+
+impl<'a> Known<'a> {
+    /// `ring` is that of the collecting node. `vitals` is by node ID.
+    pub(crate) fn new(
+        view: &'a ClusterView,
+        ring: &'a View,
+        vitals: &'a BTreeMap<String, Vitals>,
+    ) -> Self {
+        let mut disks = Disks::new();
+        for (node, own) in view.with_vitals(vitals) {
+            // If a ring member and another node share a name, the member counts.
+            if let (Some(name), Some(disk)) = (name_of(node), own.disk)
+                && (node.member().home || view.ring_member(name.as_str()).is_none())
+            {
+                disks.insert(name, disk.usage());
+            }
+        }
+        let members = ring.members().into_iter().cloned();
+        let (removed, mut down): (Vec<_>, Vec<_>) = members.partition(|name| ring.is_removed(name));
+        down.retain(|name| !is_reachable(view, ring, name));
+        let live = ring.live().iter().map(|it| it.placement.clone()).collect();
+        let situation = Situation {
+            down,
+            removed,
+            may_overlap: ring.supports(Capability::DeferredCopies),
+            ..Situation::new(live, ring.reads().placement.clone(), disks)
+        };
+        let own = vitals.get(&view.asked().node_id);
+        let healing = own.and_then(|it| it.healing.clone()).unwrap_or_default();
+        let membership = own.and_then(|it| it.membership.clone()).unwrap_or_default();
+        Self {
+            view,
+            ring,
+            situation,
+            healing,
+            membership,
+            vitals,
+            causes: Causes::new(view, vitals),
+        }
+    }
+
+    /// The nodes that have answered.
+    pub(super) fn reported(&self) -> impl Iterator<Item = (NodeName, &'a NodeView, &'a Vitals)> {
+        self.view
+            .with_vitals(self.vitals)
+            .filter_map(|(node, own)| Some((name_of(node)?, node, own)))
+    }
+
+    pub(super) fn is_reachable(&self, name: &NodeName) -> bool {
+        is_reachable(self.view, self.ring, name)
+    }
+
+    /// Why the node that wants to replace this member's disk waits, if there is one.
+    pub(super) fn replacement_of(&self, name: &NodeName) -> Option<Cause> {
+        let named = self.view.statuses().filter(|it| it.name == name.as_str());
+        named.filter_map(|it| self.causes.of(it)).find(|cause| cause.is_replacement())
+    }
+}
+
+pub(super) fn name_of(node: &NodeView) -> Option<NodeName> {
+    NodeName::new(&node.member().name).ok()
+}
+
+/// Whether the collecting node reaches the node that has this name now.
+fn is_reachable(view: &ClusterView, ring: &View, name: &NodeName) -> bool {
+    let id = ring.ids.get(name).map(ToString::to_string);
+    view.asked().members.iter().any(|it| it.reachable && Some(&it.node_id) == id.as_ref())
+}

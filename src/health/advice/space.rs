@@ -1,0 +1,107 @@
+//! Advice on disk space, and on what would stop healing.
+
+use super::known::Known;
+use super::way_out::{WayOut, listed};
+use super::{Advice, Problem, growth};
+use crate::collections::SmallSet;
+use crate::health::vitals::DiskFault;
+use crate::protocol::capacity::{Forecast, forecast};
+use crate::protocol::control::guards::{Guard, check_ring};
+use crate::protocol::control::{Outlook, Room, Situation};
+use crate::protocol::placement::Change;
+use crate::types::NodeName;
+
+/// Members that are full, or that a ring change is waiting for.
+pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {
+    let situation = &known.situation;
+    let full = known.reported().filter(|(name, node, own)| {
+        let is_full = own.replica.as_ref().is_some_and(|it| it.disk == Some(DiskFault::Full));
+        is_full && node.member().home && situation.newest().member(name).is_some()
+    });
+    let needy: SmallSet<NodeName> =
+        full.map(|it| it.0).chain(situation.low_receivers().cloned()).collect();
+    let needy: Vec<NodeName> = needy.into_iter().collect();
+    if needy.is_empty() {
+        return None;
+    }
+    let of_needy = |it: &Situation| {
+        let mut forecasts = forecast(&it.reads, it.newest(), &it.disks);
+        forecasts.retain(|it| needy.contains(&it.name));
+        forecasts
+    };
+    let relieves =
+        |it: &Situation| of_needy(it).iter().all(|it| it.gained == 0 && !it.after().is_low());
+    // No ring change ends while a member is down.
+    let relief = if !situation.down.is_empty() {
+        None
+    } else if situation.is_changing() && relieves(situation) {
+        Some(WayOut::wait_for_change())
+    } else {
+        growth::grow(known, &needy, &[], &relieves)
+    };
+    let ways = relief.into_iter().chain(free_space(of_needy(situation))).collect();
+    Advice::new(Problem::DiskSpace, format!("To make room on {}", listed(&needy)), ways)
+}
+
+/// What lets the other members take over from these.
+pub(super) fn for_removal(situation: &Situation, names: &[NodeName]) -> Option<WayOut> {
+    match situation.without(names) {
+        Some(next) if next.replicas < situation.newest().replicas => None,
+        Some(next) => free_space(situation.short_of_margin(&next)),
+        None => free_space(refused(situation.removal_outlook(names))),
+    }
+}
+
+/// What lets an operator's change pass, which would fill the disks that `outlook` refuses.
+pub(crate) fn for_change(
+    known: &Known<'_>,
+    change: &Change,
+    outlook: Vec<Outlook>,
+) -> Option<Advice> {
+    let short = refused(outlook);
+    let needy: Vec<NodeName> = short.iter().map(|it| it.name.clone()).collect();
+    let passes = |it: &Situation| {
+        let settled = it.settled();
+        settled.after(change).is_ok_and(|next| refused(settled.outlook(next.newest())).is_empty())
+    };
+    let may_grow = !needy.is_empty() && known.situation.down.is_empty() && change.joins.is_empty();
+    let growth = may_grow.then(|| growth::grow(known, &needy, &change.leaves, &passes)).flatten();
+    let ways = growth.into_iter().chain(free_space(short)).collect();
+    Advice::new(Problem::DiskSpace, "To make room for the change".to_owned(), ways)
+}
+
+/// What would let healing replace the member `lost`, which `guard` forbids in a stable ring.
+pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) -> Option<Advice> {
+    let lost = std::slice::from_ref(lost);
+    let heals = |it: &Situation| {
+        let settled = it.settled();
+        let baseline = known.membership.baseline.max(settled.newest().members.len());
+        let is_about_space = matches!(guard, Guard::WouldFill(_));
+        (is_about_space || check_ring(&settled.live, &lost[0], baseline).is_ok())
+            && settled.room_without(lost) == Room::Ample
+    };
+    let grow = |needy: &[NodeName]| growth::grow(known, needy, lost, &heals);
+    let ways = match guard {
+        Guard::Replicas(0..3) => [None, None],
+        Guard::Shrunk(_) => {
+            [grow(lost), Some(WayOut::resume().so_that("to accept the size of the ring"))]
+        }
+        Guard::WouldFill(short) => {
+            [grow(&[lost[0].clone(), short.name.clone()]), for_removal(&known.situation, lost)]
+        }
+        _ => [grow(lost), None],
+    };
+    let goal = "To let healing replace a failed member".to_owned();
+    Advice::new(Problem::Exposed, goal, ways.into_iter().flatten().collect())
+}
+
+/// Enough for the one that lacks most.
+pub(super) fn free_space(mut forecasts: Vec<Forecast>) -> Option<WayOut> {
+    forecasts.retain(|it| it.shortfall() > 0);
+    let bytes = forecasts.iter().map(Forecast::shortfall).max()?;
+    Some(WayOut::free_space(&forecasts.into_iter().map(|it| it.name).collect::<Vec<_>>(), bytes))
+}
+
+fn refused(outlook: Vec<Outlook>) -> Vec<Forecast> {
+    outlook.into_iter().filter(|it| it.is_refused).map(|it| it.forecast).collect()
+}

@@ -1,0 +1,121 @@
+//! A cluster's life, with an operator who does only what `coterie status` advises.
+//!
+//! ```text
+//!   one node or many ─▶ grow, shrink, heal ─▶ overlapping faults ─▶ absent nodes return
+//!                        └───── after each stage, the operator must reach a healthy cluster ─────┘
+//! ```
+//!
+//! Healthy means that `status` says OK, that every key has N copies, and in the end that both key spaces
+//! take writes. Nothing may be lost, unless the operator has followed advice that says so.
+
+mod checks;
+mod data;
+mod events;
+mod follow;
+mod hosts;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use rand::rngs::ChaCha8Rng;
+use rand::{RngExt, SeedableRng};
+
+use self::checks::Watch;
+use self::events::Stage;
+use self::follow::{Operator, Outcome};
+use self::hosts::Hosts;
+use super::model::clock::{PACE, SECOND, Time};
+use super::model::lifecycle::Lifecycle;
+use super::report::totals::Totals;
+use super::run::draw::RunConfig;
+use super::run::script::Script;
+use super::world::state::{World, WorldConfig};
+
+/// The nodes that a run can start.
+const HOSTS: usize = 24;
+const HEAL_AFTER: Time = 6 * SECOND;
+
+pub(super) struct Life {
+    cluster: Cluster,
+    stages: Vec<Stage>,
+}
+
+/// The world, and what people know of it.
+struct Cluster {
+    world: World,
+    rng: ChaCha8Rng,
+    hosts: Hosts,
+    watch: Watch,
+}
+
+impl Life {
+    pub(super) fn draw(seed: u64, options: &RunConfig) -> Self {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x09e2);
+        let founders = [1, 1, 3, 4, 4, 5][rng.random_range(0..6)];
+        let mut world = World::new(WorldConfig {
+            founders,
+            auto_join: rng.random_ratio(4, 5),
+            partitions: if rng.random_ratio(1, 4) { 16 } else { 8 },
+            pace: PACE,
+            defect: options.defect,
+            ..WorldConfig::new(seed, HOSTS, options.trace)
+        });
+        world.lifecycle =
+            Some(Lifecycle { heal_after_ms: HEAL_AFTER / 1000, ..Lifecycle::default() });
+        let stages = events::draw(founders, &mut rng);
+        let (hosts, watch) = Default::default();
+        Self { cluster: Cluster { world, rng, hosts, watch }, stages }
+    }
+}
+
+impl Script for Life {
+    fn world(&mut self) -> &mut World {
+        &mut self.cluster.world
+    }
+
+    fn faults(&self) -> (usize, String) {
+        (self.stages.len(), format!("stages: {:?}", self.stages))
+    }
+
+    fn play(&mut self, options: &RunConfig, totals: &mut Totals) -> Result<(), String> {
+        let cluster = &mut self.cluster;
+        cluster.bootstrap();
+        Operator::default().recover(cluster, totals)?;
+        cluster.write_data()?;
+        let stages = self.stages.iter().enumerate();
+        for (_, stage) in stages.filter(|(number, _)| options.limits.keeps_fault(*number)) {
+            let mut operator = stage.operator(cluster);
+            for event in &stage.0 {
+                cluster.inflict(*event, totals)?;
+            }
+            if operator.recover(cluster, totals)? == Outcome::Salvaged {
+                return Ok(());
+            }
+            cluster.check_copies()?;
+            cluster.check_deleted_engines()?;
+        }
+        if (0..cluster.world.config.founders).all(|at| !cluster.is_member(at)) {
+            totals.cover("no initial member is left");
+        }
+        cluster.check_registers()?;
+        cluster.probe().map_err(|what| format!("status says OK, but {what}"))
+    }
+}
+
+impl Cluster {
+    /// Lets time pass, as the nodes count it. The checks that hold at all times run every half second.
+    fn run(&mut self, time: Time) -> Result<(), String> {
+        let end = self.world.time + self.world.paced(time);
+        while self.world.time < end {
+            let until = end.min(self.world.time + self.world.paced(SECOND / 2));
+            while self.world.next(until).is_some() {}
+            self.check_delay()?;
+            self.check_strays()?;
+        }
+        Ok(())
+    }
+
+    fn say(&mut self, line: impl FnOnce() -> String) {
+        self.world.trace.say(self.world.time, None, line);
+    }
+}
