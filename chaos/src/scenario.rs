@@ -120,6 +120,9 @@ pub struct Nemesis {
     /// How many nodes it strikes at once, where it strikes nodes.
     #[serde(default = "default_struck")]
     pub nodes: usize,
+    /// For `die` and `return-late`: whether it strikes the member with the lowest number.
+    #[serde(default)]
+    pub oldest: bool,
     /// How long until it is healed.
     #[serde(rename = "for", default = "default_pause", deserialize_with = "span")]
     pub lasts: Duration,
@@ -446,7 +449,12 @@ impl Scenario {
 
     /// How many copies of each key there are.
     pub fn replicas(&self) -> usize {
-        REPLICAS.min(self.nodes)
+        // A cluster that starts smaller than that grows into it.
+        REPLICAS.min(if self.has(Fault::Join) {
+            self.nodes.saturating_add(self.spares)
+        } else {
+            self.nodes
+        })
     }
 }
 
@@ -465,6 +473,9 @@ impl Nemesis {
         }
         if !self.idle_registers.is_zero() && *fault != Fault::PowerCut {
             bail!("{fault}: `idle_registers` applies only to a power cut");
+        }
+        if self.oldest && !matches!(fault, Fault::Die | Fault::ReturnLate) {
+            bail!("{fault}: `oldest` applies only to die and return-late");
         }
         if shape.is_some() && *fault != Fault::Partition {
             bail!("{fault}: `shape` applies only to a partition");

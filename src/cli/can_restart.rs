@@ -8,7 +8,8 @@ use serde::Serialize;
 use super::args::Show;
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
-use super::nodes::client;
+use super::nodes::{ask_any, client};
+use crate::client::Client;
 use crate::collections::SmallSet;
 use crate::proto::RingResponse;
 use crate::term::{self, Output};
@@ -22,6 +23,7 @@ responds, is ready, has a working disk with free space, is not slow, is not rebu
 pending hints, has caught up on missed writes, and has the same placement version as the others.
 During a ring change the answer is no, unless a member is unreachable and holds the change up. Then
 the rule applies to the old and the new replicas. With --zone, most members must also remain.
+For a member that healing has removed, the answer is yes.
 
 Exit codes: 0 it can be stopped, 3 no such member or zone, 4 it cannot be stopped, or too few nodes
 responded to decide.
@@ -43,7 +45,7 @@ pub struct CanRestartArgs {
 }
 
 /// The answer.
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct Verdict {
     name: String,
     can_restart: bool,
@@ -81,6 +83,21 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
         let told = format!("no member is in zone {name}; the zones are {zones}");
         return Err(Coded::error(Exit::NotFound, told));
     }
+    if !answer.is_member && was_healed(&client, &name).await {
+        exit::told(match args.show.output {
+            Output::Json => term::json(&Verdict {
+                name,
+                can_restart: true,
+                partitions: ring.partitions,
+                ..Verdict::default()
+            }),
+            Output::Text => {
+                term::line(format_args!("yes: healing has removed {name}, so it holds no replica"))
+                    .map_err(Into::into)
+            }
+        })?;
+        return Ok(Exit::Ok);
+    }
     if !answer.is_member {
         let names: Vec<&str> = ring.members.iter().map(|member| member.name.as_str()).collect();
         let told = format!("{name} is not a member; the members are {}", names.join(", "));
@@ -100,6 +117,12 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
         Output::Text => print(&verdict, ring),
     })?;
     Ok(if verdict.can_restart { Exit::Ok } else { Exit::Degraded })
+}
+
+/// Whether healing has removed this member, and no operator has accepted that yet.
+async fn was_healed(client: &Client, name: &str) -> bool {
+    let ask = |client: Client, address: String| async move { client.healing(&address, None).await };
+    ask_any(client, ask).await.is_ok_and(|report| report.removed.iter().any(|it| it == name))
 }
 
 fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {

@@ -53,6 +53,7 @@ mod notice;
 mod open_files;
 mod otlp;
 mod pause;
+mod procedures;
 mod process;
 mod readiness;
 mod recovery;

@@ -319,6 +319,7 @@ impl<'a, T: Target> Director<'a, T> {
                 let mut shuffled = members.clone();
                 shuffled.shuffle(&mut self.random);
                 let victim = shuffled.into_iter().max_by_key(|&it| self.zone_size(&members, it));
+                let victim = if nemesis.oldest { members.first().copied() } else { victim };
                 nodes = victim.into_iter().collect();
                 nodes.clone()
             }

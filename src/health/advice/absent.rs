@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::known::{Known, name_of};
+use super::known::Known;
 use super::way_out::{WayOut, listed};
 use super::{Advice, Problem, growth, space};
 use crate::collections::SmallMap;
 use crate::health::causes::Causes;
 use crate::health::vitals::Vitals;
 use crate::health::{in_sync_without, lost_hints, removal_risks};
-use crate::proto::{ClusterView, NodeView};
+use crate::proto::{ClusterView, NodeView, StatusResponse};
 use crate::protocol::control::guards::{self, Facts, Verdict};
 use crate::protocol::control::{Cause, NodeReport, Policy, Room, Situation, may_be_last_copy};
 use crate::protocol::feature::Capability;
@@ -19,25 +19,34 @@ use crate::types::{NodeName, Wall};
 /// Each removal that is tried costs placements. The others are offered once these members are dealt with.
 const REMOVALS_MAX: usize = 2;
 
-/// A member that runs, but that some other one cannot reach.
+/// A node that some members reach and another does not, or one that is connected and does not answer.
 pub(super) fn cut_off(known: &Known<'_>) -> Option<Advice> {
-    let mut members =
-        known.view.nodes.iter().filter(|it| it.member().home && is_running(known, it));
-    members.find_map(|node| {
-        let cut = known.view.observers(node.member()).find(|(_, reaches)| !reaches).map(|it| it.0);
-        let is_silent = node.status().is_none() && !node.is_unverified();
-        let peer = cut.or(is_silent.then_some(&known.view.asked().name))?;
-        let (name, peer) = (name_of(node)?, NodeName::new(peer).ok()?);
-        Advice::new(
-            Problem::CutOff,
-            format!("To reconnect {name}"),
-            vec![WayOut::reconnect(&name, &peer)],
-        )
-    })
+    let reached: SmallMap<&str, &str> = member_statuses(known).flat_map(links).collect();
+    let cut = member_statuses(known).find_map(|observer| {
+        let own: SmallMap<&str, &str> = links(observer).collect();
+        let (_, name) = reached.iter().find(|(id, _)| !own.contains_key(*id))?;
+        Some((*name, observer.name.as_str()))
+    });
+    let is_frozen = |it: &&NodeView| {
+        it.member().home && it.member().reachable && it.status().is_none() && !it.is_unverified()
+    };
+    let frozen = known.view.nodes.iter().find(is_frozen);
+    let (name, peer) = cut.or(frozen.map(|it| (&*it.member().name, &*known.view.asked().name)))?;
+    let (name, peer) = (NodeName::new(name).ok()?, NodeName::new(peer).ok()?);
+    Advice::new(
+        Problem::CutOff,
+        format!("To reconnect {name}"),
+        vec![WayOut::reconnect(&name, &peer)],
+    )
 }
 
-fn is_running(known: &Known<'_>, node: &NodeView) -> bool {
-    node.status().is_some() || known.view.observers(node.member()).any(|(_, reaches)| reaches)
+fn member_statuses<'a>(known: &Known<'a>) -> impl Iterator<Item = &'a StatusResponse> + use<'a> {
+    known.view.nodes.iter().filter(|it| it.member().home).filter_map(NodeView::status)
+}
+
+/// The node IDs and names of the nodes that one node reaches, itself included.
+fn links(status: &StatusResponse) -> impl Iterator<Item = (&str, &str)> {
+    status.members.iter().filter(|it| it.reachable).map(|it| (&*it.node_id, &*it.name))
 }
 
 /// An earlier command to remove a member may have been accepted. Nothing else is decided until it is.
@@ -57,16 +66,18 @@ pub(super) fn blocking_removal(known: &Known<'_>) -> Option<Advice> {
 pub(super) fn down(known: &Known<'_>) -> Option<Advice> {
     let has_majority = known.membership.has_majority;
     let needs_help = |name: &&NodeName| {
-        let is_being_replaced =
-            has_majority && known.replacement_of(name) == Some(Cause::Replacing);
-        !is_being_replaced
-            && !known.view.ring_member(name.as_str()).is_some_and(|it| is_running(known, it))
+        match known.replacement_of(name) {
+            Some(cause) => cause != Cause::Replacing || !has_majority,
+            // A node that some member reaches is only cut off.
+            None => member_statuses(known).flat_map(links).all(|(_, other)| other != name.as_str()),
+        }
     };
     let names: Vec<NodeName> = known.situation.down.iter().filter(needs_help).cloned().collect();
     if names.is_empty() {
         return None;
     }
-    let mut ways = vec![WayOut::start(&names)];
+    let mut ways =
+        vec![WayOut::start(&names).followed_by("(if already running, check the network)")];
     if has_majority {
         let (replacements, losses) = replacements(known, &names);
         ways.extend(replacements.into_iter().chain(doing_without(known, &names)).chain(losses));
@@ -146,10 +157,10 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
     let can_heal = known.ring.supports(Capability::Healing);
     let heals_unheld = can_heal && healing.hold_ms == 0 && would_heal(membership.baseline);
     match healing.after_ms {
-        0 => heals_unheld.then(|| WayOut::enable_healing().so_that(&purpose)),
+        0 => heals_unheld.then(|| WayOut::enable_healing().followed_by(&purpose)),
         _ if heals_unheld => Some(WayOut::wait_for_healing(dead)),
         // A resume also accepts the present size of the ring.
-        _ => would_heal(known.membership.voters).then(|| WayOut::resume().so_that(&purpose)),
+        _ => would_heal(known.membership.voters).then(|| WayOut::resume().followed_by(&purpose)),
     }
 }
 

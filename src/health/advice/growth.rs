@@ -71,6 +71,24 @@ pub(super) fn joining(known: &Known<'_>) -> Option<Advice> {
     Advice::new(Problem::Joining, format!("To let {} join", listed(&names)), vec![way])
 }
 
+/// A single node is a cluster by intent. A removal beside another change can leave too few members.
+pub(super) fn few_copies(known: &Known<'_>) -> Option<Advice> {
+    let situation = &known.situation;
+    let (copies, wanted) = (situation.newest().replicas, situation.newest().wanted);
+    if copies == 1 || copies == wanted || situation.is_changing() || !situation.down.is_empty() {
+        return None;
+    }
+    let has_enough = |it: &Situation| it.newest().replicas == wanted;
+    let members: Vec<NodeName> =
+        situation.newest().members.iter().map(|it| it.name.clone()).collect();
+    let goal = format!("To keep {wanted} copies instead of {copies}");
+    Advice::new(
+        Problem::FewCopies,
+        goal,
+        grow(known, &members, &[], &has_enough).into_iter().collect(),
+    )
+}
+
 /// The fewest new nodes that reach the goal, with those that wait to join. They go into the zones of
 /// `needy`, and have room for their shares even without the members `lost`.
 pub(super) fn grow(

@@ -79,7 +79,7 @@ impl<'a> Known<'a> {
     }
 }
 
-pub(super) fn name_of(node: &NodeView) -> Option<NodeName> {
+fn name_of(node: &NodeView) -> Option<NodeName> {
     NodeName::new(&node.member().name).ok()
 }
 

@@ -37,6 +37,8 @@ pub(crate) enum Problem {
     Down,
     Joining,
     DiskSpace,
+    /// There are fewer members than the replication factor.
+    FewCopies,
     Hold,
     /// Healing has removed a member.
     Healed,
@@ -51,7 +53,7 @@ pub(crate) enum Problem {
 impl Problem {
     /// Whether the cluster works, and commands pass, if it is left alone.
     pub(crate) fn can_wait(self) -> bool {
-        matches!(self, Self::Hold | Self::Healed | Self::Exposed)
+        matches!(self, Self::FewCopies | Self::Hold | Self::Healed | Self::Exposed)
     }
 }
 
@@ -83,6 +85,7 @@ pub(crate) fn advise(known: &Known<'_>) -> Vec<Advice> {
         absent::down(known),
         growth::joining(known),
         space::shortage(known),
+        growth::few_copies(known),
         hold(known),
         healed(known),
     ];
@@ -104,7 +107,7 @@ fn healed(known: &Known<'_>) -> Option<Advice> {
     if gone.is_empty() || !known.membership.has_majority {
         return None;
     }
-    let ways = vec![WayOut::start(&gone), WayOut::resume().so_that("to accept the removal")];
+    let ways = vec![WayOut::start(&gone), WayOut::resume().followed_by("to accept the removal")];
     Advice::new(
         Problem::Healed,
         format!("To settle the removal of {}", way_out::listed(&gone)),

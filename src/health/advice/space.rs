@@ -84,7 +84,7 @@ pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) ->
     let ways = match guard {
         Guard::Replicas(0..3) => [None, None],
         Guard::Shrunk(_) => {
-            [grow(lost), Some(WayOut::resume().so_that("to accept the size of the ring"))]
+            [grow(lost), Some(WayOut::resume().followed_by("to accept the size of the ring"))]
         }
         Guard::WouldFill(short) => {
             [grow(&[lost[0].clone(), short.name.clone()]), for_removal(&known.situation, lost)]

@@ -130,9 +130,9 @@ impl WayOut {
         Self::run(Act::Resume, &[], "", "coterie heal --resume".to_owned(), "")
     }
 
-    /// Adds what the way out achieves, where a list of several would leave that open.
-    pub(crate) fn so_that(self, purpose: &str) -> Self {
-        Self { text: format!("{} {purpose}", self.text), ..self }
+    /// Adds to the phrase, where a list of several ways would leave its purpose open.
+    pub(crate) fn followed_by(self, words: &str) -> Self {
+        Self { text: format!("{} {words}", self.text), ..self }
     }
 
     /// `condition` says when it applies, as the start of the phrase.
@@ -207,7 +207,7 @@ impl WayOut {
 
     pub(crate) fn salvage() -> Self {
         let condition = "if a majority of the disks is permanently lost, stop the nodes, ";
-        let command = "coterie salvage DIRECTORY... --to BACKUP".to_owned();
+        let command = "coterie salvage DIRECTORY... --to BACKUP --accept-loss".to_owned();
         Self::run(
             Act::Salvage,
             &[],

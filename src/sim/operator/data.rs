@@ -96,7 +96,7 @@ impl Cluster {
     /// Every key is on all its replicas. After an accepted loss, it may be on none.
     pub(super) fn check_copies(&self) -> Result<(), String> {
         let ring = self.world.observer.placement();
-        if ring.replicas < ring.wanted && self.has_had_enough_members() {
+        if ring.replicas < ring.wanted && ring.members.len() > 1 {
             return Err(format!(
                 "status says OK, but N is {} and not {}",
                 ring.replicas, ring.wanted
@@ -111,13 +111,6 @@ impl Cluster {
             }
         }
         Ok(())
-    }
-
-    fn has_had_enough_members(&self) -> bool {
-        let (observer, newest) = (&self.world.observer, self.world.observer.placement());
-        (1..newest.tag.number)
-            .filter_map(|number| observer.version(number))
-            .any(|it| it.replicas >= newest.wanted)
     }
 
     fn copies(&self, place: &Place) -> usize {

@@ -23,6 +23,9 @@ const LAST_RESORT_LOOKS: usize = 12;
 /// An act shows in `status` within this time.
 const TAKES_EFFECT: Time = 3 * SECOND;
 
+/// People get sizes that are rounded up. A simulated minimum of free space is less than one write.
+const ROUNDING_BYTES: u64 = 500;
+
 #[derive(Default)]
 pub(super) struct Operator {
     /// What it has no means to do to the members. It avoids a removal only while it can wait instead.
@@ -67,8 +70,10 @@ impl Operator {
                 && cluster.outsiders().is_empty()
                 && cluster.world.observer.live().len() == 1;
             let way = if is_done {
-                let advice =
+                let is_needed = |it: &&Advice| it.problem == Problem::FewCopies;
+                let optional =
                     status.advice.first().filter(|_| std::mem::take(&mut self.is_diligent));
+                let advice = status.advice.iter().find(is_needed).or(optional);
                 let Some(way) = advice.and_then(|it| self.pick(cluster, it, false)) else {
                     cluster.world.orders.consent = Consent::default();
                     return Ok(Outcome::Healthy);
@@ -95,11 +100,14 @@ impl Operator {
     fn choose(&mut self, cluster: &mut Cluster, status: &Status, steady: usize) -> Option<WayOut> {
         let urgent = || status.advice.iter().filter(|it| !it.problem.can_wait());
         self.waits.take_if(|way| urgent().all(|it| !it.ways_out.contains(way)));
-        if steady < STEADY_LOOKS || self.waits.is_some() {
+        if steady < STEADY_LOOKS {
             return None;
         }
-        let safe = urgent().find_map(|it| self.pick(cluster, it, false));
-        if safe.is_some() || steady < LAST_RESORT_LOOKS {
+        let is_awaited =
+            |it: &Advice| self.waits.as_ref().is_some_and(|way| it.ways_out.contains(way));
+        let safe =
+            urgent().take_while(|it| !is_awaited(it)).find_map(|it| self.pick(cluster, it, false));
+        if safe.is_some() || self.waits.is_some() || steady < LAST_RESORT_LOOKS {
             return safe;
         }
         // Nobody gives up data, or a cluster, while a host that has it is being repaired.
@@ -168,7 +176,7 @@ impl Cluster {
         let named = self.named(way);
         let is_gone = |at: &usize| self.hosts.away.contains(at) || self.hosts.lost.contains(at);
         match way.act {
-            Act::Start => named.iter().any(|&at| self.can_start(at)),
+            Act::Start => named.iter().any(|&at| self.can_start(at) || self.is_current(at)),
             Act::Replace => named.iter().any(is_gone),
             Act::Remove | Act::RemoveAcceptingLoss | Act::AcceptLoss => {
                 !named.iter().any(|&at| self.can_start(at))
@@ -202,6 +210,8 @@ impl Cluster {
                 for at in named {
                     if self.can_start(at) {
                         self.world.start(at);
+                    } else if self.is_current(at) {
+                        self.world.network.mend();
                     }
                 }
             }
@@ -243,7 +253,9 @@ impl Cluster {
                 for at in named {
                     self.set_free(
                         at,
-                        self.world.nodes[at].disk.usage().free + way.bytes.unwrap_or(0),
+                        self.world.nodes[at].disk.usage().free
+                            + way.bytes.unwrap_or(0)
+                            + ROUNDING_BYTES,
                     );
                 }
             }

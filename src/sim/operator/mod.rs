@@ -97,8 +97,14 @@ impl Script for Life {
         if (0..cluster.world.config.founders).all(|at| !cluster.is_member(at)) {
             totals.cover("no initial member is left");
         }
-        cluster.check_registers()?;
-        cluster.probe().map_err(|what| format!("status says OK, but {what}"))
+        // These requests may be the ones that fill a disk. Then `status` must say so, and lead out again.
+        let requests = |it: &mut Cluster| it.check_registers().and_then(|()| it.probe());
+        let mut result = requests(cluster);
+        if result.is_err() && cluster.world.nodes.iter().any(|it| it.disk.pressure().0) {
+            Operator::default().recover(cluster, totals)?;
+            result = requests(cluster);
+        }
+        result.map_err(|what| format!("status says OK, but {what}"))
     }
 }
 
