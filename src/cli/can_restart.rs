@@ -23,7 +23,7 @@ responds, is ready, has a working disk with free space, is not slow, is not rebu
 pending hints, has caught up on missed writes, and has the same placement version as the others.
 During a ring change the answer is no, unless a member is unreachable and holds the change up. Then
 the rule applies to the old and the new replicas. With --zone, most members must also remain.
-For a member that healing has removed, the answer is yes.
+For a member that healing has removed, and that is still down, the answer is yes.
 
 Exit codes: 0 it can be stopped, 3 no such member or zone, 4 it cannot be stopped, or too few nodes
 responded to decide.
@@ -75,6 +75,9 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
     } else {
         (cluster_view::can_restart(&client, &name).await?, None)
     };
+    // A node that has returned may be delivering writes that only it has.
+    let mut nodes = answer.view.iter().flat_map(|view| &view.nodes);
+    let is_running = nodes.any(|node| node.member().name == name);
     let ring = &answer.view.and_then(|view| view.ring).unwrap_or_default();
     if !answer.is_member && is_zone {
         let zones = ring.members.iter().map(|it| it.zone.as_str()).filter(|it| !it.is_empty());
@@ -83,7 +86,7 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
         let told = format!("no member is in zone {name}; the zones are {zones}");
         return Err(Coded::error(Exit::NotFound, told));
     }
-    if !answer.is_member && was_healed(&client, &name).await {
+    if !answer.is_member && !is_running && was_healed(&client, &name).await {
         exit::told(match args.show.output {
             Output::Json => term::json(&Verdict {
                 name,

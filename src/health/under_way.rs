@@ -85,7 +85,7 @@ impl UnderWay {
     /// The same, with remedies that take disk space and healing into account.
     pub(crate) fn explained_by(mut self, capacity: &Capacity) -> Self {
         for held in &mut self.waits {
-            if let Some(remedy) = capacity.remedy(&held.stage, held.reachable) {
+            if let Some(remedy) = capacity.remedy(&held.name, &held.stage, held.reachable) {
                 held.remedy = remedy;
             }
         }

@@ -457,8 +457,11 @@ impl Store for FjallStore {
                 batch.remove(self.keyspace(space), ABSENT);
             }
         }
-        batch
-            .commit()
+        let written = {
+            let _writing = trees.disk.writing();
+            batch.commit()
+        };
+        written
             .and_then(|()| admission::flush_if_full(trees, compactor, reserve, self.memtable_bytes))
             .map_err(|error| self.write_failed(error))
     }
@@ -474,9 +477,9 @@ impl Store for FjallStore {
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
         lock(&self.checkpoints).maintain(&self.trees);
         self.note_flushes();
-        if self.trees.keyspaces.iter().all(|it| it.tree.sealed_memtable_count() == 0) {
-            self.trees.disk.retest_quota(self.trees.usage());
-        }
+        let is_flushing =
+            || self.trees.keyspaces.iter().any(|it| it.tree.sealed_memtable_count() > 0);
+        self.trees.disk.retest_quota(self.trees.usage(), is_flushing);
         self.reclaimer.wake();
     }
 

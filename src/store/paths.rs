@@ -10,3 +10,6 @@ pub(super) const NAMES_ID: u64 = 0;
 pub(super) fn keyspace_directory(engine: &Path, id: u64) -> PathBuf {
     engine.join(KEYSPACES_DIRECTORY).join(id.to_string())
 }
+
+/// In the engine's directory. The file's contents mean nothing, and it may be missing.
+pub const BALLAST: &str = "ballast";

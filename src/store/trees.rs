@@ -165,6 +165,7 @@ impl Trees {
         // Synced, because the journal check takes a hole before a commit for lost data.
         let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
         fill(&mut batch);
+        let _writing = self.disk.writing();
         Ok(batch.commit()?)
     }
 

@@ -62,7 +62,10 @@ async fn a_removal_that_would_fill_a_disk_needs_the_flag_and_status_says_so() {
     cluster.kill(3);
     status_until(&cluster, |status| status["refused_removals"]["node-3"].is_string()).await;
     let said = run(&cluster, "status").await.exits(4).out;
-    assert_says(&said, &["`coterie remove node-3 --force` would be refused", "add a node"]);
+    assert_says(
+        &said,
+        &["a removal of node-3 would be refused", "- add a node", "on node-2, or enlarge"],
+    );
     let remove = "remove node-3 --force --accept-loss";
     assert_says(&run(&cluster, remove).await.exits(1).err, &["would fill a disk", "node-2"]);
     eventually(PATIENCE, async || {

@@ -90,10 +90,11 @@ async fn a_full_disk_counts_before_any_write_is_refused() {
     cluster.kill(2);
     cluster.place_mut(2).more.push_str("[storage]\nmin_free = \"1000TiB\"\n");
     cluster.start_nodes([2]).await;
-    let ways_out = "free space, enlarge the volume, add nodes, or lower its weight";
-    let full = serde_json::json!([format!("has a full disk (storage.min_free): {ways_out}")]);
+    let full = serde_json::json!(["has a full disk (storage.min_free)"]);
     status_until(&cluster, |status| {
-        status["members"][0]["troubles"] == full && status["under_replicated_partitions"] == 64
+        status["members"][0]["troubles"] == full
+            && status["advice"][0]["problem"] == "disk_space"
+            && status["under_replicated_partitions"] == 64
     })
     .await;
     assert!(run(&cluster, "can-restart node-1").await.exits(4).out.contains("has a full disk"));

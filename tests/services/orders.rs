@@ -140,7 +140,7 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
             Refusal::Unreachable(gone()),
             Code::FailedPrecondition,
             "MEMBER_UNREACHABLE",
-            "remove node-3 --force",
+            "advice of `coterie status`",
         ),
         (Refusal::NeedsForce(gone()), Code::InvalidArgument, "NEEDS_FORCE", "decommission node-3"),
         (Refusal::Lives(gone()), Code::FailedPrecondition, "MEMBER_LIVES", "or stop it"),

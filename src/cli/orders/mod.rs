@@ -26,6 +26,7 @@ use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
 use crate::client::{Client, Error, Options};
 use crate::collections::ColdSort as _;
+use crate::health::advice::Act;
 use crate::health::capacity::Proposal;
 use crate::health::{check_identity, removal_risks};
 use crate::proto::{
@@ -177,7 +178,7 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
         parent: plan.parent.clone(),
         tag: planned.tag.unwrap_or_else(|| plan.tag.clone()),
     };
-    let agreed = taker.advised(&client, client.apply(&taker.address, asked).await).await?;
+    let agreed = taker.advised(&client, &[], client.apply(&taker.address, asked).await).await?;
     let document = Some(PlanDocument::new(&plan, &space));
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(document, &Goal::version(&agreed.tag)).await
@@ -199,7 +200,7 @@ pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
         args.space.check(&space)?;
     }
     let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown);
-    let agreed = taker.advised(&client, agreed).await?;
+    let agreed = taker.advised(&client, &[], agreed).await?;
     let goal = Goal::version(&agreed.tag).without(&args.name, taker.member(&args.name));
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(None, &goal).await
@@ -297,14 +298,14 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
     if let Some(dead) = taker.member(name).filter(|member| force && !member.reachable) {
         if !accept_loss {
             let safe = is_elsewhere(&asking, &taker.knows, &dead, args.show.target.pinned).await;
-            taker.advised(&client, safe).await?;
+            taker.advised(&client, &[Act::Remove], safe).await?;
         }
         let space = args.space.ask(&client, &taker.address, Proposal::Removal(dead.name)).await?;
-        taker.advised(&client, args.space.check(&space)).await?;
+        taker.advised(&client, &[Act::Remove], args.space.check(&space)).await?;
     }
     let asked = RemoveRequest { name: name.clone(), force, accept_loss };
     let agreed = client.remove(&taker.address, asked).await.map_err(unless_unknown);
-    let agreed = taker.advised(&client, agreed).await?;
+    let agreed = taker.advised(&client, &[], agreed).await?;
     if taker.member(name).is_some() && taker.is_removal_running() {
         term::note(format_args!(
             "warning: if {name} and another removed node kept running while cut off, they may have \
@@ -336,10 +337,11 @@ impl Taker {
         self.knows.members.iter().find(|member| member.home && member.name == name).cloned()
     }
 
-    /// Adds the ways out of the cluster's problems to a refusal.
+    /// Adds the ways out of the cluster's problems to a refusal, except the acts that it has just `refused`.
     async fn advised<T>(
         &self,
         client: &Client,
+        refused: &[Act],
         result: Result<T, impl Into<anyhow::Error>>,
     ) -> anyhow::Result<T> {
         let error = match result {
@@ -351,6 +353,7 @@ impl Taker {
         }
         let mut advice = Box::pin(Space::advice(client, &self.address)).await;
         advice.retain(|it| !it.problem.can_wait());
+        advice.iter_mut().for_each(|it| it.ways_out.retain(|way| !refused.contains(&way.act)));
         Err(Advised::add(error, &advice))
     }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::known::Known;
+use super::problem::{Advice, Problem};
 use super::way_out::{WayOut, listed};
-use super::{Advice, Problem, growth, space};
+use super::{growth, space};
 use crate::collections::SmallMap;
 use crate::health::causes::Causes;
 use crate::health::vitals::Vitals;
@@ -116,12 +117,13 @@ fn doing_without(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
     let mut ways: Vec<WayOut> =
         names.first().and_then(|name| healing(known, name)).into_iter().collect();
     let situation = &known.situation;
-    let is_cramped = situation.room_without(&situation.down) == Room::Short;
-    if ways.is_empty() && is_cramped {
+    let room = situation.room_without(&situation.down);
+    let could_heal = known.healing.after_ms > 0 && situation.down.len() == 1;
+    if ways.is_empty() && room < if could_heal { Room::Ample } else { Room::Enough } {
         let allows = |room| move |it: &Situation| it.room_without(&it.down) >= room;
-        let mut rooms = [Room::Ample, Room::Enough].into_iter();
+        let mut better = [Room::Ample, Room::Enough].into_iter().filter(|it| *it > room);
         ways.extend(
-            rooms.find_map(|room| growth::grow(known, names, &situation.down, &allows(room))),
+            better.find_map(|room| growth::grow(known, names, &situation.down, &allows(room))),
         );
         ways.extend(space::for_removal(situation, &situation.down));
     }

@@ -1,8 +1,8 @@
 //! Advice on adding nodes.
 
 use super::known::Known;
+use super::problem::{Advice, Problem};
 use super::way_out::{NewNodes, WayOut, listed};
-use super::{Advice, Problem, space};
 use crate::collections::{ColdSort as _, SmallSet};
 use crate::protocol::capacity::{DiskUse, Forecast, forecast};
 use crate::protocol::control::{SPARE_VERSIONS, Situation};
@@ -66,7 +66,7 @@ impl Waiting {
 pub(super) fn joining(known: &Known<'_>) -> Option<Advice> {
     let waiting = known.membership.has_majority.then(|| Waiting::of(known))?;
     let way = waiting.way_in(&known.situation).filter(|it| !it.command.is_empty());
-    let way = way.or_else(|| space::free_space(waiting.without_room.clone()))?;
+    let way = way.or_else(|| WayOut::relieve(waiting.without_room.clone()))?;
     let names: Vec<NodeName> = way.nodes.iter().filter_map(|it| NodeName::new(it).ok()).collect();
     Advice::new(Problem::Joining, format!("To let {} join", listed(&names)), vec![way])
 }

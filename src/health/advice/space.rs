@@ -1,8 +1,9 @@
 //! Advice on disk space, and on what would stop healing.
 
+use super::growth;
 use super::known::Known;
+use super::problem::{Advice, Problem};
 use super::way_out::{WayOut, listed};
-use super::{Advice, Problem, growth};
 use crate::collections::SmallSet;
 use crate::health::vitals::DiskFault;
 use crate::protocol::capacity::{Forecast, forecast};
@@ -39,7 +40,7 @@ pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {
     } else {
         growth::grow(known, &needy, &[], &relieves)
     };
-    let ways = relief.into_iter().chain(free_space(of_needy(situation))).collect();
+    let ways = relief.into_iter().chain(WayOut::relieve(of_needy(situation))).collect();
     Advice::new(Problem::DiskSpace, format!("To make room on {}", listed(&needy)), ways)
 }
 
@@ -47,8 +48,8 @@ pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {
 pub(super) fn for_removal(situation: &Situation, names: &[NodeName]) -> Option<WayOut> {
     match situation.without(names) {
         Some(next) if next.replicas < situation.newest().replicas => None,
-        Some(next) => free_space(situation.short_of_margin(&next)),
-        None => free_space(refused(situation.removal_outlook(names))),
+        Some(next) => WayOut::relieve(situation.short_of_margin(&next)),
+        None => WayOut::relieve(refused(situation.removal_outlook(names))),
     }
 }
 
@@ -66,7 +67,7 @@ pub(crate) fn for_change(
     };
     let may_grow = !needy.is_empty() && known.situation.down.is_empty() && change.joins.is_empty();
     let growth = may_grow.then(|| growth::grow(known, &needy, &change.leaves, &passes)).flatten();
-    let ways = growth.into_iter().chain(free_space(short)).collect();
+    let ways = growth.into_iter().chain(WayOut::relieve(short)).collect();
     Advice::new(Problem::DiskSpace, "To make room for the change".to_owned(), ways)
 }
 
@@ -93,13 +94,6 @@ pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) ->
     };
     let goal = "To let healing replace a failed member".to_owned();
     Advice::new(Problem::Exposed, goal, ways.into_iter().flatten().collect())
-}
-
-/// Enough for the one that lacks most.
-pub(super) fn free_space(mut forecasts: Vec<Forecast>) -> Option<WayOut> {
-    forecasts.retain(|it| it.shortfall() > 0);
-    let bytes = forecasts.iter().map(Forecast::shortfall).max()?;
-    Some(WayOut::free_space(&forecasts.into_iter().map(|it| it.name).collect::<Vec<_>>(), bytes))
 }
 
 fn refused(outlook: Vec<Outlook>) -> Vec<Forecast> {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::capacity::Forecast;
 use crate::protocol::placement::DEFAULT_WEIGHT;
 use crate::text::{count, some_of};
 use crate::types::{NodeId, NodeName};
@@ -103,7 +104,7 @@ impl WayOut {
                 listed(nodes)
             ),
         };
-        Self::new(Act::Replace, nodes, text)
+        Self::new(Act::Replace, nodes, text).followed_by("and a running member in bootstrap.seeds")
     }
 
     pub(crate) fn wait_for_healing(node: &NodeName) -> Self {
@@ -177,12 +178,16 @@ impl WayOut {
         Self::run(Act::Join, nodes, condition, command, "")
     }
 
-    pub(crate) fn free_space(nodes: &[NodeName], bytes: u64) -> Self {
+    /// Frees enough space for the one that lacks most. `None` if none lacks any.
+    pub(crate) fn relieve(mut forecasts: Vec<Forecast>) -> Option<Self> {
+        forecasts.retain(|it| it.shortfall() > 0);
+        let bytes = forecasts.iter().map(Forecast::shortfall).max()?;
+        let nodes = &forecasts.into_iter().map(|it| it.name).collect::<Vec<_>>();
         let (each, volumes) =
             if nodes.len() == 1 { ("", "its volume") } else { ("each of ", "their volumes") };
         let text =
             format!("free {} on {each}{}, or enlarge {volumes}", rounded_up(bytes), listed(nodes));
-        Self { bytes: Some(bytes), ..Self::new(Act::FreeSpace, nodes, text) }
+        Some(Self { bytes: Some(bytes), ..Self::new(Act::FreeSpace, nodes, text) })
     }
 
     pub(crate) fn accept_loss(node: &NodeName, id: NodeId) -> Self {

@@ -177,7 +177,8 @@ impl Capacity {
     /// What to do instead of `coterie remove --force` for the dead member `name`, if anything.
     pub(crate) fn instead_of_removal(&self, name: &str) -> Option<&'static str> {
         if self.refused_removals.contains_key(name) {
-            return Some(if self.is_stalled() && !self.allows_further_change() {
+            let adds = |it: &Advice| it.ways_out.iter().any(|way| way.act == Act::AddNodes);
+            return Some(if self.advice_on(Problem::Down).is_some_and(|it| !adds(it)) {
                 "free space or enlarge the volumes first, because its removal would fill a disk"
             } else {
                 "add a node first, because its removal would fill a disk"
@@ -187,12 +188,14 @@ impl Capacity {
     }
 
     /// Replaces the remedy for a member that a ring change waits for, which ignores disks and healing.
-    pub(super) fn remedy(&self, stage: &str, is_reachable: bool) -> Option<String> {
+    pub(super) fn remedy(&self, name: &str, stage: &str, is_reachable: bool) -> Option<String> {
         if !is_reachable {
-            return self
-                .advice_on(Problem::Down)
-                .or(self.advice_on(Problem::CutOff))
-                .map(Advice::in_line);
+            let advice = self.advice_on(Problem::Down).or(self.advice_on(Problem::CutOff));
+            // A node of an earlier release gives no advice.
+            let earlier = |instead| format!("start {name}; if it is permanently down, {instead}");
+            return advice
+                .map(Advice::in_line)
+                .or_else(|| self.instead_of_removal(name).map(earlier));
         }
         self.stall().filter(|_| stage == "sync")
     }

@@ -164,9 +164,9 @@ fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
     let change = Change { reweighed: vec![(name(3), 150)], ..Change::default() };
     cluster.later.push(cluster.read.next(&change).unwrap());
     cluster.set_free(2, 0);
-    assert_eq!(cluster.capacity().remedy("sync", true), None, "node-2 only sends");
+    assert_eq!(cluster.capacity().remedy("node-0", "sync", true), None, "node-2 only sends");
     cluster.set_free(3, 0);
-    let remedy = cluster.capacity().remedy("sync", true).unwrap();
+    let remedy = cluster.capacity().remedy("node-0", "sync", true).unwrap();
     assert!(remedy.contains("disk space on node-3: add "), "{remedy}");
     assert!(cluster.refusing(&weight(3, 120)).is_empty());
     assert_eq!(cluster.refusing(&weight(3, 200)), ["node-3"]);
@@ -288,6 +288,16 @@ fn every_guard_of_the_ring_is_announced_beforehand() {
         assert!(text.ends_with(reason), "{text}");
         assert_eq!(acts, expected);
     }
+}
+
+#[test]
+fn a_full_cluster_of_a_hundred_nodes_is_told_how_to_replace_a_dead_one() {
+    let mut cluster = Cluster::new(100, 3, 0);
+    cluster.kill(7);
+    assert_eq!(
+        cluster.acts(Problem::Down),
+        [Act::Start, Act::Replace, Act::AddNodes, Act::FreeSpace]
+    );
 }
 
 #[test]

@@ -76,7 +76,9 @@ pub enum Refusal {
     #[error(transparent)]
     Plan(#[from] PlanRefused),
     /// Who is to leave cannot be reached, and could hand nothing over.
-    #[error("{0} is unreachable, but must hand off its data")]
+    #[error(
+        "{0} is unreachable, but must hand off its data: start it, or see the advice of `coterie status`"
+    )]
     Unreachable(NodeName),
     /// A member is removed only by force.
     #[error(

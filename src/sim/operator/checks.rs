@@ -1,24 +1,13 @@
 //! The rules of membership that hold at all times.
 
-use super::{Cluster, HEAL_AFTER};
-use crate::collections::{SmallMap, SmallSet};
+use super::cluster::{Cluster, HEAL_AFTER};
+use crate::collections::SmallSet;
 use crate::sim::model::clock::{SECOND, Time};
 
 /// A node that the cluster rejects has this long to find out.
 const STRAY_MAX: Time = 10 * SECOND;
 /// The nodes notice a death or a hold later than the checker, and it looks only twice a second.
 const DELAY_SLACK: Time = 2 * SECOND;
-
-#[derive(Default)]
-pub(super) struct Watch {
-    last_look: Time,
-    /// For how long healing could have replaced each member that is down.
-    exposed: SmallMap<usize, Time>,
-    /// The members that healing had taken out at the last look.
-    out: SmallSet<usize>,
-    /// Since when each node has served although it is no member.
-    strays: SmallMap<usize, Time>,
-}
 
 impl Cluster {
     /// Healing takes a member out only after the whole delay in which no guard has protected it.

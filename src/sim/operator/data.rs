@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Cluster;
+use super::cluster::Cluster;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, RegisterKey, Request, Write};

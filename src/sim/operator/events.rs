@@ -4,8 +4,8 @@ use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
+use super::cluster::{Cluster, HEAL_AFTER};
 use super::follow::Operator;
-use super::{Cluster, HEAL_AFTER};
 use crate::health::advice::Act;
 use crate::protocol::control::{Order, PolicyChange};
 use crate::protocol::message::PlacementTag;
@@ -86,9 +86,9 @@ pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
     let pause = |rng: &mut ChaCha8Rng| Pause([0, 1, 3, 6, 10][rng.random_range(0..5)]);
     let mut pick = || [any[rng.random_range(0..any.len())], pause(rng)];
     let (first, second) = (pick(), pick());
-    match rng.random_range(0..16) {
+    match rng.random_range(0..20) {
         0 => stages.extend([vec![Retire], vec![Hold, Pause(2), Crash, Pause(3), Return]]),
-        1 => stages.extend([vec![Retire], vec![KeepOneCopy], vec![DestroyDisk]]),
+        1 => stages.extend([vec![Retire], vec![KeepOneCopy], vec![DestroyDisk], vec![Return]]),
         2 => stages.push(vec![ZoneAway, Pause(8), Return, Pause(6)]),
         3 => stages.push(vec![RollBack]),
         4 | 5 => stages.push(
@@ -96,6 +96,8 @@ pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
                 .concat(),
         ),
         6 => stages.push(vec![Fill, Pause(1), Away]),
+        7 => stages.push(vec![TurnOffHealing, Pause(2), Retire]),
+        8 => stages.push(vec![DestroyDisk; 3]),
         _ => stages.push([first, second].concat()),
     }
     stages.extend((0..rng.random_range(0..=2)).map(|_| vec![Return]));
@@ -107,7 +109,14 @@ impl Stage {
     /// member is gone and the others are at worst full.
     pub(super) fn operator(&self, cluster: &mut Cluster) -> Operator {
         let is_mild = |it: &&Event| {
-            matches!(it, Event::Grow(_) | Event::Fill | Event::Hold | Event::Pause(_))
+            matches!(
+                it,
+                Event::Grow(_)
+                    | Event::Fill
+                    | Event::Hold
+                    | Event::TurnOffHealing
+                    | Event::Pause(_)
+            )
         };
         let faults: Vec<&Event> = self.0.iter().filter(|it| !is_mild(it)).collect();
         let mut unable = Vec::new();

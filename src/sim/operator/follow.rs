@@ -3,7 +3,7 @@
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::Cluster;
+use super::cluster::Cluster;
 use super::status::Status;
 use crate::health::advice::{Act, Advice, Problem, WayOut};
 use crate::protocol::control::{Consent, Order};

@@ -3,20 +3,9 @@
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
-use super::{Cluster, HOSTS};
-use crate::collections::SmallSet;
+use super::cluster::{Cluster, HOSTS};
 use crate::protocol::placement::{Member, View};
 use crate::sim::model::lifecycle::Host;
-
-#[derive(Default)]
-pub(super) struct Hosts {
-    /// How many have been set up.
-    used: usize,
-    /// Those that are being repaired. The operator cannot start them, but they may return.
-    pub away: SmallSet<usize>,
-    /// Those whose disks are destroyed or rolled back.
-    pub lost: SmallSet<usize>,
-}
 
 impl Cluster {
     pub(super) fn bootstrap(&mut self) {

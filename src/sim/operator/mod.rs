@@ -9,6 +9,7 @@
 //! take writes. Nothing may be lost, unless the operator has followed advice that says so.
 
 mod checks;
+mod cluster;
 mod data;
 mod events;
 mod follow;
@@ -20,32 +21,19 @@ mod tests;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use self::checks::Watch;
+use self::cluster::{Cluster, HEAL_AFTER, HOSTS};
 use self::events::Stage;
 use self::follow::{Operator, Outcome};
-use self::hosts::Hosts;
-use super::model::clock::{PACE, SECOND, Time};
+use super::model::clock::PACE;
 use super::model::lifecycle::Lifecycle;
 use super::report::totals::Totals;
 use super::run::draw::RunConfig;
 use super::run::script::Script;
 use super::world::state::{World, WorldConfig};
 
-/// The nodes that a run can start.
-const HOSTS: usize = 24;
-const HEAL_AFTER: Time = 6 * SECOND;
-
 pub(super) struct Life {
     cluster: Cluster,
     stages: Vec<Stage>,
-}
-
-/// The world, and what people know of it.
-struct Cluster {
-    world: World,
-    rng: ChaCha8Rng,
-    hosts: Hosts,
-    watch: Watch,
 }
 
 impl Life {
@@ -105,23 +93,5 @@ impl Script for Life {
             result = requests(cluster);
         }
         result.map_err(|what| format!("status says OK, but {what}"))
-    }
-}
-
-impl Cluster {
-    /// Lets time pass, as the nodes count it. The checks that hold at all times run every half second.
-    fn run(&mut self, time: Time) -> Result<(), String> {
-        let end = self.world.time + self.world.paced(time);
-        while self.world.time < end {
-            let until = end.min(self.world.time + self.world.paced(SECOND / 2));
-            while self.world.next(until).is_some() {}
-            self.check_delay()?;
-            self.check_strays()?;
-        }
-        Ok(())
-    }
-
-    fn say(&mut self, line: impl FnOnce() -> String) {
-        self.world.trace.say(self.world.time, None, line);
     }
 }

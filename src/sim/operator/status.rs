@@ -2,7 +2,7 @@
 
 use rand::seq::IndexedRandom;
 
-use super::Cluster;
+use super::cluster::Cluster;
 use crate::api::operator::admin;
 use crate::health::advice::Advice;
 use crate::health::capacity::Capacity;

@@ -6,16 +6,27 @@ use crate::sim::defects::assert_caught;
 
 #[test]
 fn every_kind_of_advice_is_followed_and_leads_out() {
-    let totals = assert_hold(0..40, Preset::Operator);
-    let missed: Vec<_> =
-        Act::ALL.iter().filter(|act| !totals.covered.contains_key(act.name())).collect();
-    assert!(missed.is_empty(), "no seed has followed {missed:?}");
+    let mut missed = Act::ALL.to_vec();
+    for first in (0..400).step_by(10) {
+        let totals = assert_hold(first..first + 10, Preset::Operator);
+        missed.retain(|act| !totals.covered.contains_key(act.name()));
+        if missed.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed has followed {missed:?}");
 }
 
 #[test]
 fn a_defect_of_each_rule_is_caught() {
-    for (defect, recorded, text) in [(SeededDefect::BootstrapWithoutSeeds, 0, "cluster of its own")]
-    {
+    for (defect, recorded, text) in [
+        (SeededDefect::BootstrapWithoutSeeds, 0, "cluster of its own"),
+        (SeededDefect::RemovalNeedsMajority, 0, "serves a cluster that it is not in"),
+        (SeededDefect::RejoinWithMarkers, 0, "has returned, a register call"),
+        (SeededDefect::DeleteEngineAfterLoss, 0, "deletes the last copy"),
+        (SeededDefect::JoinsWaitForDeadMember, 0, "the operator is stuck"),
+        (SeededDefect::DelayRunsWhileBlocked, 0, "of its delay"),
+    ] {
         assert_caught(0..300, recorded, Preset::Operator, defect, text);
     }
 }

@@ -8,9 +8,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::free::free_bytes;
 use super::quota::{self, Quota};
-
-/// In the engine's directory. The file's contents mean nothing, and it may be missing.
-pub(super) const NAME: &str = "ballast";
+use crate::store::paths::BALLAST;
 
 pub struct Ballast {
     /// `None` if the file system cannot allocate space in advance.
@@ -21,8 +19,11 @@ pub struct Ballast {
 impl Ballast {
     pub fn open(engine: &Path) -> Self {
         let open = || -> io::Result<Self> {
-            let file =
-                File::options().write(true).create(true).truncate(false).open(engine.join(NAME))?;
+            let file = File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(engine.join(BALLAST))?;
             // A copy of the directory may have made the file sparse.
             let found = file.metadata()?;
             let bytes = found.len().min(std::os::unix::fs::MetadataExt::blocks(&found) * 512);
@@ -59,13 +60,13 @@ impl Ballast {
 
 /// Frees the ballast of an engine that is no longer used.
 pub fn remove_ballast(engine: &Path) {
-    let _ = std::fs::remove_file(engine.join(NAME));
+    let _ = std::fs::remove_file(engine.join(BALLAST));
 }
 
 /// Empties the ballast if the disk, or a quota, has less room than it holds. Opening a data directory writes
 /// small files and may flush the journal, and the ballast is sized for that.
 pub fn release_for_startup(engine: &Path) {
-    let Ok(file) = File::options().write(true).open(engine.join(NAME)) else { return };
+    let Ok(file) = File::options().write(true).open(engine.join(BALLAST)) else { return };
     let bytes = file.metadata().map_or(0, |found| found.len()).max(quota::STEP);
     let is_short = free_bytes(engine).is_some_and(|free| free < bytes);
     let is_limited =

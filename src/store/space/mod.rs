@@ -14,8 +14,8 @@ mod reserve;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use self::ballast::Ballast;
@@ -59,6 +59,8 @@ pub(super) struct Disk {
     needed: AtomicU64,
     /// The last room under the quota, or `u64::MAX` if none is known.
     quota_room: AtomicU64,
+    /// Shared by writers of the journal. A test of the quota excludes them.
+    journal: RwLock<()>,
     state: Mutex<State>,
 }
 
@@ -106,7 +108,15 @@ impl Disk {
         let (ballast, quota) = (Ballast::open(directory), Quota::recall(directory));
         let state = State { ballast, quota, merge: None, wanted: 0, logged: None }.into();
         let (reserved, needed, quota_room) = (0.into(), min_free.into(), u64::MAX.into());
-        Self { directory: directory.into(), min_free, reserved, needed, quota_room, state }
+        Self {
+            directory: directory.into(),
+            min_free,
+            reserved,
+            needed,
+            quota_room,
+            journal: RwLock::default(),
+            state,
+        }
     }
 
     /// The free space of the file system, or the room under a quota. It does not wait for a commit.
@@ -124,15 +134,22 @@ impl Disk {
         }
     }
 
-    /// Looks whether a quota has been raised. No commit or flush may be running.
-    pub fn retest_quota(&self, usage: Usage) {
+    /// Hold it while writing to the journal.
+    pub fn writing(&self) -> RwLockReadGuard<'_, ()> {
+        self.journal.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Looks whether a quota has been raised. That can take the last byte, so nothing else may write meanwhile.
+    pub fn retest_quota(&self, usage: Usage, is_flushing: impl Fn() -> bool) {
+        if !lock(&self.state).quota.as_ref().is_some_and(Quota::is_due) {
+            return;
+        }
+        let _no_commit = self.journal.write();
         let mut state = lock(&self.state);
-        if state.quota.is_some() && state.merge.is_none() {
+        if state.merge.is_none() && !is_flushing() {
             let Reading { free, min_free, .. } = self.reading(&mut state, usage);
             let plenty = 4 * min_free.max(quota::STEP);
-            state
-                .quota
-                .take_if(|quota| free < plenty && !quota.retest(&self.directory, free, plenty));
+            state.quota.take_if(|quota| !quota.retest(&self.directory, free, plenty));
             self.reading(&mut state, usage);
         }
     }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::ballast;
 use super::free::free_bytes;
+use crate::store::paths::BALLAST;
 
 /// Holds the limit in bytes, as text. It may be missing or damaged.
 const NOTE: &str = "quota";
@@ -22,7 +22,9 @@ const PROBE: &str = "quota-probe";
 pub(super) const STEP: u64 = 4 << 20;
 /// The engine's files are measured again after this long, or when its tables have changed.
 const MEASURE_EVERY: Duration = Duration::from_millis(100);
-const RETEST_EVERY: Duration = Duration::from_secs(5);
+/// The pause between two tests doubles while they find no room, because others may share the quota.
+const RETEST_MIN: Duration = Duration::from_secs(5);
+const RETEST_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Quota {
     limit: u64,
@@ -31,6 +33,7 @@ pub(super) struct Quota {
     /// When that was, and the size of the tables then.
     measured: Option<(Instant, u64)>,
     tested: Instant,
+    pause: Duration,
 }
 
 impl Quota {
@@ -51,7 +54,7 @@ impl Quota {
     }
 
     fn new(limit: u64) -> Self {
-        Self { limit, used: 0, measured: None, tested: Instant::now() }
+        Self { limit, used: 0, measured: None, tested: Instant::now(), pause: RETEST_MIN }
     }
 
     /// Without the note, the next process meets the limit by itself.
@@ -65,7 +68,7 @@ impl Quota {
             .measured
             .is_none_or(|(at, before)| at.elapsed() >= MEASURE_EVERY || before != tables)
         {
-            self.used = allocated(engine).saturating_sub(allocated(&engine.join(ballast::NAME)));
+            self.used = allocated(engine).saturating_sub(allocated(&engine.join(BALLAST)));
             self.measured = Some((Instant::now(), tables));
         }
         self.limit.saturating_sub(self.used + ballast)
@@ -75,22 +78,31 @@ impl Quota {
         self.used += bytes;
     }
 
-    /// Raises the limit by what can be allocated beyond `room`. Returns false if `plenty` more can, so that
-    /// the quota is gone. Nothing else may write meanwhile, because this can take the last byte.
+    pub fn is_due(&self) -> bool {
+        self.tested.elapsed() >= self.pause
+    }
+
+    /// Raises the limit by what can be allocated beyond `room`. Returns false if the quota is to be forgotten:
+    /// `plenty` more fits, or the file system cannot allocate in advance, so that nothing would ever end it.
     pub fn retest(&mut self, engine: &Path, room: u64, plenty: u64) -> bool {
-        if self.tested.elapsed() < RETEST_EVERY {
+        (self.tested, self.pause) = (Instant::now(), RETEST_MAX.min(2 * self.pause));
+        // A large allocation must leave the file system to others.
+        if room > plenty && free_bytes(engine).is_none_or(|free| free / 2 < room) {
             return true;
         }
-        self.tested = Instant::now();
         let mut gained = 0;
-        while gained < plenty && allocate(engine, room + (2 * gained).max(STEP)).is_ok() {
-            gained = (2 * gained).max(STEP);
+        while gained < plenty {
+            match allocate(engine, room + (2 * gained).max(STEP)) {
+                Ok(()) => gained = (2 * gained).max(STEP),
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => gained = plenty,
+                Err(_) => break,
+            }
         }
         if gained >= plenty {
             tracing::info!(directory = %engine.display(), "the quota is no longer in reach");
             let _ = std::fs::remove_file(engine.join(NOTE));
         } else if gained > 0 {
-            self.limit += gained;
+            (self.limit, self.pause) = (self.limit + gained, RETEST_MIN);
             self.remember(engine);
         }
         gained < plenty
@@ -142,8 +154,7 @@ mod tests {
         std::fs::remove_file(engine.join("table")).unwrap();
         assert!(quota.room(engine, 0, 0) > 1_000_000);
 
-        assert!(quota.retest(engine, 0, STEP), "it has just been tested");
-        quota.tested -= RETEST_EVERY;
+        assert!(!quota.is_due());
         assert!(!quota.retest(engine, 0, STEP));
         assert_eq!(std::fs::read_dir(engine).unwrap().count(), 0);
     }

@@ -60,6 +60,7 @@ const FILTERS: &[(&str, &str)] = &[
         r#""(data|used|free|min_free|gained|freed|used_after|needed)_bytes": \d+"#,
         r#""${1}_bytes": [n]"#,
     ),
+    (r#""bytes": \d{9,}"#, r#""bytes": [n]"#),
     (r"(?m)^Healing: .*\n", ""),
     (r#"(?ms)^  "healing": \{$.*?^  \},\n"#, ""),
     // Ages, and counters of requests that any node may have served.

@@ -1,10 +1,43 @@
-//! Counts the healing delay. It runs only while healing could replace the member, so the nodes of a zone
-//! that return one by one, or a node whose maintenance has outlasted its hold, still get all of it.
+//! Counts the healing delay. It pauses while a guard protects the member, so the nodes of a zone that
+//! return one by one, or a node whose maintenance has outlasted its hold, still get all of it.
+//!
+//! Only the guards on disk space do not pause it. A full cluster takes no writes until it has healed.
 
 use std::collections::BTreeMap;
 
+use super::guards::{Facts, Guard, HEARD_MS, check_survivors};
 use crate::collections::SmallMap;
 use crate::types::NodeName;
+
+/// While the delay runs, the coordinator asks the other members this often whether they object.
+const POLLS_PER_DELAY: u64 = 20;
+
+/// What the other members last had against replacing the member. Between two polls, that still counts.
+#[derive(Default)]
+pub(super) struct Poll {
+    pub objection: Option<Guard>,
+    /// For how long the member had been silent then.
+    silent_ms: Option<u64>,
+}
+
+impl Poll {
+    /// Takes the reports, if the facts have any. Returns whether new ones are wanted.
+    pub(super) fn update(&mut self, facts: &Facts<'_>) -> bool {
+        // Until then, the others may have heard the member anyway.
+        if facts.silent_ms < 2 * HEARD_MS {
+            *self = Self::default();
+            return false;
+        }
+        if let Some(reports) = &facts.reports {
+            *self = Self {
+                objection: check_survivors(facts, reports).err(),
+                silent_ms: Some(facts.silent_ms),
+            };
+        }
+        let next = |last: u64| last.saturating_add(facts.policy.after_ms / POLLS_PER_DELAY);
+        self.objection.is_some() || self.silent_ms.is_none_or(|last| facts.silent_ms >= next(last))
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Delays(SmallMap<NodeName, Delay>);

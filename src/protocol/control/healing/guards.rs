@@ -19,7 +19,7 @@ use crate::types::{NodeName, Wall};
 /// With fewer replicas, a dead member may hold the only copy of a quorum write.
 const REPLICAS_MIN: u8 = 3;
 /// A member that some node has heard within this time is not dead.
-const HEARD_MS: u64 = 3_000;
+pub(super) const HEARD_MS: u64 = 3_000;
 
 /// What the membership coordinator knows while a member is down.
 pub(crate) struct Facts<'a> {
@@ -94,7 +94,7 @@ pub(crate) fn needs_reports(facts: &Facts<'_>) -> bool {
     judge_locally(facts) == Ok(Verdict::NeedsReports)
 }
 
-/// Whether the member's silence counts toward the delay. The guards that need reports apply after it.
+/// Whether the guards that need no report let the member's silence count toward the delay.
 pub(crate) fn is_exposed(facts: &Facts<'_>) -> bool {
     judge_locally(facts).is_ok_and(|verdict| verdict != Verdict::Off)
 }
@@ -125,22 +125,8 @@ fn judge_reports(
 ) -> Result<Verdict, Guard> {
     let Facts { policy, dead, .. } = *facts;
     let newest = &facts.live[facts.live.len() - 1];
-    let ignores_others = facts.defects.has(SeededDefect::HealWithTwoDown);
-    let members = facts.live.iter().flat_map(|version| &version.members).map(|it| &it.name);
-    let survivors: SmallSet<&NodeName> =
-        members.filter(|name| *name != dead && !facts.others_down.contains(name)).collect();
-    let mut silences = Vec::new();
-    for &name in &survivors {
-        let report = reports.get(name).ok_or_else(|| Guard::SecondMember(name.clone()))?;
-        if let Some(other) = report.silent.keys().find(|it| *it != dead && !ignores_others) {
-            return Err(Guard::SecondMember(other.clone()));
-        }
-        let silence = report.silent.get(dead).filter(|ms| **ms >= HEARD_MS.min(policy.after_ms));
-        silences.push(*silence.ok_or_else(|| Guard::Heard(name.clone()))?);
-        if !report.is_in_sync {
-            return Err(Guard::Rebuilding(name.clone()));
-        }
-    }
+    let survivors = survivors(facts);
+    let mut silences = check_survivors(facts, reports)?;
     // A member's count starts over when it restarts, so the shortest ones must not decide.
     silences.cold_sort_by(|a, b| b.cmp(a));
     let agreed = silences.get(majority(survivors.len() + 1) - 1).copied().unwrap_or(0);
@@ -166,6 +152,33 @@ fn judge_reports(
     }
     low_copy_receiver(facts.reads, newest, &disks)
         .map_or(Ok(Verdict::Copying), |it| Err(Guard::Low(it.clone())))
+}
+
+fn survivors<'a>(facts: &Facts<'a>) -> SmallSet<&'a NodeName> {
+    let members = facts.live.iter().flat_map(|version| &version.members).map(|it| &it.name);
+    members.filter(|name| *name != facts.dead && !facts.others_down.contains(name)).collect()
+}
+
+/// The guards on what the other members report. Returns for how long each has not heard the dead one.
+pub(crate) fn check_survivors(
+    facts: &Facts<'_>,
+    reports: &SmallMap<&NodeName, &NodeReport>,
+) -> Result<Vec<u64>, Guard> {
+    let Facts { policy, dead, .. } = *facts;
+    let ignores_others = facts.defects.has(SeededDefect::HealWithTwoDown);
+    let mut silences = Vec::new();
+    for name in survivors(facts) {
+        let report = reports.get(name).ok_or_else(|| Guard::SecondMember(name.clone()))?;
+        if let Some(other) = report.silent.keys().find(|it| *it != dead && !ignores_others) {
+            return Err(Guard::SecondMember(other.clone()));
+        }
+        let silence = report.silent.get(dead).filter(|ms| **ms >= HEARD_MS.min(policy.after_ms));
+        silences.push(*silence.ok_or_else(|| Guard::Heard(name.clone()))?);
+        if !report.is_in_sync {
+            return Err(Guard::Rebuilding(name.clone()));
+        }
+    }
+    Ok(silences)
 }
 
 /// The guards on the ring that would remain.

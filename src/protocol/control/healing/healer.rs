@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::delay::Delays;
+use super::delay::{Delays, Poll};
 use super::guards::{Facts, Verdict, is_exposed, judge, needs_reports};
 use super::policy::PolicyRequests;
 use super::status::{Activity, HealingState};
@@ -26,6 +26,7 @@ pub(crate) struct Healer {
     pub(crate) policy: PolicyRequests,
     pub(crate) gc_pause_ms: u64,
     delays: Delays,
+    poll: Poll,
     activity: Option<Activity>,
     /// The state and guard that were last logged.
     logged: Option<(HealingState, String)>,
@@ -33,8 +34,8 @@ pub(crate) struct Healer {
 
 impl Default for Healer {
     fn default() -> Self {
-        let (policy, delays) = Default::default();
-        Self { policy, gc_pause_ms: GC_PAUSE_MS, delays, activity: None, logged: None }
+        let (policy, delays, poll) = Default::default();
+        Self { policy, gc_pause_ms: GC_PAUSE_MS, delays, poll, activity: None, logged: None }
     }
 }
 
@@ -87,7 +88,7 @@ impl Healer {
     ) -> Option<(NodeName, Note)> {
         let silent = silent_members(cx.env, cx.env.now.mono, cx.peers, cx.topology);
         let Some((dead, &silent_ms)) = silent.iter().max_by_key(|(_, ms)| **ms) else {
-            (self.logged, self.delays) = Default::default();
+            (self.logged, self.delays, self.poll) = Default::default();
             let returning = cluster.absences.out().next().filter(|_| is_coordinator);
             self.activity = returning.map(Activity::returning);
             return None;
@@ -111,16 +112,22 @@ impl Healer {
             reports,
             defects: cx.env.defects,
         };
-        let counted_ms = self.delays.advance(&silent, is_exposed(&facts).then_some(dead));
+        let is_exposed = is_exposed(&facts);
+        if !is_exposed || !is_coordinator {
+            self.poll = Poll::default();
+        }
+        let polls = is_exposed && is_coordinator && self.poll.update(&facts);
+        let is_counted = is_exposed && self.poll.objection.is_none();
+        let counted_ms = self.delays.advance(&silent, is_counted.then_some(dead));
         if !cx.env.defects.has(SeededDefect::DelayRunsWhileBlocked) {
             facts.silent_ms = counted_ms;
         }
         if !is_coordinator {
             return None;
         }
-        let verdict = judge(&facts);
+        let verdict = self.poll.objection.clone().map_or_else(|| judge(&facts), Verdict::Blocked);
         // A guard that needs no reports, such as a hold, may block for days.
-        if needs_reports(&facts) {
+        if polls || needs_reports(&facts) {
             cx.reports.want(cx.env.now.mono);
         }
         let activity = self.activity.insert(Activity::of(&verdict, dead));
@@ -129,7 +136,12 @@ impl Healer {
             && activity.state != HealingState::Waiting
             && self.logged.replace(news.clone()) != Some(news)
         {
-            cx.env.log(Level::Warn, format!("healing: {}", activity.text));
+            let help = if activity.guard.is_empty() {
+                ""
+            } else {
+                "; `coterie status` lists the ways out"
+            };
+            cx.env.log(Level::Warn, format!("healing: {}{help}", activity.text));
         }
         let note = match verdict {
             Verdict::TakeOut => Note::Out(cx.seat_of(dead)),

@@ -9,7 +9,7 @@ use crate::protocol::control::topology::situation::Situation;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::note::Seat;
 use crate::protocol::placement::{Change, LIVE_MAX};
-use crate::types::NodeName;
+use crate::types::{Mono, NodeName};
 
 pub(crate) struct ChangeContext<'a> {
     pub(crate) env: &'a mut Env,
@@ -44,7 +44,14 @@ impl ChangeContext<'_> {
         if gone.is_empty() || self.topology.live().len() == LIVE_MAX {
             return !gone.is_empty();
         }
-        let Some(version) = self.situation().and_then(|it| it.without(&gone)) else { return false };
+        let Some(situation) = self.situation() else { return false };
+        if situation.has_joining_member() && self.reports.since(self.env, Mono::default()).is_none()
+        {
+            // The version depends on the disks.
+            self.reports.want(self.env.now.mono);
+            return true;
+        }
+        let Some(version) = situation.without(&gone) else { return false };
         self.planner.apply_removal(self.env, newest, version);
         true
     }

@@ -59,7 +59,7 @@ impl Joins {
         let Some(reports) = settled.and_then(|since| cx.reports.since(cx.env, since)) else {
             return;
         };
-        let Some(situation) = cx.situation().filter(|_| !candidates.is_empty()) else { return };
+        let Some(situation) = cx.situation() else { return };
         if !situation.may_allow_change(SPARE_VERSIONS) {
             return self.wait_for_change(&change(&candidates));
         }

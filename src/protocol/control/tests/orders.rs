@@ -89,7 +89,7 @@ fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
     world.kill_for(4, 10_000);
     let refused = refusal(&mut world, Order::Decommission(name("node-4")));
     assert_eq!(refused, Refusal::Unreachable(name("node-4")));
-    assert!(refused.to_string().contains("coterie remove node-4 --force"));
+    assert!(refused.to_string().contains("start it, or see the advice of `coterie status`"));
     let leaves = vec![name("node-4")];
     let order = apply(&world, Change { leaves, ..Change::default() });
     assert_eq!(refusal(&mut world, order), Refusal::Unreachable(name("node-4")));

@@ -158,7 +158,7 @@ fn accepting_the_loss_of_one_disk_accepts_no_other_loss() {
     world.reach(ADMITTED_MS, all_serve);
     world.replace_disk(1);
     world.run_ms(20_000);
-    assert_waits(&world, 1, &["`coterie remove node-1 --force --accept-loss`"]);
+    assert_waits(&world, 1, &["`--set recovery.accept_loss="]);
     give(&mut world, 0, Order::Remove { name: name("node-1"), force: true, accept_loss: true });
     world.reach(ADMITTED_MS, |w| w.view(0).newest().tag().number > 1);
     settles(&mut world, &[0, 1, 2]);

@@ -11,7 +11,7 @@ use crate::protocol::capacity::{
 };
 use crate::protocol::control::command::Refusal;
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::placement::{Change, LIVE_MAX, Member, Placement, PlanRefused};
+use crate::protocol::placement::{Change, LIVE_MAX, Placement, PlanRefused};
 use crate::protocol::quorum::majority;
 use crate::types::NodeName;
 
@@ -65,6 +65,10 @@ impl Situation {
 
     pub(crate) fn is_changing(&self) -> bool {
         self.live.len() > 1
+    }
+
+    pub(crate) fn has_joining_member(&self) -> bool {
+        self.newest().members.iter().any(|it| self.reads.member(&it.name).is_none())
     }
 
     /// The situation once a change has started. On top of an unfinished one, it takes back the moves that
@@ -158,10 +162,7 @@ impl Situation {
     pub(crate) fn without(&self, names: &[NodeName]) -> Option<Placement> {
         let (newest, leaves) = (self.newest(), self.in_newest(names));
         let shared = newest.without(leaves.clone()).ok()?;
-        let is_joining = |member: &Member| self.reads.member(&member.name).is_none();
-        if !newest.members.iter().any(is_joining)
-            || self.defects.has(SeededDefect::JoinsWaitForDeadMember)
-        {
+        if !self.has_joining_member() || self.defects.has(SeededDefect::JoinsWaitForDeadMember) {
             return Some(shared);
         }
         let swapped = newest.without_from(&self.reads, leaves).ok()?;
@@ -271,6 +272,7 @@ fn form_a_quorum(version: &Placement, is_selected: impl Fn(&NodeName) -> bool) -
 mod tests {
     use super::*;
     use crate::protocol::control::tests::fixtures::name;
+    use crate::protocol::placement::Member;
 
     const GIB: u64 = 1 << 30;
 
