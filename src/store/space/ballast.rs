@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
@@ -14,6 +14,7 @@ pub struct Ballast {
     /// `None` if the file system cannot allocate space in advance.
     file: Option<File>,
     bytes: u64,
+    engine: PathBuf,
 }
 
 impl Ballast {
@@ -27,11 +28,11 @@ impl Ballast {
             // A copy of the directory may have made the file sparse.
             let found = file.metadata()?;
             let bytes = found.len().min(std::os::unix::fs::MetadataExt::blocks(&found) * 512);
-            Ok(Self { file: Some(file), bytes })
+            Ok(Self { file: Some(file), bytes, engine: engine.into() })
         };
         open().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot create the ballast file");
-            Self { file: None, bytes: 0 }
+            Self { file: None, bytes: 0, engine: engine.into() }
         })
     }
 
@@ -53,28 +54,32 @@ impl Ballast {
                 tracing::warn!(%error, "this file system does not support the ballast file");
                 self.file = None;
             }
+            Err(error) if bytes < self.bytes && quota::is_full(&error) => {
+                self.file = None;
+                remove_ballast(&self.engine);
+                *self = Self::open(&self.engine);
+            }
             Err(error) => tracing::debug!(%error, "failed to resize the ballast file"),
         }
     }
 }
 
-/// Frees the ballast of an engine that is no longer used.
+/// Frees the whole ballast. Under a btrfs quota that is used up, a file can be deleted but not truncated.
 pub fn remove_ballast(engine: &Path) {
     let _ = std::fs::remove_file(engine.join(BALLAST));
 }
 
-/// Empties the ballast if the disk, or a quota, has less room than it holds. Opening a data directory writes
+/// Deletes the ballast if the disk, or a quota, has less room than it holds. Opening a data directory writes
 /// small files and may flush the journal, and the ballast is sized for that.
 pub fn release_for_startup(engine: &Path) {
-    let Ok(file) = File::options().write(true).open(engine.join(BALLAST)) else { return };
-    let bytes = file.metadata().map_or(0, |found| found.len()).max(quota::STEP);
+    let bytes =
+        std::fs::metadata(engine.join(BALLAST)).map_or(0, |found| found.len()).max(quota::STEP);
     let is_short = free_bytes(engine).is_some_and(|free| free < bytes);
     let is_limited =
         !is_short && quota::allocate(engine, bytes).is_err_and(|error| quota::is_full(&error));
     let quota = is_limited.then(|| Quota::discover(engine)).flatten();
     if is_short || is_limited {
-        // If this fails, the next write reports the full disk.
-        let _ = file.set_len(0);
+        remove_ballast(engine);
     }
     if let Some(quota) = quota {
         quota.remember(engine);

@@ -113,11 +113,9 @@ impl Quota {
 pub(super) fn allocate(engine: &Path, bytes: u64) -> io::Result<()> {
     let path = engine.join(PROBE);
     let probe = File::create(&path)?;
-    // If the process dies now, the file goes with it.
+    // The space is freed when the file is closed, even if the process dies.
     std::fs::remove_file(path)?;
-    let allocated = fallocate(&probe, FallocateFlags::empty(), 0, bytes);
-    probe.set_len(0)?;
-    Ok(allocated?)
+    Ok(fallocate(&probe, FallocateFlags::empty(), 0, bytes)?)
 }
 
 pub fn is_full(error: &io::Error) -> bool {
