@@ -111,7 +111,7 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         dir: job.dir.clone(),
         nodes: scenario.nodes,
         spares: scenario.spares,
-        replicas: scenario.replicas(),
+        replicas: scenario.replicas().min(scenario.nodes),
         zones: scenario.zones,
         min_zones: scenario.min_zones,
         threads: scenario.threads.clone(),

@@ -8,7 +8,7 @@ use coterie::client::{Consistency, Options};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Threads};
-use crate::common::{PATIENCE, eventually};
+use crate::common::{PATIENCE, eventually, wait_until};
 use crate::process::{Said, copy_folder, coterie};
 
 const REPLACE: &str = include_str!("../../docs/replace-a-node.md");
@@ -56,6 +56,11 @@ async fn prepare(state: State, more: &str) -> Cluster {
     if state != State::Up {
         cluster.kill(NODE);
         until_status(&cluster, |status| status["fine"] == false).await;
+    }
+    if state == State::Down {
+        // The others compare their replicas for a moment.
+        let is_settled = async || run(&cluster, "coterie can-restart node-2").await.code == Some(0);
+        wait_until(PATIENCE, "the other nodes are not in sync", is_settled).await;
     }
     if state == State::Healed {
         until_members(&cluster, NODES - 1).await;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use coterie::proto::RemoveRequest;
+use coterie::proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
 use tokio::time::{Instant, sleep_until};
 
 use super::clock::{Probes, reported_skew};
@@ -171,6 +171,18 @@ impl<T: Target> Director<'_, T> {
         Ok(seen.join(", "))
     }
 
+    /// A cluster that started with fewer nodes than replicas has as many now.
+    async fn raise_replicas(&self, members: &[usize]) -> anyhow::Result<()> {
+        let (client, address) = self.nodes.client(members[0]);
+        let change =
+            Some(RingChange { replicas: u32::try_from(self.replicas)?, ..RingChange::default() });
+        let plan = client
+            .plan(address, PlanRequest { change: change.clone(), ..PlanRequest::default() })
+            .await?;
+        client.apply(address, ApplyRequest { change, parent: plan.parent, tag: plan.tag }).await?;
+        self.watch.well(members, Health::Whole).await.map(drop)
+    }
+
     async fn hold_join(&mut self, node: usize, until: Instant) -> anyhow::Result<String> {
         let members = self.nodes.members();
         let before = self.watch.version(&members).await;
@@ -181,6 +193,9 @@ impl<T: Target> Director<'_, T> {
         let joined = well.is_ok() || self.watch.in_ring(&members, node).await;
         self.nodes.set_member(node, joined);
         let (took, name) = (well?, self.nodes.name(node));
+        if all.len() == self.replicas {
+            self.raise_replicas(&all).await?;
+        }
         let after = self.watch.version(&all).await;
         if after <= before {
             bail!("{name} joined, but the ring is still at version {before}");

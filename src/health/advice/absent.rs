@@ -195,10 +195,9 @@ fn without_majority(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
         |name: &NodeName| known.replacement_of(name) == Some(Cause::NeedsRollbackConsent);
     let (claimed, silent): (Vec<_>, Vec<_>) =
         names.iter().cloned().partition(|it| known.replacement_of(it).is_some());
-    let voters = known.membership.voters;
     let resumption = if !names.iter().any(is_rolled_back) {
         None
-    } else if voters - claimed.len() < majority(voters) {
+    } else if is_majority_lost(known.membership.voters, claimed.len()) {
         Some(WayOut::accept_rollback(&[]))
     } else {
         Some(WayOut::replace(&silent))
@@ -206,15 +205,23 @@ fn without_majority(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
     resumption.into_iter().chain([WayOut::salvage()]).collect()
 }
 
-/// The advice of a node that waits to be admitted. It does not know the ring.
+/// The advice of a node that waits to be admitted. It has no view of the ring.
 pub(crate) fn without_ring(
     view: &ClusterView,
     vitals: &BTreeMap<String, Vitals>,
 ) -> Option<Advice> {
     let causes = Causes::new(view, vitals);
-    let is_waiting = |status: &_| causes.of(status) == Some(Cause::NeedsRollbackConsent);
-    let are_all_waiting = view.statuses().all(|it| causes.is_replacement(it));
-    let ways = (are_all_waiting && view.statuses().any(is_waiting))
+    view.statuses().find(|it| causes.of(it) == Some(Cause::NeedsRollbackConsent))?;
+    let claimed = view.statuses().filter(|it| causes.is_replacement(it)).count();
+    // A node with a damaged directory may not know the members either.
+    let own = vitals.get(&view.asked().node_id).and_then(|it| it.membership.as_ref());
+    let voters = own.map_or(view.nodes.len(), |it| it.voters);
+    let ways = is_majority_lost(voters, claimed)
         .then(|| vec![WayOut::accept_rollback(&[]), WayOut::salvage()]);
     Advice::new(Problem::Down, "If no current data directories exist".to_owned(), ways?)
+}
+
+/// Whether too few of the `voters` are left to admit the nodes that have `claimed` the others' names.
+fn is_majority_lost(voters: usize, claimed: usize) -> bool {
+    voters.saturating_sub(claimed) < majority(voters)
 }

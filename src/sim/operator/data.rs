@@ -96,7 +96,7 @@ impl Cluster {
     /// Every key is on all its replicas. After an accepted loss, it may be on none.
     pub(super) fn check_copies(&self) -> Result<(), String> {
         let ring = self.world.observer.placement();
-        if ring.replicas < ring.wanted && ring.members.len() > 1 {
+        if ring.replicas < ring.wanted {
             return Err(format!(
                 "status says OK, but N is {} and not {}",
                 ring.replicas, ring.wanted
@@ -136,10 +136,13 @@ impl Cluster {
             let Some(control) = self.world.nodes[*at].control() else { continue };
             for (_, disk) in returning.kept.iter().filter(|(id, _)| !control.may_need_disk_of(*id))
             {
-                let is_last = |it: &Place| {
-                    self.copies(it) == 0 && disk.read(Space::Records, &it.stored_key()).is_some()
+                let mut held = disk
+                    .entries(Space::Records)
+                    .filter_map(|(key, _)| Place::of(Space::Records, key));
+                let is_data = |it: &Place| {
+                    it.key.bytes().windows(DATA.len()).any(|part| part == DATA.as_bytes())
                 };
-                if let Some(place) = self.places(DATA).into_iter().find(is_last) {
+                if let Some(place) = held.find(|it| is_data(it) && self.copies(it) == 0) {
                     return Err(format!("node-{at} deletes the last copy of {:?}", place.key));
                 }
             }

@@ -41,7 +41,8 @@ pub(super) enum Event {
     Cut,
     Hold,
     TurnOffHealing,
-    KeepOneCopy,
+    /// The replication factor changes.
+    Copies(u8),
     /// So many seconds pass.
     Pause(u64),
 }
@@ -53,13 +54,14 @@ pub(super) struct Stage(pub Vec<Event>);
 /// A history, a crisis, and the return of the hosts that were away.
 pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
     use Event::{
-        Away, Crash, Cut, DestroyDisk, Fill, Grow, GrowSmall, Hold, KeepOneCopy, Pause, Retire,
-        Return, RollBack, Shrink, TurnOffHealing, ZoneAway,
+        Away, Copies, Crash, Cut, DestroyDisk, Fill, Grow, GrowSmall, Hold, Pause, Retire, Return,
+        RollBack, Shrink, TurnOffHealing, ZoneAway,
     };
     let mut stages = Vec::new();
     if founders == 1 || rng.random_ratio(1, 4) {
         stages.push(vec![Grow(rng.random_range(1..=2) + if founders == 1 { 2 } else { 0 })]);
     }
+    stages.extend((founders == 1).then(|| vec![Copies(3)]));
     for _ in 0..[0, 0, 1, 1, 2, 3][rng.random_range(0..6)] {
         stages.push(
             [vec![Retire], vec![Grow(1), Pause(4), Shrink], vec![Grow(1), Retire]]
@@ -88,7 +90,7 @@ pub(super) fn draw(founders: usize, rng: &mut ChaCha8Rng) -> Vec<Stage> {
     let (first, second) = (pick(), pick());
     match rng.random_range(0..20) {
         0 => stages.extend([vec![Retire], vec![Hold, Pause(2), Crash, Pause(3), Return]]),
-        1 => stages.extend([vec![Retire], vec![KeepOneCopy], vec![DestroyDisk], vec![Return]]),
+        1 => stages.extend([vec![Retire], vec![Copies(1)], vec![DestroyDisk], vec![Return]]),
         2 => stages.push(vec![ZoneAway, Pause(8), Return, Pause(6)]),
         3 => stages.push(vec![RollBack]),
         4 | 5 => stages.push(
@@ -171,8 +173,8 @@ impl Cluster {
             }
             Event::Hold => _ = self.change_policy(None, Some(3_600_000)),
             Event::TurnOffHealing => _ = self.change_policy(Some(0), None),
-            Event::KeepOneCopy => {
-                let change = Change { replicas: Some(1), ..Change::default() };
+            Event::Copies(replicas) => {
+                let change = Change { replicas: Some(replicas), ..Change::default() };
                 _ = self.order(|expected| Order::Apply { expected, change });
                 return self.run(SECOND);
             }

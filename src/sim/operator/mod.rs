@@ -42,6 +42,7 @@ impl Life {
         let founders = [1, 1, 3, 4, 4, 5][rng.random_range(0..6)];
         let mut world = World::new(WorldConfig {
             founders,
+            replicas: if founders == 1 { 1 } else { 3 },
             auto_join: rng.random_ratio(4, 5),
             partitions: if rng.random_ratio(1, 4) { 16 } else { 8 },
             pace: PACE,

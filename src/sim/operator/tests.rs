@@ -20,12 +20,12 @@ fn every_kind_of_advice_is_followed_and_leads_out() {
 #[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
-        (SeededDefect::BootstrapWithoutSeeds, 0, "cluster of its own"),
-        (SeededDefect::RemovalNeedsMajority, 0, "serves a cluster that it is not in"),
-        (SeededDefect::RejoinWithMarkers, 0, "has returned, a register call"),
-        (SeededDefect::DeleteEngineAfterLoss, 0, "deletes the last copy"),
-        (SeededDefect::JoinsWaitForDeadMember, 0, "the operator is stuck"),
-        (SeededDefect::DelayRunsWhileBlocked, 0, "of its delay"),
+        (SeededDefect::BootstrapWithoutSeeds, 55, "cluster of its own"),
+        (SeededDefect::RemovalNeedsMajority, 22, "serves a cluster that it is not in"),
+        (SeededDefect::RejoinWithMarkers, 2, "has returned, a register call"),
+        (SeededDefect::DeleteEngineAfterLoss, 15, "deletes the last copy"),
+        (SeededDefect::JoinsWaitForDeadMember, 24, "the operator is stuck"),
+        (SeededDefect::DelayRunsWhileBlocked, 1, "of its delay"),
     ] {
         assert_caught(0..300, recorded, Preset::Operator, defect, text);
     }
