@@ -26,7 +26,7 @@ use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
 use crate::client::{Client, Error, Options};
 use crate::collections::ColdSort as _;
-use crate::health::advice::Act;
+use crate::health::advice::{Act, Problem};
 use crate::health::capacity::Proposal;
 use crate::health::{check_identity, removal_risks};
 use crate::proto::{
@@ -352,7 +352,7 @@ impl Taker {
             return Err(error);
         }
         let mut advice = Box::pin(Space::advice(client, &self.address)).await;
-        advice.retain(|it| !it.problem.can_wait());
+        advice.retain(|it| !it.problem.can_wait() && it.problem != Problem::Joining);
         advice.iter_mut().for_each(|it| it.ways_out.retain(|way| !refused.contains(&way.act)));
         Err(Advised::add(error, &advice))
     }

@@ -6,7 +6,7 @@ use super::way_out::{NewNodes, WayOut, listed};
 use crate::collections::{ColdSort as _, SmallSet};
 use crate::protocol::capacity::{DiskUse, Forecast, forecast};
 use crate::protocol::control::{SPARE_VERSIONS, Situation};
-use crate::protocol::placement::{Change, Member};
+use crate::protocol::placement::{Change, Member, Placement};
 use crate::types::NodeName;
 
 /// The numbers of new nodes that are tried, for each twelve members. Each try costs placements.
@@ -150,14 +150,17 @@ fn suppose(situation: &Situation, new: &NewNodes) -> (Situation, Vec<Member>) {
 
 /// The most that one of the `new` members needs, with healing's margin.
 fn needed_bytes(joined: &Situation, new: &[Member], lost: &[NodeName]) -> u64 {
-    let most = |forecasts: Vec<Forecast>| {
-        let own =
-            forecasts.into_iter().filter(|it| new.iter().any(|member| member.name == it.name));
-        own.map(|it| it.with_margin().needed()).max().unwrap_or(0)
+    let largest = |next: &Placement| {
+        let forecasts = forecast(&joined.reads, next, &joined.disks).into_iter();
+        forecasts
+            .filter(|it| new.iter().any(|member| member.name == it.name))
+            .max_by_key(|it| it.gained)
     };
-    let share = most(forecast(&joined.reads, joined.newest(), &joined.disks));
-    let later =
-        joined.without(lost).map_or(0, |next| most(forecast(&joined.reads, &next, &joined.disks)));
+    let Some(share) = largest(joined.newest()) else { return 0 };
+    let later = joined.without(lost).and_then(|next| largest(&next)).map_or(0, |it| it.gained);
     // While a member is down, the first share is deleted only after the second has arrived.
-    if joined.down.is_empty() { share.max(later) } else { share + later }
+    let gained =
+        if joined.down.is_empty() { share.gained.max(later) } else { share.gained + later };
+    // Even a node that receives nothing needs its minimum of free space.
+    Forecast { gained: gained.max(1), ..share }.with_margin().needed()
 }

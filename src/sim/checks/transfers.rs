@@ -14,7 +14,7 @@ use crate::sim::world::state::World;
 impl World {
     /// A node is the first to read `version`.
     pub(crate) fn check_transfers(&mut self, version: &Version) {
-        if self.orders.has_accepted_loss {
+        if self.observer.has_accepted_loss {
             return;
         }
         if let Some(what) = self.history.ops.iter().find_map(|op| self.hidden_write(op, version)) {

@@ -85,6 +85,8 @@ pub(crate) struct Observer {
     /// The late writes that were refused. A backup keeps them, and `status` reports it.
     kept: SmallMap<Key, Record>,
     violations: Vec<Violation>,
+    /// Whether an operator has followed advice that can lose acknowledged writes.
+    pub(crate) has_accepted_loss: bool,
     pub(crate) collected: Collected,
     pub(crate) freed: Freed,
 }
@@ -113,6 +115,7 @@ impl Observer {
             lost: SmallSet::new(),
             kept: SmallMap::new(),
             violations: Vec::new(),
+            has_accepted_loss: false,
             collected: Collected::default(),
             freed: Freed::default(),
         }
@@ -493,7 +496,8 @@ impl Observer {
             nodes.iter().filter_map(move |node| held_at(node, &there))
         });
         let known = known.chain(hints).fold(Record::default(), |sum, record| sum.merge(&record));
-        let acked = |dot: Dot| self.acked.contains(&(place.key.clone(), dot));
+        let acked =
+            |dot: Dot| !self.has_accepted_loss && self.acked.contains(&(place.key.clone(), dot));
         let mut dots = before.siblings().iter().map(|sibling| sibling.dot);
         if let Some(dot) = dots.find(|&dot| acked(dot) && !known.seen().covers(dot)) {
             let what = format!(

@@ -105,7 +105,7 @@ impl Cluster {
         for place in self.places(DATA) {
             let copies = self.copies(&place);
             if copies < usize::from(ring.replicas)
-                && (copies > 0 || !self.world.orders.has_accepted_loss)
+                && (copies > 0 || !self.world.observer.has_accepted_loss)
             {
                 return Err(format!("status says OK, but {:?} has {copies} copies", place.key));
             }
@@ -124,7 +124,7 @@ impl Cluster {
     pub(super) fn check_registers(&mut self) -> Result<(), String> {
         let through = self.any_ready_member().ok_or("no member is ready")?;
         let values = self.call_registers(through, DATA, &Operation::Get)?;
-        if !self.world.orders.has_accepted_loss && values.iter().any(|value| *value != VALUE) {
+        if !self.world.observer.has_accepted_loss && values.iter().any(|value| *value != VALUE) {
             return Err("a register was lost".to_owned());
         }
         Ok(())

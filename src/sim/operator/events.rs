@@ -142,7 +142,7 @@ impl Cluster {
         let victims = running.get(1..).unwrap_or_default();
         match event {
             Event::Grow(count) => {
-                (0..count.min(self.unused_hosts())).for_each(|_| self.add_node(None, 1, None))
+                (0..count.min(self.unused_hosts())).for_each(|_| self.add_node(None, 1, None));
             }
             Event::GrowSmall if self.unused_hosts() > 0 => {
                 let bytes = self.rng.random_range(1_000..8_000);
@@ -153,7 +153,7 @@ impl Cluster {
                 name.into_iter().for_each(|name| _ = self.order(|_| Order::Decommission(name)));
             }
             Event::Retire => {
-                oldest.into_iter().filter(|_| running.len() > 2).for_each(|at| self.take_away(at))
+                oldest.into_iter().filter(|_| running.len() > 2).for_each(|at| self.take_away(at));
             }
             Event::Away => victims.iter().take(1).for_each(|&at| self.take_away(at)),
             Event::ZoneAway => self.zone_of(victims).into_iter().for_each(|at| self.take_away(at)),

@@ -145,7 +145,7 @@ impl Operator {
             return Err(format!("the operator gives up after {acts:?}"));
         }
         cluster.say(|| format!("the operator follows: {}", way.text));
-        cluster.world.orders.has_accepted_loss |= is_lossy(way.act);
+        cluster.world.observer.has_accepted_loss |= is_lossy(way.act);
         cluster.world.orders.refusal = None;
         cluster.perform(&way)?;
         cluster.run(TAKES_EFFECT)?;
@@ -228,7 +228,7 @@ impl Cluster {
             Act::EnableHealing => self.turn_on_healing()?,
             Act::Resume => self.change_policy(None, Some(0))?,
             Act::Remove | Act::RemoveAcceptingLoss => {
-                self.remove(named[0], way.act == Act::RemoveAcceptingLoss)?
+                self.remove(named[0], way.act == Act::RemoveAcceptingLoss)?;
             }
             Act::AddNodes => {
                 let (new, is_frugal) =
@@ -265,7 +265,7 @@ impl Cluster {
                 self.replace_disk(named[0]);
             }
             Act::AcceptRollback => {
-                self.restart_with_consent(if named.is_empty() { self.members() } else { named })
+                self.restart_with_consent(if named.is_empty() { self.members() } else { named });
             }
             Act::Wait | Act::Salvage | Act::Unknown => {}
         }

@@ -18,6 +18,11 @@ fn every_kind_of_advice_is_followed_and_leads_out() {
 }
 
 #[test]
+fn a_former_replica_keeps_its_copy_while_all_replicas_are_down() {
+    assert_hold(3208..3209, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutSeeds, 55, "cluster of its own"),

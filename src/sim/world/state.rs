@@ -234,8 +234,6 @@ pub(crate) struct Orders {
     pub(crate) consent: Consent,
     /// `None` for a change that no fault has asked for.
     pub(super) given: Vec<Option<Move>>,
-    /// Whether the operator has followed advice that can lose data.
-    pub(crate) has_accepted_loss: bool,
     /// Why the last answered order was refused, if it was.
     pub(crate) refusal: Option<Refusal>,
     /// Who was not removed by the last order, for it lives.

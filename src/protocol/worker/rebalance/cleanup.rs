@@ -166,10 +166,14 @@ impl Cleanup {
         }
     }
 
-    /// The next pending partition of which no record is being read or committed.
+    /// The next pending partition of which no record is being read or committed. While all replicas of
+    /// one are down, this node may have its last copy.
     fn next_idle(&self, cx: &Context) -> Option<Partition> {
         let is_idle = |partition: &Partition| {
-            !cx.store.in_use().any(|id| id.hint_for.is_none() && id.partition == *partition)
+            let replicas =
+                cx.env.view().map(|view| view.other_homes(*partition)).unwrap_or_default();
+            replicas.into_iter().any(|replica| cx.rpc.peers.is_connected(replica))
+                && !cx.store.in_use().any(|id| id.hint_for.is_none() && id.partition == *partition)
         };
         let after = self.unreadable.map_or(Bound::Unbounded, Bound::Excluded);
         self.pending.range((after, Bound::Unbounded)).chain(&self.pending).copied().find(is_idle)

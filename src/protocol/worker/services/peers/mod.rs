@@ -119,6 +119,10 @@ impl Peers {
         }
     }
 
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.health(node) != Health::Disconnected
+    }
+
     /// Records the control core's report, and returns the previous one.
     pub fn set_reach(&mut self, node: NodeId, reach: Reach, now: Mono) -> Reach {
         let peer = self.by_id.entry(node).or_default();
