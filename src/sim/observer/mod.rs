@@ -44,6 +44,9 @@ use crate::types::{Dot, Key, NodeName, Partition, RequestId, Stamp, Wall};
 /// Violations kept at most, of each check: the first ones say what happened.
 const KEPT_EACH: usize = 3;
 
+/// The news of a broken stream, and a commit, take less than this.
+const IN_FLIGHT: Time = 5_000;
+
 /// Sees everything.
 pub(crate) struct Observer {
     founded: Arc<Placement>,
@@ -87,6 +90,8 @@ pub(crate) struct Observer {
     violations: Vec<Violation>,
     /// Whether an operator has followed advice that can lose acknowledged writes.
     pub(crate) has_accepted_loss: bool,
+    /// When a disk was last wiped.
+    pub(crate) wiped_at: Time,
     pub(crate) collected: Collected,
     pub(crate) freed: Freed,
 }
@@ -116,6 +121,7 @@ impl Observer {
             kept: SmallMap::new(),
             violations: Vec::new(),
             has_accepted_loss: false,
+            wiped_at: 0,
             collected: Collected::default(),
             freed: Freed::default(),
         }
@@ -496,8 +502,11 @@ impl Observer {
             nodes.iter().filter_map(move |node| held_at(node, &there))
         });
         let known = known.chain(hints).fold(Record::default(), |sum, record| sum.merge(&record));
-        let acked =
-            |dot: Dot| !self.has_accepted_loss && self.acked.contains(&(place.key.clone(), dot));
+        // If every replica is destroyed at once, a deletion may be under way before the news arrives.
+        let are_all_lost =
+            homes.iter().filter_map(|home| names.get(*home)).all(|at| self.is_lost(*at));
+        let is_excused = self.has_accepted_loss || are_all_lost && time - self.wiped_at < IN_FLIGHT;
+        let acked = |dot: Dot| !is_excused && self.acked.contains(&(place.key.clone(), dot));
         let mut dots = before.siblings().iter().map(|sibling| sibling.dot);
         if let Some(dot) = dots.find(|&dot| acked(dot) && !known.seen().covers(dot)) {
             let what = format!(

@@ -26,6 +26,7 @@ impl World {
     pub(crate) fn wipe(&mut self, at: usize) {
         self.kill(at);
         self.empty_disk(at, "its disk is wiped");
+        self.observer.wiped_at = self.time;
         self.observer.disk_lost(at);
         self.view_lost(at);
     }
