@@ -63,17 +63,17 @@ impl Cluster {
         }
     }
 
-    /// The running nodes that are not admitted, and know the address of a running member.
+    /// The running nodes that are not admitted, and can dial a running member.
     pub(super) fn outsiders(&self) -> Vec<usize> {
         let nodes = &self.world.nodes;
         let knows_member = |at: &usize| {
             let mind = nodes[*at].process.as_ref().and_then(|it| it.brain.mind());
             mind.is_some_and(|it| {
                 !self.is_current(*at)
-                    && self
-                        .running_members()
-                        .iter()
-                        .any(|member| it.connect.contains(&nodes[*member].address))
+                    && self.running_members().iter().any(|member| {
+                        it.connect.contains(&nodes[*member].address)
+                            && !self.world.network.is_cut(*at, *member)
+                    })
             })
         };
         (0..nodes.len()).filter(knows_member).collect()

@@ -146,8 +146,14 @@ impl Operator {
         }
         cluster.say(|| format!("the operator follows: {}", way.text));
         cluster.world.observer.has_accepted_loss |= is_lossy(way.act);
-        cluster.world.orders.refusal = None;
+        (cluster.world.orders.is_pending, cluster.world.orders.refusal) = (false, None);
         cluster.perform(&way)?;
+        // A command is answered or refused within its timeout.
+        for _ in 0..LOOKS_MAX {
+            if cluster.world.orders.is_pending {
+                cluster.run(SECOND)?;
+            }
+        }
         cluster.run(TAKES_EFFECT)?;
         if let Some(refusal) = &cluster.world.orders.refusal {
             return Err(format!("the advised `{}` is refused: {refusal}", way.command));

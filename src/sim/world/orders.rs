@@ -67,6 +67,7 @@ impl World {
             self.collect_reports(taker);
         }
         self.orders.given.push(what);
+        self.orders.is_pending = true;
         let id = OrderId(self.orders.given.len() as u64 - 1);
         self.trace.say(self.time, Some(taker), || format!("receives the admin command {order:?}"));
         self.control(taker, ControlInput::Order(id, order));
@@ -126,7 +127,7 @@ impl World {
     /// A member has answered an order.
     pub(crate) fn order_answered(&mut self, order: OrderId, refused: Option<&Refusal>) {
         let given = usize::try_from(order.0).ok().and_then(|at| *self.orders.given.get(at)?);
-        self.orders.refusal = refused.cloned();
+        (self.orders.is_pending, self.orders.refusal) = (false, refused.cloned());
         if let Some(Refusal::Lives(_)) = refused {
             self.orders.lives = given.and_then(Move::node);
         }

@@ -234,6 +234,8 @@ pub(crate) struct Orders {
     pub(crate) consent: Consent,
     /// `None` for a change that no fault has asked for.
     pub(super) given: Vec<Option<Move>>,
+    /// Whether the last order still awaits its answer.
+    pub(crate) is_pending: bool,
     /// Why the last answered order was refused, if it was.
     pub(crate) refusal: Option<Refusal>,
     /// Who was not removed by the last order, for it lives.
