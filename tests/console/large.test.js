@@ -50,6 +50,7 @@ function grown(real, second) {
     ...real,
     summary: "DEGRADED: 411 under-replicated and 0 unavailable partitions; down: node-7; warnings on node-0, node-1, node-2, node-3, node-4, node-5, node-6, node-62",
     capacity_notes: [`Warning: the cluster has too little disk space \`${MARKUP}\``],
+    advice: [{ goal: "To restore the replicas of node-7", ways_out: [{ text: "start node-7" }, { text: `run \`${MARKUP}\`` }] }],
     security_warnings: [{ nodes: ["node-1", "node-2"], message: `a certificate expires soon ${MARKUP}` }],
     tolerance: "No: if another node fails, some keys will have fewer than 2 of their 3 replicas.",
     zones: { availability: `No: without zone ${MARKUP}, 411 partitions would have no quorum.`, durability: "Unknown: could not read the setting of node-7." },
@@ -77,6 +78,7 @@ for (const [name, options] of Object.entries({
     await page.goto(cluster.url);
     await sees(".card:has(.chart)", "Read requests/s89,100p50 0.5 ms · p99 3.8 ms");
     await sees("tbody tr:first-child", "node-7✕ down");
+    await sees(".findings li", "start node-7");
     await sees("tbody tr:nth-child(2)", "node-62! warning3 nodes cannot reach it");
     await sees(".verdict", /down: node-7; warnings on node-0, node-1, node-2 and 5 others$/);
     const rows = page.locator("[aria-label=Nodes] tbody tr:visible");
