@@ -92,7 +92,7 @@ test("the ring shows which partitions survive the loss of one and of three of fi
   const expect = async (name, verdict, down) => {
     await go("Overview");
     await sees(".verdict", verdict);
-    for (const node of down) await sees("tr", new RegExp(`^${node} ✕ down127\\.0\\.0\\.1:\\d+(at least )?\\d+ sStart it`));
+    for (const node of down) await sees("tr", new RegExp(`^${node} ✕ down127\\.0\\.0\\.1:\\d+(at least )?\\d+ s$`));
     await screenshot(`${name}-overview`);
     await go("Ring");
     await sees(".ring", `${5 - down.length} of 5 nodes up`);
@@ -109,10 +109,12 @@ test("the ring shows which partitions survive the loss of one and of three of fi
   await expect("none-down", "OK 0 under-replicated and 0 unavailable", []);
   cluster.signal(3, "SIGKILL");
   await expect("one-down", /DEGRADED [1-9][\d,]+ under-replicated and 0 unavailable/, ["node-3"]);
-  await sees("p", "If it is permanently down, the cluster replaces it automatically.");
+  await sees("li", "wait until healing has replaced node-3");
+  await sees("li code", "coterie remove node-3 --force");
   [2, 4].forEach((node) => cluster.signal(node, "SIGKILL"));
   await expect("three-down", /UNAVAILABLE .* down: node-2, node-3, node-4/, ["node-2", "node-3", "node-4"]);
-  await sees("p", "No node can be replaced or removed until a majority is running");
+  await sees("li", "start node-2, node-3, node-4 on their data directories");
+  assert.equal(await page.getByText("coterie remove").count(), 0, "no removal passes without a majority");
   finish();
 });
 
