@@ -41,7 +41,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn has_cut_link(&self) -> bool {
+    pub(super) fn has_cut_link(&self) -> bool {
         let members = self.members();
         members.iter().any(|&a| members.iter().any(|&b| self.world.network.is_cut(a, b)))
     }

@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom;
 use super::cluster::Cluster;
 use super::status::Status;
 use crate::health::advice::{Act, Advice, Problem, WayOut};
-use crate::protocol::control::{Consent, Order};
+use crate::protocol::control::{Consent, Order, Refusal};
 use crate::protocol::placement::Change;
 use crate::protocol::quorum::majority;
 use crate::sim::model::clock::{SECOND, Time};
@@ -155,6 +155,13 @@ impl Operator {
             }
         }
         cluster.run(TAKES_EFFECT)?;
+        // An idle link can be cut for seconds before any node knows. The answer then says to try again.
+        if matches!(cluster.world.orders.refusal, Some(Refusal::NoAnswer(_)))
+            && cluster.has_cut_link()
+        {
+            self.done.push(WayOut::default());
+            return Ok(());
+        }
         if let Some(refusal) = &cluster.world.orders.refusal {
             return Err(format!("the advised `{}` is refused: {refusal}", way.command));
         }

@@ -23,6 +23,11 @@ fn a_former_replica_keeps_its_copy_while_all_replicas_are_down() {
 }
 
 #[test]
+fn the_peers_that_reject_a_removed_node_are_not_its_majority() {
+    assert_hold(201_030..201_031, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutSeeds, 55, "cluster of its own"),

@@ -126,8 +126,14 @@ impl Control {
 
     fn on_identity_rejected(&mut self, by: SocketAddr, rejection: Rejection) {
         let Self { env, peers, topology, .. } = self;
-        let by =
-            Rejecter::assess(by, peers, topology, &self.discovery, self.recovery.rollback.marks());
+        let by = Rejecter::assess(
+            by,
+            peers,
+            topology,
+            &self.discovery,
+            self.recovery.rollback.marks(),
+            &self.recovery.fencing,
+        );
         if let Some(why) = self.recovery.fencing.on_rejection(env, topology, by, rejection) {
             self.admissions.on_name_taken(env, why);
         }

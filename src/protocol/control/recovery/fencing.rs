@@ -131,7 +131,7 @@ pub(crate) struct Rejecter {
     /// This node has moved, and the source is a live member that has never accepted it. A copy can
     /// be confirmed behind a partition, after which no majority rejects it; this makes it yield.
     suggests_copy: bool,
-    /// This node reaches a majority of members.
+    /// This node reaches a majority of members that have not fenced it.
     is_outvoted: bool,
 }
 
@@ -142,6 +142,7 @@ impl Rejecter {
         topology: &Topology,
         discovery: &Discovery,
         marks: &Marks,
+        fencing: &Fencing,
     ) -> Self {
         let has_never_accepted = |id: NodeId| {
             peers.get(id).is_some_and(|peer| peer.gossip_state() == MemberState::Alive)
@@ -150,8 +151,15 @@ impl Rejecter {
         };
         let suggests_copy =
             discovery.may_have_moved() && peers.at(address).into_iter().any(has_never_accepted);
-        let (listing, is_outvoted) = (discovery.listing(address), topology.reaches_majority(peers));
-        Self { address, listing, suggests_copy, is_outvoted }
+        // A peer's hello precedes its rejection, so one that has fenced this node is reachable for a moment.
+        let has_fenced = |at: SocketAddr| fencing.rejections.get(&at).is_some_and(|it| it.is_final);
+        let is_ally = |id: &&NodeId| {
+            peers.get(**id).is_some_and(|it| it.is_reachable() && !has_fenced(it.record.internal))
+        };
+        let is_outvoted = topology
+            .cluster()
+            .is_some_and(|it| 1 + it.ids.values().filter(is_ally).count() >= it.majority());
+        Self { address, listing: discovery.listing(address), suggests_copy, is_outvoted }
     }
 }
 
