@@ -61,23 +61,26 @@ impl<T: Target> Director<'_, T> {
             let what = if build == Build::New { "upgraded" } else { "rolled back" };
             say(self.recorder.now_us(), &format!("{} {what}", self.nodes.name(node)));
         }
+        // Not every release adds a level.
+        let (client, address) = self.nodes.client(nodes[0]);
+        let supported = client.feature_level(address).await?.supported_level;
         let began = Instant::now();
         loop {
             let levels = self.levels(nodes).await?;
-            if levels.iter().all(|&level| level > before) {
+            if levels.iter().all(|&level| level == supported) {
                 let (after, took) = (levels[0], began.elapsed().as_secs_f64());
                 if self.uses.register_groups {
                     self.expect_transactions_served(nodes).await?;
                 }
                 return Ok(format!(
-                    "upgraded {} nodes with one rollback; the feature level rose from {before} to \
+                    "upgraded {} nodes with one rollback; the feature level went from {before} to \
                      {after} after {took:.1} s",
                     nodes.len()
                 ));
             }
             if began.elapsed() > RISE_WITHIN {
                 bail!(self.violated(format!(
-                    "the feature level did not rise above {before} within {RISE_WITHIN:?}: {levels:?}"
+                    "the feature level did not reach {supported} within {RISE_WITHIN:?}: {levels:?}"
                 )));
             }
             sleep(POLL_EVERY).await;
