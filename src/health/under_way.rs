@@ -4,7 +4,6 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::advice::Advice;
 use super::capacity::Capacity;
 use crate::proto::{ClusterView, NodeView, StatusResponse, Wait};
 use crate::text::{coarse, grouped};
@@ -44,6 +43,9 @@ struct Held {
     since_ms: u64,
     reachable: bool,
     remedy: String,
+    /// The cluster's advice says the same as `remedy`.
+    #[serde(skip)]
+    is_advised: bool,
 }
 
 impl UnderWay {
@@ -87,6 +89,7 @@ impl UnderWay {
         for held in &mut self.waits {
             if let Some(remedy) = capacity.remedy(&held.name, &held.stage, held.reachable) {
                 held.remedy = remedy;
+                held.is_advised = capacity.is_remedy_advised(held.reachable);
             }
         }
         self
@@ -169,14 +172,11 @@ impl UnderWay {
         self.waits.iter().map(ToString::to_string)
     }
 
-    /// The same with the unreachable members first, and without the remedies that `advice` repeats.
-    pub(crate) fn waits_beside(&self, advice: &[Advice]) -> Vec<String> {
+    /// The same with the unreachable members first, and without the remedies that the advice repeats.
+    pub(crate) fn waits_beside_advice(&self) -> Vec<String> {
         let (near, away): (Vec<&Held>, Vec<&Held>) =
             self.waits.iter().partition(|held| held.reachable);
-        let line = |held: &Held| {
-            let is_repeated = advice.iter().any(|it| held.remedy.ends_with(&it.in_line()));
-            if is_repeated { held.heading() } else { held.to_string() }
-        };
+        let line = |held: &Held| if held.is_advised { held.heading() } else { held.to_string() };
         away.into_iter().chain(near).map(line).collect()
     }
 
@@ -189,7 +189,7 @@ impl UnderWay {
 impl From<Wait> for Held {
     fn from(wait: Wait) -> Self {
         let Wait { name, stage, version: _, since_ms, reachable, remedy } = wait;
-        Self { name, stage, since_ms, reachable, remedy }
+        Self { name, stage, since_ms, reachable, remedy, is_advised: false }
     }
 }
 

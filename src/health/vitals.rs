@@ -166,8 +166,7 @@ impl Vitals {
 
 /// The recent refusals of the nodes that have answered for this view. Other vitals are out of date.
 pub(crate) fn refusals_in(view: &ClusterView, vitals: &BTreeMap<String, Vitals>) -> Vec<Refusal> {
-    let answered = view.statuses().filter_map(|status| vitals.get(&status.node_id));
-    refusals::merge(answered.flat_map(|it| it.refusals.iter().cloned()))
+    refusals::merge(view.with_vitals(vitals).flat_map(|(_, own)| own.refusals.iter().cloned()))
 }
 
 /// The partitions that are not known to be in sync with one peer. Both key spaces share the lists, so

@@ -153,15 +153,6 @@ pub(crate) fn forecast(
     forecasts
 }
 
-/// The forecasts that healing goes by: with a safety margin, because nobody watches it.
-pub(crate) fn healing_forecast(
-    from: &Placement,
-    to: &Placement,
-    disks: &SmallMap<NodeName, DiskUse>,
-) -> Vec<Forecast> {
-    forecast(from, to, disks).into_iter().map(Forecast::with_margin).collect()
-}
-
 fn add_sharing(forecasts: &mut [Forecast]) {
     let receivers = forecasts.iter().filter(|it| it.gained > 0);
     let gains: Vec<_> = receivers.filter_map(|it| Some((it.now.file_system?, it.gained))).collect();

@@ -12,6 +12,11 @@ use smallvec::SmallVec;
 pub use crate::consistency::{Consistency, majority};
 use crate::types::NodeId;
 
+/// Whether too few of the `voters` are left without `lost` of them.
+pub(crate) fn is_majority_lost(voters: usize, lost: usize) -> bool {
+    voters > 0 && voters.saturating_sub(lost) < majority(voters)
+}
+
 /// Acknowledgements of one operation in one placement version.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {

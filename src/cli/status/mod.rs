@@ -213,7 +213,7 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
     if let Some(change) = &health.change {
         term::line(format_args!("\nRing change {}: {}", change.way(), change.stage()))?;
         term::line(format_args!("  left: {}", change.left()))?;
-        for held in brief::lines(change.waits_beside(advice)) {
+        for held in brief::lines(change.waits_beside_advice()) {
             term::line(format_args!("  waiting for {held}"))?;
         }
         for line in change.meanwhile(level.has_early_copy()) {

@@ -14,7 +14,7 @@ use crate::proto::{ClusterView, NodeView, StatusResponse};
 use crate::protocol::control::guards::{self, Facts, Verdict};
 use crate::protocol::control::{Cause, NodeReport, Policy, Room, Situation, may_be_last_copy};
 use crate::protocol::feature::Capability;
-use crate::protocol::quorum::majority;
+use crate::protocol::quorum::is_majority_lost;
 use crate::types::{NodeName, Wall};
 
 /// Each removal that is tried costs placements. The others are offered once these members are dealt with.
@@ -219,9 +219,4 @@ pub(crate) fn without_ring(
     let ways = is_majority_lost(voters, claimed)
         .then(|| vec![WayOut::accept_rollback(&[]), WayOut::salvage()]);
     Advice::new(Problem::Down, "If no current data directories exist".to_owned(), ways?)
-}
-
-/// Whether too few of the `voters` are left to admit the nodes that have `claimed` the others' names.
-fn is_majority_lost(voters: usize, claimed: usize) -> bool {
-    voters.saturating_sub(claimed) < majority(voters)
 }

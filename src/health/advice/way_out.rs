@@ -250,6 +250,21 @@ fn quoted(word: &str) -> String {
 fn rounded_up(bytes: u64) -> String {
     match bytes.div_ceil(100 << 20).max(1) * 100 {
         mib @ ..1024 => format!("{mib} MiB"),
+        mib @ ..10_240 => {
+            let tenths = (10 * mib).div_ceil(1024);
+            format!("{}.{} GiB", tenths / 10, tenths % 10)
+        }
         mib => format!("{} GiB", mib.div_ceil(1024)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_rounded_up_by_little() {
+        let sizes = [1, 101, 1100, 20_000].map(|mib| rounded_up(mib << 20));
+        assert_eq!(sizes, ["100 MiB", "200 MiB", "1.1 GiB", "20 GiB"]);
     }
 }

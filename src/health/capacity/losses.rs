@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::collections::{ColdSort as _, SmallMap};
 use crate::health::advice::Known;
-use crate::protocol::capacity::{DiskUse, healing_forecast};
+use crate::protocol::capacity::{DiskUse, forecast};
 use crate::protocol::control::guards::{Guard, check_ring};
 use crate::protocol::control::{Disks, Situation, explain_guard};
 use crate::protocol::message::PlacementTag;
@@ -67,8 +67,8 @@ pub(crate) fn needed_after_loss(ring: &Placement, name: &NodeName, disk: DiskUse
     let disks = Disks::from([(name.clone(), disk)]);
     let others = worst_losses(ring).into_iter().filter(|lost| lost.name != *name);
     let successors = others.filter_map(|lost| without(ring, &lost.name));
-    let forecasts = successors.flat_map(|next| healing_forecast(ring, &next, &disks));
-    forecasts.map(|it| it.needed()).max().unwrap_or(0)
+    let forecasts = successors.flat_map(|next| forecast(ring, &next, &disks));
+    forecasts.map(|it| it.with_margin().needed()).max().unwrap_or(0)
 }
 
 /// The version that follows `ring` once the member `name` is removed.

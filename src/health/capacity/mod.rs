@@ -138,7 +138,7 @@ impl Capacity {
             return;
         }
         let of_disks = Exposure::of_disks(situation);
-        let of_ring = Exposure::of_ring(known).filter(|_| situation.down.is_empty());
+        let of_ring = situation.down.is_empty().then(|| Exposure::of_ring(known)).flatten();
         self.headroom_warning = of_disks.as_ref().map(Exposure::text);
         self.healing_note = of_ring.as_ref().map(Exposure::text);
         if self.advice.iter().all(|it| it.problem.can_wait()) && situation.down.is_empty() {
@@ -187,13 +187,23 @@ impl Capacity {
         self.is_healing.then_some("the cluster replaces it automatically")
     }
 
+    fn advice_on_absence(&self) -> Option<&Advice> {
+        self.advice_on(Problem::Down).or(self.advice_on(Problem::CutOff))
+    }
+
+    /// Whether [`Self::remedy`] repeats a piece of advice.
+    pub(super) fn is_remedy_advised(&self, is_reachable: bool) -> bool {
+        if is_reachable { self.advice_on(Problem::DiskSpace) } else { self.advice_on_absence() }
+            .is_some()
+    }
+
     /// Replaces the remedy for a member that a ring change waits for, which ignores disks and healing.
     pub(super) fn remedy(&self, name: &str, stage: &str, is_reachable: bool) -> Option<String> {
         if !is_reachable {
-            let advice = self.advice_on(Problem::Down).or(self.advice_on(Problem::CutOff));
             // A node of an earlier release gives no advice.
             let earlier = |instead| format!("start {name}; if it is permanently down, {instead}");
-            return advice
+            return self
+                .advice_on_absence()
                 .map(Advice::in_line)
                 .or_else(|| self.instead_of_removal(name).map(earlier));
         }

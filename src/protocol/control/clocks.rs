@@ -19,7 +19,7 @@ use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
 use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::defect::{Defects, SeededDefect};
+use crate::protocol::defect::SeededDefect;
 use crate::protocol::expiry::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS};
 use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::quorum::majority;
@@ -90,7 +90,6 @@ struct Poll {
 
 pub(crate) struct Clocks {
     pub(crate) probes: Probes,
-    pub(crate) defects: Defects,
     skew_ms_max: u64,
     published: ExpiryClock,
     verdict: Verdict,
@@ -117,7 +116,6 @@ impl Clocks {
     pub(crate) fn new(skew_ms_max: u64) -> Self {
         Self {
             probes: Probes::default(),
-            defects: Defects::default(),
             skew_ms_max,
             published: ExpiryClock::Unverified,
             verdict: Verdict::Agrees,
@@ -173,7 +171,7 @@ impl Clocks {
         cluster: &Cluster,
     ) -> Option<ExpiryClock> {
         let (mut members, before) = (Members::collect(env, peers, cluster), self.published);
-        if self.defects.has(SeededDefect::MinorityConfirmsTime) {
+        if env.defects.has(SeededDefect::MinorityConfirmsTime) {
             members.count = members.count.min(members.heard.len() + 2);
         }
         let clock = self.compare(env.now, &members);

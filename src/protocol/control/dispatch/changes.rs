@@ -49,13 +49,14 @@ impl Control {
     }
 
     pub(super) fn advance_bootstrap(&mut self) {
-        let is_seed_awaited = self.awaited_seed().is_some();
-        let Self { env, peers, bootstrap, recovery, .. } = self;
+        let Self { env, peers, recovery, .. } = self;
         if env.cluster_id.is_some()
             || !recovery.past.allows_bootstrap(env, peers, &recovery.consent)
         {
             return;
         }
+        let is_seed_awaited = self.awaited_seed().is_some();
+        let Self { env, peers, bootstrap, .. } = self;
         let must_wait = is_seed_awaited
             || bootstrap.missing(env).is_empty() && self.upgrade.delays_bootstrap(env, peers);
         if let Some(cluster) = bootstrap.advance(env, !must_wait) {

@@ -15,7 +15,6 @@ use crate::protocol::control::topology::report::joins_by_itself;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::Capability;
-use crate::protocol::quorum::majority;
 use crate::types::{Mono, NodeId, NodeName, Now, Wall};
 
 impl Control {
@@ -71,11 +70,10 @@ impl Control {
 
     pub(crate) fn membership_report(&self) -> Option<MembershipReport> {
         let Cluster { absences, ids, .. } = self.topology.cluster()?;
-        let reached = ids.keys().filter(|name| self.topology.is_reachable(&self.peers, name));
         let blocking = self.removal_to_order();
         Some(MembershipReport {
             voters: ids.len(),
-            has_majority: reached.count() >= majority(ids.len()),
+            has_majority: self.topology.reaches_majority(&self.peers),
             baseline: absences.baseline(),
             out: absences.out().map(ToString::to_string).collect(),
             joins_by_itself: joins_by_itself(&self.env, &self.peers, &self.topology),

@@ -98,7 +98,6 @@ impl Control {
     pub(crate) fn seed_defect(&mut self, defect: crate::protocol::defect::SeededDefect) {
         self.env.defects.insert(defect);
         self.topology.seed_defect(defect);
-        self.clocks.defects.insert(defect);
     }
 
     fn restore(&mut self, durable: Vec<(Bytes, Bytes)>) -> Result<(), ControlError> {

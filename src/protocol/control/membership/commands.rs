@@ -171,9 +171,8 @@ fn validate_removal(
         return Err(Refusal::Lives(name));
     }
     cx.situation().map_or(Ok(()), |it| it.check_removal(&name, accept_loss, is_blocking))?;
-    let members = cluster.ids.len();
-    let there = cluster.ids.keys().filter(|name| cx.topology.is_reachable(cx.peers, name)).count();
-    if there < cluster.majority() {
+    if !cx.topology.reaches_majority(cx.peers) {
+        let (there, members) = (cx.topology.reachable_voters(cx.peers), cluster.ids.len());
         return Err(Refusal::NoMajority { name, there, members });
     }
     Ok(Task::Remove { name, accept_loss })

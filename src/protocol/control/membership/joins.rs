@@ -4,7 +4,7 @@ use super::changes::ChangeContext;
 use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::interface::Level;
-use crate::protocol::control::topology::report::check_zone;
+use crate::protocol::control::topology::report::{is_welcome, joins_as};
 use crate::protocol::control::topology::state::is_too_soon_to_rejoin;
 use crate::protocol::control::wire::admission::NOBODY;
 use crate::protocol::control::wire::messages::Descriptor;
@@ -109,26 +109,24 @@ impl Joins {
         let members = cx.topology.newest().into_iter().flat_map(|newest| &newest.members);
         let has_zones = members.into_iter().any(|member| !member.zone.is_empty());
         for (id, peer) in cx.peers.iter().filter(|(_, peer)| peer.is_reachable()) {
-            let node @ Descriptor { name, zone, .. } = &peer.record.descriptor;
-            let is_welcome = cx.env.config.auto_join || cluster.absences.is_invited(name);
+            let node @ Descriptor { name, .. } = &peer.record.descriptor;
             let is_leaving =
                 cx.topology.has_left(cx.env, name, id) || cluster.absences.is_out(name);
-            if !is_welcome
+            if !is_welcome(cx.env, cluster, name)
                 || is_leaving
                 || !cluster.is_current(name, id)
                 || cx.topology.is_in_ring(name)
             {
                 continue;
             }
-            let seat = cluster.absences.seat(name).and_then(|seat| seat.restore(&node.to_member()));
-            if seat.is_none()
-                && let Some(why) = check_zone(cx.env, cx.peers, cx.topology, name, zone)
-            {
-                self.waiting
-                    .insert(name.clone(), format!("{name} will not join automatically: {why}"));
-                continue;
-            }
-            let mut member = seat.unwrap_or_else(|| node.to_member());
+            let mut member = match joins_as(cx.env, cx.peers, cx.topology, node.to_member()) {
+                Ok(member) => member,
+                Err(why) => {
+                    let why = format!("{name} will not join automatically: {why}");
+                    self.waiting.insert(name.clone(), why);
+                    continue;
+                }
+            };
             if cx.env.zones_are_detected && !has_zones {
                 // The first member with a zone would get a replica of every partition.
                 member.zone.clear();

@@ -26,7 +26,7 @@ use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
 use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::wire::admission::Admission;
-use crate::protocol::quorum::majority;
+use crate::protocol::quorum::is_majority_lost;
 use crate::types::{NodeId, NodeName};
 
 /// What a rolled-back node advises while it reaches too few members to tell whether a majority is lost.
@@ -59,7 +59,7 @@ impl LostMajority {
             claimed.map(|(name, id)| (name.clone(), *id)).unzip();
         let lacks_majority = |ids: Vec<NodeId>| {
             let left = ids.iter().filter(|id| cluster.is_voter(**id) && !claimed.contains(id));
-            !ids.is_empty() && left.count() < majority(ids.len())
+            is_majority_lost(ids.len(), ids.len() - left.count())
         };
         // Members that were admitted since this disk was last confirmed cannot vouch for it. This
         // lets a voter that starts in the middle of the recovery be confirmed.

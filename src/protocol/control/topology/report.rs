@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::ring::Stage;
 use super::state::Topology;
 use crate::collections::SmallSet;
+use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::not_ready::{HAS_LEFT, JOINING, NOT_A_MEMBER, WAS_REMOVED};
@@ -165,15 +166,35 @@ pub(crate) fn joins_by_itself(env: &Env, peers: &Peers, topology: &Topology) -> 
     if is_leaving || topology.is_in_ring(me) || !cluster.is_current(me, id) {
         return None;
     }
-    let is_zone_new = cluster.absences.seat(me).is_none()
-        && check_zone(env, peers, topology, me, &env.config.zone).is_some();
-    let is_welcome = env.config.auto_join || cluster.absences.is_invited(me);
-    (!is_zone_new || !env.zones_are_detected).then_some(is_welcome && !is_zone_new)
+    let own = Member { name: me.clone(), zone: env.config.zone.clone(), weight: env.config.weight };
+    let is_zone_new = joins_as(env, peers, topology, own).is_err();
+    (!is_zone_new || !env.zones_are_detected)
+        .then_some(is_welcome(env, cluster, me) && !is_zone_new)
+}
+
+/// Whether a node with this name needs no command to join.
+pub(crate) fn is_welcome(env: &Env, cluster: &Cluster, name: &NodeName) -> bool {
+    env.config.auto_join || cluster.absences.is_invited(name)
+}
+
+/// The member that a node becomes in an automatic join, or why its zone prevents one. A healed member
+/// gets its seat back.
+pub(crate) fn joins_as(
+    env: &Env,
+    peers: &Peers,
+    topology: &Topology,
+    node: Member,
+) -> Result<Member, String> {
+    let seat = topology.cluster().and_then(|it| it.absences.seat(&node.name)?.restore(&node));
+    match seat {
+        Some(member) => Ok(member),
+        None => check_zone(env, peers, topology, &node.name, &node.zone).map_or(Ok(node), Err),
+    }
 }
 
 /// Why a node's zone keeps it from joining automatically. A misspelt zone would count as a separate
 /// failure domain, so an operator must confirm a new one. An initial member may return to its own.
-pub(crate) fn check_zone(
+fn check_zone(
     env: &Env,
     peers: &Peers,
     topology: &Topology,

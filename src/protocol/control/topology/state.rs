@@ -214,11 +214,14 @@ impl Topology {
         cluster.ids.get(name).is_some_and(|&id| id == ring.own.id || peers.is_reachable(id))
     }
 
+    /// This node counts only if it is a voter.
+    pub(crate) fn reachable_voters(&self, peers: &Peers) -> usize {
+        let voters = self.cluster().into_iter().flat_map(|cluster| cluster.ids.keys());
+        voters.filter(|name| self.is_reachable(peers, name)).count()
+    }
+
     pub(crate) fn reaches_majority(&self, peers: &Peers) -> bool {
-        self.cluster().is_some_and(|cluster| {
-            1 + cluster.ids.values().filter(|id| peers.is_reachable(**id)).count()
-                >= cluster.majority()
-        })
+        self.cluster().is_some_and(|cluster| self.reachable_voters(peers) >= cluster.majority())
     }
 
     /// Whether a node has said that it left the ring, or is about to. One that stays silent for long

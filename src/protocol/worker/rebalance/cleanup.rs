@@ -169,10 +169,10 @@ impl Cleanup {
     /// The next pending partition of which no record is being read or committed. While all replicas of
     /// one are down, this node may have its last copy.
     fn next_idle(&self, cx: &Context) -> Option<Partition> {
+        let newest = cx.env.view()?.newest();
         let is_idle = |partition: &Partition| {
-            let replicas =
-                cx.env.view().map(|view| view.other_homes(*partition)).unwrap_or_default();
-            replicas.into_iter().any(|replica| cx.rpc.peers.is_connected(replica))
+            let mut replicas = newest.homes(*partition).iter().filter_map(|&at| newest.id(at));
+            replicas.any(|replica| cx.rpc.peers.is_connected(replica))
                 && !cx.store.in_use().any(|id| id.hint_for.is_none() && id.partition == *partition)
         };
         let after = self.unreadable.map_or(Bound::Unbounded, Bound::Excluded);
