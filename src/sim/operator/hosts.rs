@@ -4,7 +4,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::cluster::{Cluster, HOSTS};
-use crate::protocol::placement::{Member, View};
+use crate::protocol::placement::Member;
 use crate::sim::model::lifecycle::Host;
 
 impl Cluster {
@@ -74,13 +74,6 @@ impl Cluster {
         self.world.report_disk(at);
     }
 
-    /// The view of the running node with the longest membership log.
-    pub(super) fn truth(&self) -> Option<&View> {
-        let controls = self.world.nodes.iter().filter_map(|node| node.control());
-        let views = controls.filter_map(|it| Some((it.membership_changes(), it.view()?)));
-        views.max_by_key(|(changes, _)| *changes).map(|(_, view)| &**view)
-    }
-
     pub(super) fn is_member(&self, at: usize) -> bool {
         self.world.observer.is_member(&self.world.nodes[at].name)
     }
@@ -93,8 +86,11 @@ impl Cluster {
     /// Whether the node runs with the node ID that the cluster knows it by.
     pub(super) fn is_current(&self, at: usize) -> bool {
         let node = &self.world.nodes[at];
+        // A view would not do: it also has the IDs of nodes that are not admitted yet.
+        let controls = self.world.nodes.iter().filter_map(|node| node.control());
+        let longest_log = controls.max_by_key(|it| it.membership_changes());
         node.process.is_some()
-            && self.truth().is_some_and(|it| it.ids.get(&node.name) == Some(&node.id))
+            && longest_log.and_then(|it| it.admitted_id(&node.name)) == Some(node.id)
     }
 
     pub(super) fn running_members(&self) -> Vec<usize> {

@@ -28,6 +28,11 @@ fn the_peers_that_reject_a_removed_node_are_not_its_majority() {
 }
 
 #[test]
+fn a_replacement_that_is_not_admitted_does_not_end_the_absence_of_its_member() {
+    assert_hold(305_344..305_345, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutSeeds, 55, "cluster of its own"),

@@ -149,6 +149,11 @@ impl Control {
         self.topology.cluster().map_or(0, |cluster| cluster.admissions.len())
     }
 
+    /// The node ID that the membership log gives a name.
+    pub(crate) fn admitted_id(&self, name: &NodeName) -> Option<NodeId> {
+        self.topology.cluster()?.ids.get(name).copied()
+    }
+
     /// The cluster feature level, and why it has not risen.
     #[must_use]
     pub fn feature_report(&self) -> FeatureReport {
