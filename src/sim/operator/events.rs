@@ -209,7 +209,7 @@ impl Cluster {
         let away: Vec<usize> = self.hosts.away.iter().copied().collect();
         let Some(&at) = away.choose(&mut self.rng) else { return Ok(()) };
         let is_degraded = self.running_members().len() < self.members().len();
-        let must_serve = is_degraded && !self.is_member(at) && self.probe().is_ok();
+        let must_serve = is_degraded && !self.is_member(at) && self.takes_writes();
         self.return_host(at);
         let end = self.world.time + self.world.paced(REJOIN_MAX);
         while must_serve && !self.is_member(at) && self.world.time < end {
@@ -221,6 +221,17 @@ impl Cluster {
             self.probe().map_err(|what| format!("since node-{at} has returned, {what}"))?;
         }
         self.run(SECOND)
+    }
+
+    /// Probes the cluster, and enlarges the disks by what that has stored. The next probe then has as much room.
+    fn takes_writes(&mut self) -> bool {
+        let before: Vec<u64> = self.world.nodes.iter().map(|it| it.disk.usage().data).collect();
+        let result = self.probe();
+        for (node, before) in self.world.nodes.iter_mut().zip(before) {
+            let stored = node.disk.usage().data.saturating_sub(before);
+            node.disk.capacity = node.disk.capacity.map(|bytes| bytes + stored);
+        }
+        result.is_ok()
     }
 
     pub(super) fn return_host(&mut self, at: usize) {

@@ -33,6 +33,11 @@ fn a_replacement_that_is_not_admitted_does_not_end_the_absence_of_its_member() {
 }
 
 #[test]
+fn a_returning_node_is_not_blamed_for_a_disk_that_a_probe_has_filled() {
+    assert_hold(311_351..311_352, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutSeeds, 55, "cluster of its own"),
