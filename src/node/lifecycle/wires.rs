@@ -200,12 +200,16 @@ impl SyncedBoard {
     pub(crate) async fn tell(self: Arc<Self>, mailbox: Mailbox) {
         loop {
             self.changed.notified().await;
-            for (peer, (number, fresh)) in lock(&self.numbers).iter_mut() {
-                if std::mem::take(fresh) {
-                    mailbox.input(ControlInput::Synced(*peer, *number));
-                }
-            }
+            self.flush(&mailbox);
             tokio::time::sleep(SYNCED_EVERY).await;
+        }
+    }
+
+    fn flush(&self, mailbox: &Mailbox) {
+        for (peer, (number, fresh)) in lock(&self.numbers).iter_mut() {
+            if std::mem::take(fresh) {
+                mailbox.input(ControlInput::Synced(*peer, *number));
+            }
         }
     }
 }
@@ -244,6 +248,10 @@ impl<W: HostedWorker, K: ControlCore> PacketInbox for Switchboard<W, K> {
     }
 
     fn control(&self, input: ControlInput) {
+        // The core must know a process's last commit before it checks the next one for a rollback.
+        if matches!(input, ControlInput::Broken(_) | ControlInput::Hello(..)) {
+            self.synced.flush(&self.mailbox);
+        }
         self.mailbox.input(input);
     }
 

@@ -88,7 +88,8 @@ impl Cluster {
         let node = &self.world.nodes[at];
         // A view would not do: it also has the IDs of nodes that are not admitted yet.
         let controls = self.world.nodes.iter().filter_map(|node| node.control());
-        let longest_log = controls.max_by_key(|it| it.membership_changes());
+        let longest_log =
+            controls.filter(|it| it.cluster().is_some()).max_by_key(|it| it.membership_changes());
         node.process.is_some()
             && longest_log.and_then(|it| it.admitted_id(&node.name)) == Some(node.id)
     }
