@@ -98,7 +98,9 @@ impl Commands {
         let Some((cluster, newest)) = cx.topology.cluster().zip(cx.topology.newest()) else {
             return Err(Refusal::NotReady("no placement is known".to_owned()));
         };
-        if self.is_running() || cx.planner.is_writing() {
+        // A removal plans no version itself, so it need not wait for one that healing is storing.
+        let plans = !matches!(command, Order::Remove { .. });
+        if self.is_running() || plans && cx.planner.is_writing() {
             return Err(Refusal::Busy);
         }
         match command {
