@@ -12,6 +12,8 @@ use crate::types::NodeName;
 /// The numbers of new nodes that are tried, for each twelve members. Each try costs placements.
 const COUNTS: [usize; 8] = [1, 2, 3, 4, 6, 9, 12, 18];
 const MEMBERS_PER_STEP: usize = 12;
+/// The weights that are tried, as multiples of the median. No number of its equals takes a member's last partition.
+const WEIGHTS: [u32; 2] = [1, 32];
 
 /// Whether a situation solves a problem.
 pub(super) type Goal<'a> = &'a dyn Fn(&Situation) -> bool;
@@ -109,8 +111,10 @@ pub(super) fn grow(
         like_members(situation, needy),
         situation.newest().members.len().div_ceil(MEMBERS_PER_STEP),
     );
-    COUNTS.into_iter().find_map(|count| {
-        let new = NewNodes { count: count * step, ..typical.clone() };
+    let mut sizes = WEIGHTS.into_iter().flat_map(|factor| COUNTS.map(|count| (count, factor)));
+    sizes.find_map(|(count, factor)| {
+        let weight = typical.weight.saturating_mul(factor);
+        let new = NewNodes { count: count * step, weight, ..typical.clone() };
         let (before, members) = suppose(situation, &new);
         let change =
             Change { joins: [&waiting.change.joins[..], &members].concat(), ..Change::default() };

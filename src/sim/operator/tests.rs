@@ -38,6 +38,16 @@ fn a_returning_node_is_not_blamed_for_a_disk_that_a_probe_has_filled() {
 }
 
 #[test]
+fn larger_nodes_relieve_a_full_member_that_has_one_partition() {
+    assert_hold(325_232..325_233, Preset::Operator);
+}
+
+#[test]
+fn a_removal_is_not_refused_while_healing_stores_a_version() {
+    assert_hold(326_526..326_527, Preset::Operator);
+}
+
+#[test]
 fn a_defect_of_each_rule_is_caught() {
     for (defect, recorded, text) in [
         (SeededDefect::BootstrapWithoutSeeds, 55, "cluster of its own"),
