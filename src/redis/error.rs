@@ -34,6 +34,9 @@ pub(super) enum ErrorKind {
     /// The refusal of a script that has published where its messages could lose their order. The port
     /// sends it again, so no client sees this.
     NeedsOrder,
+    /// The refusal of keys that must change together, but are in several slots. It has the code of
+    /// Redis Cluster, after which libraries such as Redisson work slot by slot.
+    SeveralSlots,
     /// A text that includes its code, such as a script's own error. It decides nothing.
     Verbatim,
     ClusterDown,
@@ -44,6 +47,8 @@ pub(super) enum ErrorKind {
     NoPerm,
     NoProto,
     NoScript,
+    /// The disks are full. As at Redis's `maxmemory`, reads and deletes still work.
+    Oom,
     ReadOnly,
     Unavailable,
     WrongPass,
@@ -58,13 +63,14 @@ impl ErrorKind {
             Self::Refused | Self::Stopped | Self::NeedsUpgrade | Self::NeedsOrder => "REFUSED ",
             Self::Verbatim => "",
             Self::ClusterDown => "CLUSTERDOWN ",
-            Self::CrossSlot => "CROSSSLOT ",
+            Self::CrossSlot | Self::SeveralSlots => "CROSSSLOT ",
             Self::ExecAbort => "EXECABORT ",
             Self::Moved => "MOVED ",
             Self::NoAuth => "NOAUTH ",
             Self::NoPerm => "NOPERM ",
             Self::NoProto => "NOPROTO ",
             Self::NoScript => "NOSCRIPT ",
+            Self::Oom => "OOM ",
             Self::ReadOnly => "READONLY ",
             Self::Unavailable => "UNAVAILABLE ",
             Self::WrongPass => "WRONGPASS ",
@@ -156,8 +162,8 @@ impl Error {
 
     /// Whether it rolls back its script or transaction.
     pub(super) fn is_refusal(&self) -> bool {
-        use ErrorKind::{NeedsOrder, NeedsUpgrade, Refused, Stopped};
-        matches!(self.kind, Refused | Stopped | NeedsUpgrade | NeedsOrder)
+        use ErrorKind::{NeedsOrder, NeedsUpgrade, Refused, SeveralSlots, Stopped};
+        matches!(self.kind, Refused | Stopped | NeedsUpgrade | NeedsOrder | SeveralSlots)
     }
 
     pub(super) fn why(&self) -> &str {

@@ -107,7 +107,7 @@ impl Exclusive {
             ExclusiveCommand::Subscription => unreachable!("the session runs it"),
             ExclusiveCommand::Watch => {
                 let result = requests.watch(*database, &args[1..], watch).await;
-                result.inspect_err(|_| watch.fail(&args[1..])).map(|()| OK)
+                result.inspect_err(|failure| watch.fail(&args[1..], &failure.error)).map(|()| OK)
             }
         }
     }
@@ -119,11 +119,7 @@ impl<B: NodeApi> Requests<'_, B> {
         let mut keys = watch.keys();
         keys.add_names(database, names.iter());
         let target = keys.into_target(self.node.level()).map_err(|it| it.several_keys("WATCH"))?;
-        let known = match watch {
-            Watch::Broken => return Ok(()),
-            Watch::On(watched) => &watched[..],
-            Watch::Off | Watch::Failed(_) => &[],
-        };
+        let Some(known) = watch.resume() else { return Ok(()) };
         let new = &target.keys()[known.len()..];
         let answers = join_all(new.iter().map(|key| self.program(key, &[Block::Watch]))).await;
         let mut watched = known.to_vec();

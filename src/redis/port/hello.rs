@@ -57,6 +57,12 @@ impl Client {
         self.uses("node-redis") && self.library_major < 6
     }
 
+    /// Whether its library loses a sharded channel for good after `sunsubscribe`, or after an error
+    /// when it subscribes again on a new connection.
+    pub(super) fn loses_moved_channels(&self) -> bool {
+        self.uses("node-redis") && self.library_major < 6
+    }
+
     /// Whether its library turns to cluster mode unasked if CLUSTER works. The application would then
     /// lose SELECT and commands over several slots.
     pub(super) fn detects_cluster_mode(&self) -> bool {

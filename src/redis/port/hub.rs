@@ -61,6 +61,8 @@ struct Subscriber {
     names: [BTreeSet<Bytes>; 3],
     queue: VecDeque<(Via, Arc<Message>)>,
     behind_bytes: usize,
+    /// Whether the slots of its sharded channels may have moved.
+    has_new_routing: bool,
     wake: Arc<Notify>,
 }
 
@@ -123,6 +125,20 @@ impl Registry {
         }
         ids.iter().for_each(|id| self.remove(*id));
         ids.len()
+    }
+
+    /// Wakes the subscribers of sharded channels, so that they check the slots of those.
+    pub(super) fn note_new_routing(&mut self) {
+        let all = self.subscribers.values_mut();
+        for subscriber in all.filter(|it| !it.names[Kind::Shard as usize].is_empty()) {
+            subscriber.has_new_routing = true;
+            subscriber.wake.notify_one();
+        }
+    }
+
+    /// True once after each [`Self::note_new_routing`].
+    pub(super) fn take_new_routing(&mut self, id: u64) -> bool {
+        self.subscribers.get_mut(&id).is_some_and(|it| std::mem::take(&mut it.has_new_routing))
     }
 
     pub(super) fn check_room(&self, names: &[Bytes]) -> Result<(), Error> {

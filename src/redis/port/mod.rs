@@ -112,6 +112,7 @@ impl Server {
         if let Some((incoming, address)) = cluster.zip(settings.redis_cluster_address()) {
             let routes =
                 topology::start(node.backend.clone(), address.clone(), server.withdraw.clone());
+            pubsub::follow_slots(node.hub.clone(), routes.clone(), &server.end);
             server.cluster.serve(incoming, Arc::new(node.in_cluster_mode(address, routes)));
         }
         if let Some(incoming) = standalone {

@@ -322,12 +322,11 @@ impl Failure {
             Cause::CutOff => ErrorKind::ReadOnly,
             Cause::Client | Cause::WrongType | Cause::Unknown => ErrorKind::Generic,
             Cause::TooLarge => ErrorKind::Refused,
+            Cause::DiskFull => ErrorKind::Oom,
             // phpredis would return `ERR` as `false`, like an absent key.
-            Cause::DiskFull
-            | Cause::Overloaded
-            | Cause::Oversized(_)
-            | Cause::Unavailable
-            | Cause::PlaceLost => ErrorKind::Unavailable,
+            Cause::Overloaded | Cause::Oversized(_) | Cause::Unavailable | Cause::PlaceLost => {
+                ErrorKind::Unavailable
+            }
         };
         let reason = match cause {
             Cause::DiskFull => Some(Reason::DiskFull),

@@ -9,8 +9,9 @@ use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::hub::{Delivery, Kind, Via};
+use super::hub::{Delivery, Hub, Kind, Via};
 use super::node::{Cause, Failure, Node, unconfirmed};
+use super::routing::{Routes, Routing};
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::metrics::Reason;
@@ -22,7 +23,6 @@ use crate::redis::channels::{check_channel, check_name, is_sentinel_channel, is_
 use crate::redis::commands::check_size;
 use crate::redis::glob::Glob;
 use crate::redis::reply::{Error, Protocol, Reply, is};
-use crate::redis::table::Command;
 use crate::sync::lock;
 use crate::types::NodeId;
 
@@ -40,6 +40,8 @@ pub(super) struct Subscriptions<'a, B> {
     joined: Option<(u64, Arc<Notify>)>,
     grant: Grant,
     is_listening: bool,
+    /// Otherwise its sharded channels stay on this node, which gets their messages too.
+    follows_slots: bool,
 }
 
 /// Serves the bus, and disconnects the subscribers while the node is cut off.
@@ -58,6 +60,22 @@ pub(super) fn start<B: NodeApi>(node: &Arc<Node<B>>, stop: &CancellationToken) {
         }
     };
     tokio::spawn(stop.clone().run_until_cancelled_owned(watch).boxed());
+}
+
+/// Tells the subscribers of sharded channels whenever slots may have left this node.
+pub(super) fn follow_slots(hub: Arc<Hub>, mut routes: Routes, stop: &CancellationToken) {
+    let follow = async move {
+        let mut known = None::<Arc<Routing>>;
+        while routes.0.changed().await.is_ok() {
+            let (before, now) = (known.take(), routes.current());
+            if now.as_ref().is_some_and(|now| before.is_none_or(|it| !it.moves_same_channels(now)))
+            {
+                hub.lock().note_new_routing();
+            }
+            known = now;
+        }
+    };
+    tokio::spawn(stop.clone().run_until_cancelled_owned(follow).boxed());
 }
 
 pub(super) fn check_publish<B: NodeApi>(
@@ -149,7 +167,17 @@ impl<B: NodeApi> Listener for Weak<Node<B>> {
 
 impl<'a, B: NodeApi> Subscriptions<'a, B> {
     pub(super) fn new(node: &'a Node<B>) -> Self {
-        Self { node, joined: None, grant: Grant::default(), is_listening: false }
+        Self {
+            node,
+            joined: None,
+            grant: Grant::default(),
+            is_listening: false,
+            follows_slots: true,
+        }
+    }
+
+    pub(super) fn set_follows_slots(&mut self, follows_slots: bool) {
+        self.follows_slots = follows_slots;
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -164,12 +192,12 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
     /// SUBSCRIBE, its variants and their opposites. Returns the waiting messages, then the confirmations.
     pub(super) fn change(
         &mut self,
-        command: &Command,
-        args: &[Bytes],
+        command: &str,
+        mut names: Vec<Bytes>,
         grant: &Grant,
         protocol: Protocol,
     ) -> Result<Bytes, Error> {
-        let kind = match command.name {
+        let kind = match command {
             "psubscribe" | "punsubscribe" => Kind::Pattern,
             "ssubscribe" | "sunsubscribe" => Kind::Shard,
             _ => Kind::Channel,
@@ -178,14 +206,21 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
             Kind::Channel | Kind::Pattern => &[Kind::Channel, Kind::Pattern],
             Kind::Shard => &[Kind::Shard],
         };
-        let (node, adds) = (self.node, !command.name.ends_with("unsubscribe"));
-        let (mut names, mut out) = (args[1..].to_vec(), BytesMut::new());
+        let (node, adds) = (self.node, !command.ends_with("unsubscribe"));
+        let mut out = BytesMut::new();
         if adds {
             names.iter().try_for_each(|name| check_subscribe(node, grant, kind, name))?;
             node.hub.lock().check_room(&names)?;
         }
-        self.grant = grant.clone();
         let mut hub = node.hub.lock();
+        // Under the lock, so that `follow_slots` cannot miss a subscription to a slot that is leaving.
+        if adds
+            && kind == Kind::Shard
+            && let Some(routing) = self.routing()
+        {
+            routing.check_channels(&names)?;
+        }
+        self.grant = grant.clone();
         let id = self.joined.get_or_insert_with(|| hub.join()).0;
         if !hub.take(id, usize::MAX).is_some_and(|it| self.write(it, protocol, &mut out)) {
             // `take_pushes` closes the connection.
@@ -193,7 +228,7 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
             return Ok(out.freeze());
         }
         let mut confirm = |name: Option<&Bytes>, count: usize| {
-            let parts = vec![Reply::text(command.name), Reply::optional(name), Reply::count(count)];
+            let parts = vec![Reply::text(command), Reply::optional(name), Reply::count(count)];
             out.extend_from_slice(&Reply::Push(parts).encoded(protocol));
         };
         if names.is_empty() {
@@ -223,6 +258,9 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
 
     /// Appends waiting messages while `out` is short. Returns false if the connection must close.
     pub(super) fn take_pushes(&mut self, protocol: Protocol, out: &mut BytesMut) -> bool {
+        if self.joined.is_some() && self.node.routes.is_some() {
+            self.end_moved(protocol, out);
+        }
         let Some((id, _)) = &self.joined else { return true };
         loop {
             let taken = self.node.hub.lock().take(*id, BATCH_BYTES.saturating_sub(out.len()));
@@ -240,6 +278,29 @@ impl<'a, B: NodeApi> Subscriptions<'a, B> {
         match &self.joined {
             Some((_, wake)) => wake.notified().await,
             None => std::future::pending().await,
+        }
+    }
+
+    /// Only on the cluster-mode listener, and if its channels follow their slots.
+    fn routing(&self) -> Option<Arc<Routing>> {
+        self.node.routes.as_ref().filter(|_| self.follows_slots)?.current()
+    }
+
+    /// Ends the subscriptions whose slots have left. Clients then subscribe at the new master, and
+    /// would otherwise get each message from both nodes.
+    fn end_moved(&mut self, protocol: Protocol, out: &mut BytesMut) {
+        let Some((id, _)) = self.joined else { return };
+        let mut hub = self.node.hub.lock();
+        let Some(routing) = hub.take_new_routing(id).then(|| self.routing()).flatten() else {
+            return;
+        };
+        let moved = hub.names_of(id, Kind::Shard).filter(|name| routing.has_moved(name));
+        let (moved, grant): (Vec<Bytes>, _) = (moved.cloned().collect(), self.grant.clone());
+        drop(hub);
+        if !moved.is_empty()
+            && let Ok(pushes) = self.change("sunsubscribe", moved, &grant, protocol)
+        {
+            out.extend_from_slice(&pushes);
         }
     }
 

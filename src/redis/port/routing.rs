@@ -73,6 +73,39 @@ pub(super) struct Router<'a> {
     redirects: (u32, u32),
 }
 
+impl Routing {
+    /// Whether the subscribers of a sharded channel belong on another node. Every node gets every
+    /// message, so they can stay until all nodes would name the same master.
+    pub(super) fn has_moved(&self, channel: &[u8]) -> bool {
+        !self.is_disputed && self.targets[self.map.owner(RegisterKey::slot(channel))]
+    }
+
+    /// Fails unless this node should take subscriptions to these sharded channels.
+    pub(super) fn check_channels(&self, channels: &[Bytes]) -> Result<(), Error> {
+        let Some(first) = channels.first() else { return Ok(()) };
+        let slot = RegisterKey::slot(first);
+        if channels.iter().any(|it| RegisterKey::slot(it) != slot) {
+            Err(CROSS_SLOT)
+        } else if self.has_moved(first) {
+            Err(self.moved(slot))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether [`Self::has_moved`] gives the same answers.
+    pub(super) fn moves_same_channels(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.map, &other.map)
+            && self.targets == other.targets
+            && self.is_disputed == other.is_disputed
+    }
+
+    fn moved(&self, slot: u32) -> Error {
+        let Server { host, port, .. } = &self.map.servers[self.map.owner(slot)];
+        Error::new(ErrorKind::Moved, format!("{slot} {host}:{port}"))
+    }
+}
+
 impl Routes {
     pub(super) fn current(&self) -> Option<Arc<Routing>> {
         self.0.borrow().clone()
@@ -155,8 +188,7 @@ impl<'a> Router<'a> {
             }
             self.redirects = (slot, before + 1);
         }
-        let Server { host, port, .. } = &routing.map.servers[master];
-        let moved = Error::new(ErrorKind::Moved, format!("{slot} {host}:{port}"));
+        let moved = routing.moved(slot);
         self.pinned = Some(routing);
         Err(moved)
     }

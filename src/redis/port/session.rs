@@ -256,7 +256,9 @@ impl<'a, B: NodeApi> Session<'a, B> {
             self.timing.note_subject(subject);
             plan.shape = if exclusive.command.is_subscription() {
                 let Exclusive { command, args, grant, .. } = &exclusive;
-                let replies = self.subscriptions.change(command, args, grant, self.client.protocol);
+                self.subscriptions.set_follows_slots(!self.client.loses_moved_channels());
+                let (names, protocol) = (args[1..].to_vec(), self.client.protocol);
+                let replies = self.subscriptions.change(command.name, names, grant, protocol);
                 replies.map_or_else(|error| Shape::Failed(error.into()), Shape::Encoded)
             } else {
                 let (watch, router) = (&mut self.watch, self.router.as_mut());
@@ -276,7 +278,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
                 return aborted(&error);
             }
             (_, Some(transaction)) => transaction.doom(&error),
-            (_, None) if !watched.is_empty() => self.watch.fail(watched),
+            (_, None) if !watched.is_empty() => self.watch.fail(watched, &error),
             (_, None) => {}
         }
         error

@@ -10,7 +10,7 @@ use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{
     Operation, Program, RegisterKey, Request, Transaction, TransactionBody,
 };
-use crate::redis::reply::Error;
+use crate::redis::reply::{Error, ErrorKind};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
@@ -121,7 +121,7 @@ impl KeySet {
 impl Obstacle {
     /// The refusal of something that could run key by key. `what` is its subject.
     pub(super) fn not_atomic(self, what: &str) -> Error {
-        Error::refusal(format!(
+        self.refusal(format!(
             "{what} over several keys cannot be atomic in Coterie {self}; set \
              redis.allow_non_atomic = true on the server to run it key by key"
         ))
@@ -130,8 +130,16 @@ impl Obstacle {
 
     /// The refusal of something that must be atomic.
     pub(super) fn several_keys(self, what: &str) -> Error {
-        Error::refusal(format!("{what} over several keys is not supported {self}"))
+        self.refusal(format!("{what} over several keys is not supported {self}"))
             .because(Reason::SeveralKeys)
+    }
+
+    /// A refusal with Redis's code for this obstacle, if it has one.
+    pub(super) fn refusal(self, why: String) -> Error {
+        match self {
+            Self::Slots => Error::new(ErrorKind::SeveralSlots, why),
+            Self::Keys | Self::Bytes | Self::Level | Self::Command => Error::refusal(why),
+        }
     }
 }
 
@@ -147,6 +155,23 @@ impl fmt::Display for Obstacle {
                 write!(f, "below feature level {level} (see `coterie status`)")
             }
             Self::Command => f.write_str("with a command such as SCAN, KEYS or a flush"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_keys_of_several_slots_are_refused_with_the_code_of_redis_cluster() {
+        let error = Obstacle::Slots.several_keys("EVAL");
+        assert!(error.text().starts_with("CROSSSLOT EVAL over several keys is not supported"));
+        assert!(error.is_refusal());
+        assert_eq!(error.reason(), Some(Reason::SeveralKeys));
+        assert!(Obstacle::Slots.not_atomic("MSET").text().starts_with("CROSSSLOT MSET"));
+        for obstacle in [Obstacle::Keys, Obstacle::Bytes, Obstacle::Level, Obstacle::Command] {
+            assert!(obstacle.several_keys("EVAL").text().starts_with("REFUSED "), "{obstacle:?}");
         }
     }
 }

@@ -25,10 +25,13 @@ pub(super) enum Watch {
     Off,
     /// The distinct keys that WATCH has named, and their versions then. They fit one transaction.
     On(Vec<(RegisterKey, u64)>),
-    /// WATCH does not fail in Redis, so the client may have ignored the error. It may also have put the
-    /// connection back into its pool, so only a transaction on these keys is refused. They are hashed.
+    /// WATCH does not fail in a standalone Redis, so the client may have ignored the error. A
+    /// transaction is refused if it writes, or if it names one of these keys. They are hashed.
     Failed(HashSet<u64>),
-    /// A further WATCH has failed, so every transaction is refused.
+    /// WATCH has got MOVED. The client goes on at another node, and later uses this connection for
+    /// other slots, so only a transaction on these keys is refused.
+    Redirected(HashSet<u64>),
+    /// One of several WATCH commands has failed, so every transaction is refused.
     Broken,
 }
 
@@ -85,13 +88,29 @@ impl Watch {
     }
 
     /// A WATCH of these keys has failed.
-    pub(super) fn fail(&mut self, keys: &[Bytes]) {
+    pub(super) fn fail(&mut self, keys: &[Bytes], error: &Error) {
+        let is_moved = error.kind == ErrorKind::Moved;
+        let (mut failed, is_redirected) = match std::mem::replace(self, Self::Broken) {
+            Self::Off => (HashSet::new(), is_moved),
+            Self::Redirected(failed) => (failed, is_moved),
+            Self::Failed(failed) => (failed, false),
+            Self::On(..) | Self::Broken => return,
+        };
+        if failed.is_empty() || failed.len() + keys.len() <= FAILED_KEYS_MAX {
+            failed.extend(keys.iter().map(|key| xxh3_64(key)));
+            *self = if is_redirected { Self::Redirected(failed) } else { Self::Failed(failed) };
+        }
+    }
+
+    /// The versions to which a further WATCH adds. `None` after a failure, which it must not hide.
+    pub(super) fn resume(&mut self) -> Option<&[(RegisterKey, u64)]> {
+        if matches!(self, Self::Failed(_)) {
+            *self = Self::Broken;
+        }
         match self {
-            Self::Off => *self = Self::Failed(keys.iter().map(|key| xxh3_64(key)).collect()),
-            Self::Failed(failed) if failed.len() + keys.len() <= FAILED_KEYS_MAX => {
-                failed.extend(keys.iter().map(|key| xxh3_64(key)));
-            }
-            Self::On(..) | Self::Failed(_) | Self::Broken => *self = Self::Broken,
+            Self::On(watched) => Some(watched),
+            Self::Off | Self::Redirected(_) => Some(&[]),
+            Self::Failed(_) | Self::Broken => None,
         }
     }
 }
@@ -175,7 +194,7 @@ impl Transaction {
                 let why = format!(
                     "after WATCH, a transaction over several keys is not supported {obstacle}"
                 );
-                Err(Error::refusal(why).because(Reason::SeveralKeys))
+                Err(obstacle.refusal(why).because(Reason::SeveralKeys))
             }
             Err(obstacle) if !allows_non_atomic => Err(obstacle.not_atomic("a transaction")),
             Ok(()) | Err(_) => Ok(()),
@@ -192,10 +211,15 @@ impl Transaction {
 
     /// Fails if EXEC must not run it.
     pub(super) fn check(&self, watch: &Watch) -> Result<(), Error> {
-        let mut keys = self.commands.iter().flat_map(|(command, args)| command.keys_in(args));
+        let names_any = |failed: &HashSet<u64>| {
+            let mut keys = self.commands.iter().flat_map(|(command, args)| command.keys_in(args));
+            keys.any(|key| failed.contains(&xxh3_64(key)))
+        };
+        let writes = || self.commands.iter().any(|(it, _)| it.writes() || it.is_publish());
         let is_unprotected = match watch {
             Watch::Off | Watch::On(..) => false,
-            Watch::Failed(failed) => keys.any(|key| failed.contains(&xxh3_64(key))),
+            Watch::Failed(failed) => writes() || names_any(failed),
+            Watch::Redirected(failed) => names_any(failed),
             Watch::Broken => true,
         };
         if let Some(abort) = &self.abort {
@@ -217,4 +241,44 @@ pub(super) fn aborted(cause: &Error) -> Error {
     let why = if hides_code { cause.message() } else { cause.text() };
     Error::new(ErrorKind::ExecAbort, format!("Transaction discarded because of: {why}"))
         .because(cause.reason())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn runs(watch: &Watch, line: &'static str) -> bool {
+        let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+        let mut transaction = Transaction::new(watch);
+        transaction.queue(0, Command::of(&args).unwrap(), &args).unwrap();
+        transaction.check(watch).is_ok()
+    }
+
+    fn failed(kind: ErrorKind) -> Watch {
+        let mut watch = Watch::Off;
+        watch.fail(&[Bytes::from("watched")], &Error::of(kind, "no"));
+        watch
+    }
+
+    #[test]
+    fn a_failed_watch_stops_every_write_and_outlasts_a_later_watch() {
+        let mut watch = failed(ErrorKind::Unavailable);
+        for line in ["SET derived 1", "PUBLISH news m", "GET watched"] {
+            assert!(!runs(&watch, line), "{line}");
+        }
+        assert!(runs(&watch, "GET other"));
+        assert!(watch.resume().is_none());
+        assert!(!runs(&watch, "SET derived 1"));
+    }
+
+    #[test]
+    fn a_redirected_watch_leaves_the_connection_usable_for_other_keys() {
+        let mut watch = failed(ErrorKind::Moved);
+        assert!(runs(&watch, "SET other 1") && !runs(&watch, "SET watched 1"));
+        assert!(watch.resume().is_some());
+
+        let mut watch = failed(ErrorKind::Unavailable);
+        watch.fail(&[Bytes::from("moved")], &Error::of(ErrorKind::Moved, "no"));
+        assert!(!runs(&watch, "SET other 1"));
+    }
 }

@@ -180,6 +180,39 @@ async fn the_slots_of_a_dead_master_move_and_a_scan_notices() {
     node_redis.play("DBSIZE => 0").await;
 }
 
+#[tokio::test]
+async fn a_sharded_channel_follows_its_slot() {
+    let (mut cluster, mut masters) = start(3).await;
+    let mut channel = 0;
+    while owner(&mut masters, &format!("GET {channel}")).await != 2 {
+        channel += 1;
+    }
+    let subscribe = format!("SSUBSCRIBE {channel}");
+    let is_redirected = async || masters[0].call(&subscribe).await.starts_with("-MOVED");
+    wait_until(LONG, "another master takes the subscription", is_redirected).await;
+    masters[0].play("SSUBSCRIBE foo bar => -CROSSSLOT").await;
+
+    cluster.kill(2);
+    until_agreed(&mut masters[..2]).await;
+    let substitute = owner(&mut masters[..2], &format!("GET {channel}")).await;
+    let mut subscriber = Redis::connect(address(&cluster, substitute)).await;
+    subscriber.play(&format!("{subscribe} => [ssubscribe {channel} 1]")).await;
+    // This version would not subscribe at the new master.
+    let mut node_redis = Redis::connect(address(&cluster, substitute)).await;
+    node_redis.play("CLIENT SETINFO LIB-NAME node-redis => OK").await;
+    node_redis.play("CLIENT SETINFO LIB-VER 5.12.1 => OK").await;
+    node_redis.play(&format!("{subscribe} => [ssubscribe {channel} 1]")).await;
+
+    cluster.start_nodes([2]).await;
+    assert_eq!(subscriber.reply().await, format!("[sunsubscribe {channel} 0]"));
+    // It has left the subscribed state, in which RESP2 allows no PUBSUB.
+    subscriber.play(&format!("PUBSUB SHARDNUMSUB {channel} => [{channel} 1]")).await;
+    let is_redirected = async || subscriber.call(&subscribe).await.starts_with("-MOVED");
+    wait_until(LONG, "the old master takes the subscription", is_redirected).await;
+    subscriber.call(&format!("SPUBLISH {channel} m")).await;
+    assert_eq!(node_redis.reply().await, format!("[smessage {channel} m]"));
+}
+
 /// The node's streams stay open for a replica timeout after its Redis ports close.
 #[tokio::test]
 async fn no_client_is_sent_to_the_closed_ports_of_a_node_that_shuts_down() {

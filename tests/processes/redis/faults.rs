@@ -99,7 +99,7 @@ async fn collections_survive_a_restart_and_a_full_disk_serves_reads_and_deletes(
     wait_until(LONG, "the disks are not full", is_full).await;
     redis
         .play(
-            "RPUSH list c => -UNAVAILABLE too many of the key's replicas have a full disk
+            "RPUSH list c => -OOM too many of the key's replicas have a full disk
              LRANGE list 0 -1 => [a b]
              DBSIZE => 1
              DEL list => 1

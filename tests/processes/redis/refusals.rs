@@ -50,7 +50,7 @@ async fn the_operator_sees_each_refusal_once_in_the_log_the_metrics_and_status()
         CLIENT SETINFO LIB-NAME "lib\x1b[2J" => OK
         MULTI => OK
         SET secret1 v => QUEUED
-        SET secret2 v => -REFUSED
+        SET secret2 v => -CROSSSLOT
         EXEC => -EXECABORT
         RPUSH secret {half} => 1
         RPUSH secret {half} => -REFUSED

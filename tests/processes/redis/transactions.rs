@@ -92,7 +92,7 @@ async fn readers_on_the_cluster_port_never_see_half_of_a_change() {
     let has_level = async || masters[owner].call("MSETNX {t}probe 1").await == "1";
     wait_until(LONG, "no transactions", has_level).await;
     assert_changes_are_atomic(&[cluster_listener::address(&cluster, owner); 2]).await;
-    masters[owner].play("SMOVE {t}a other m => -REFUSED\nRENAME {t}a other => -CROSSSLOT").await;
+    masters[owner].play("SMOVE {t}a other m => -CROSSSLOT\nRENAME {t}a other => -CROSSSLOT").await;
     masters[(owner + 1) % 3].play("RENAME {t}a {t}b => -MOVED").await;
 }
 
@@ -153,7 +153,9 @@ async fn a_change_to_any_watched_key_aborts_the_transaction() {
     other.play("SET {t}b 1 => OK").await;
     redis.play("WATCH {t}b => OK\nMULTI => OK\nEXEC => nil").await;
     redis
-        .play("WATCH {t}a {t}b => OK\nMULTI => OK\nINCR elsewhere => -REFUSED\nEXEC => -EXECABORT")
+        .play(
+            "WATCH {t}a {t}b => OK\nMULTI => OK\nINCR elsewhere => -CROSSSLOT\nEXEC => -EXECABORT",
+        )
         .await;
 }
 
@@ -171,7 +173,10 @@ async fn beyond_one_slot_or_the_limits_only_commands_that_may_be_split_run() {
         "EVAL 'return 1' 2 a b",
     ] {
         let reply = redis.call(command).await;
-        assert!(reply.starts_with("-REFUSED") && reply.contains("hash tag"), "{command}: {reply}");
+        assert!(
+            reply.starts_with("-CROSSSLOT") && reply.contains("hash tag"),
+            "{command}: {reply}"
+        );
     }
     redis.play(&format!("MSET {} => OK", tagged(256, " v"))).await;
     for command in [
@@ -209,7 +214,7 @@ async fn with_allow_non_atomic_a_transaction_above_the_limits_runs_key_by_key() 
     }
     redis.play(&format!("EXEC => [{}]", ["1000000"; 5].join(" "))).await;
     redis.play(&format!("MSET {} => OK\nMGET {{t}}0 {{t}}4 => [w w]", tagged(5, " w"))).await;
-    redis.play("MSETNX a 1 b 1 => -REFUSED\nEXISTS a b => 0").await;
+    redis.play("MSETNX a 1 b 1 => -CROSSSLOT\nEXISTS a b => 0").await;
 }
 
 #[tokio::test]

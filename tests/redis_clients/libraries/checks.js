@@ -184,7 +184,7 @@ for (const [library, calls] of Object.entries(onSeveralKeys)) {
     await ioredis.flushall();
     await check().catch(report);
     const [error] = reported.splice(0);
-    if (error && !/REFUSED|EXECABORT/.test(error.message)) {
+    if (error && !/CROSSSLOT|REFUSED|EXECABORT/.test(error.message)) {
       console.error(error);
       process.exit(1);
     }
