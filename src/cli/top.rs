@@ -31,10 +31,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The node that you ask collects the figures of all nodes. Rates are estimated from a sample of the
-last 10 s. An item of an ordinary group counts for its group, and an item of a register group has
-its own row. Sizes are measured now, but only of the keys that the nodes have read or written since
-they started; --scan finds the others. A key that you may not read is shown as (hidden). Long names
-are cut, but never in JSON.
+last 10 s. An item counts for its group or register group. Sizes are measured now, but only of the
+keys that the nodes have read or written since they started; --scan finds the others. A key that you
+may not read is shown as (hidden). Long names are cut, but never in JSON.
 
 Exit codes: 0 every node responded, 4 a node is missing.
 
@@ -104,7 +103,11 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
             FullPage::Registers(page) => page.entries.into_iter().for_each(|entry| {
                 scanned += 1;
                 let bytes = entry.value.len() as u64;
-                largest.push(row(Kind::Register, &entry.key, entry.database, bytes));
+                let Some(key) = TopKey::of_register_group(entry.database, &entry.key) else {
+                    return largest.push(row(Kind::Register, &entry.key, entry.database, bytes));
+                };
+                largest.extend(group.take_if(|it| it.key.as_ref() != Some(&key)));
+                group.get_or_insert_default().add_register_item(key, &entry.key, bytes);
             }),
         }
         largest = merge::largest(largest, limit);

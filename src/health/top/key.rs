@@ -1,4 +1,4 @@
-//! What a row is about: a key, a group or a register.
+//! What a row is about: a key, a group, a register or a register group.
 
 use bytes::Bytes;
 
@@ -15,10 +15,12 @@ impl TopKey {
     }
 
     /// From the key under which replicas store it. The name is copied, because it may be a slice of a
-    /// large buffer.
+    /// large buffer. An item stands for its group.
     pub(crate) fn of_stored(is_register: bool, stored: &[u8]) -> Self {
         if is_register && let Some((&database, name)) = stored.split_first() {
-            Self::new(Kind::Register, Bytes::copy_from_slice(name), database.into())
+            Self::of_register_group(database.into(), name).unwrap_or_else(|| {
+                Self::new(Kind::Register, Bytes::copy_from_slice(name), database.into())
+            })
         } else if let Some(item) = item::item_of(stored) {
             Self::new(Kind::Group, item.group, 0)
         } else {
@@ -26,13 +28,21 @@ impl TopKey {
         }
     }
 
+    /// The group of a register, if that is an item. Its name is the prefix of all its items.
+    pub(crate) fn of_register_group(database: u32, name: &[u8]) -> Option<Self> {
+        let mut key = Self::new(Kind::Register, Bytes::copy_from_slice(name), database);
+        let sort_bytes = key.register_item()?.sort.len();
+        key.name.truncate(name.len() - sort_bytes);
+        Some(key)
+    }
+
     /// What tells it from all others.
     pub(crate) fn id(&self) -> (i32, u32, Bytes) {
         (self.kind, self.database, self.name.clone())
     }
 
-    /// The group and the sort key, if it is an item of a register group. A query counts for the empty
-    /// sort key.
+    /// The group and the sort key, if it is an item of a register group. The group itself has the
+    /// empty sort key.
     pub(crate) fn register_item(&self) -> Option<register_item::ItemName> {
         let may_be_item = self.kind() == Kind::Register && self.database == 0;
         register_item::decode(&self.name).filter(|_| may_be_item)
@@ -62,5 +72,36 @@ impl LargeKey {
         self.key.get_or_insert_with(|| TopKey::new(Kind::Group, item.group, 0));
         self.bytes += bytes + item.sort.len() as u64;
         self.items += 1;
+    }
+
+    /// Like [`Self::add_item`], for the register `name` of a register group.
+    pub(crate) fn add_register_item(&mut self, group: TopKey, name: &[u8], bytes: u64) {
+        self.bytes += bytes + (name.len() - group.name.len()) as u64;
+        self.items += 1;
+        self.key.get_or_insert(group);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_items_of_a_register_group_share_a_row() {
+        let name = |stored: &[u8]| TopKey::of_stored(true, stored).name;
+        assert_eq!(name(b"\0shop{shop}order/1"), "shop{shop}");
+        assert_eq!(name(b"\0shop{shop}"), "shop{shop}");
+        assert_eq!(name(b"\0{shop}order/1"), "{shop}order/1");
+        assert_eq!(name(b"\x01shop{shop}order/1"), "shop{shop}order/1");
+    }
+
+    #[test]
+    fn the_size_of_a_register_group_is_that_of_its_values_and_sort_keys() {
+        let mut row = LargeKey::default();
+        for name in ["g{g}a", "g{g}bc"].map(str::as_bytes) {
+            row.add_register_item(TopKey::of_register_group(0, name).unwrap(), name, 10);
+        }
+        assert_eq!((row.bytes, row.items), (23, 2));
+        assert_eq!(row.key.unwrap().name, "g{g}");
     }
 }

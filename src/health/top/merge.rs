@@ -73,7 +73,7 @@ pub(crate) fn largest(mut all: Vec<LargeKey>, limit: usize) -> Vec<LargeKey> {
     let (mut seen, mut counts) = (BTreeSet::new(), [0; 2]);
     all.retain(|row| {
         row.key.as_ref().filter(|key| seen.insert(key.id())).is_some_and(|key| {
-            let count = &mut counts[usize::from(key.kind() == Kind::Group)];
+            let count = &mut counts[usize::from(key.kind() == Kind::Group || row.items > 0)];
             *count += 1;
             *count <= limit
         })

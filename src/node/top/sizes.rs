@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::collections::ColdSort as _;
 use crate::health::top::report::{LARGE_BYTES_MIN, ROWS_MAX};
@@ -65,7 +66,9 @@ impl Sizes {
     pub(crate) fn note(&self, space: Space, position: &[u8], stored: Option<&Bytes>) {
         if let (Space::Records, Some(stored)) = (space, stored) {
             let bytes = stored.len() as u64;
-            if position.len() > item::KEY_BYTES_MIN || bytes > self.floor.load(Relaxed) {
+            if may_be_register_item(position) {
+                self.note_register(position, bytes);
+            } else if position.len() > item::KEY_BYTES_MIN || bytes > self.floor.load(Relaxed) {
                 self.note_record(position, bytes);
             }
         }
@@ -115,6 +118,21 @@ impl Sizes {
         is_complete &= missed == LARGE_BYTES_MIN || remaining >= ROWS_MAX;
         rows.cold_sort_by_key(|row| Reverse(row.bytes));
         (rows, is_complete)
+    }
+
+    fn note_register(&self, position: &[u8], bytes: u64) {
+        let Some((_, [_, name @ ..])) = split(position) else { return };
+        let (is_large, weight) = (bytes > self.floor.load(Relaxed), bytes + name.len() as u64);
+        if !is_large && xxh3_64(name) % ITEM_SAMPLE_BYTES >= weight {
+            return;
+        }
+        let Some(group) = TopKey::of_register_group(0, name) else {
+            return self.note_record(position, bytes);
+        };
+        let prefix = &position[..position.len() - name.len() + group.name.len()];
+        // A large item is always noted, so it stands only for itself.
+        let weight = if is_large { weight } else { weight.max(ITEM_SAMPLE_BYTES) };
+        lock(&self.groups).update(prefix, GROUPS_MAX, |estimate| estimate + weight);
     }
 
     fn note_record(&self, position: &[u8], bytes: u64) {
@@ -194,9 +212,13 @@ fn measure_group(store: &dyn Store, prefix: &[u8], now: Wall, until: Instant) ->
         let page = store.scan(Space::Records, prefix, &after, PAGE_BYTES).ok()?;
         let is_last = page.done || page.entries.is_empty();
         for (position, stored) in page.entries {
-            let (_, key) = split(&position)?;
-            if let Some((item, bytes)) = item::item_of(key).zip(live_bytes(&position, stored, now))
-            {
+            let ((partition, key), bytes) = (split(&position)?, live_bytes(&position, stored, now));
+            if partition.holds_registers() {
+                let name = &key[1..];
+                if let Some((group, bytes)) = TopKey::of_register_group(0, name).zip(bytes) {
+                    row.add_register_item(group, name, bytes);
+                }
+            } else if let Some((item, bytes)) = item::item_of(key).zip(bytes) {
                 row.add_item(item, bytes);
             }
             after = position;
@@ -216,6 +238,14 @@ fn live_bytes(position: &[u8], stored: Bytes, now: Wall) -> Option<u64> {
     values.map(|value| value.len() as u64).reduce(|a, b| a + b)
 }
 
+/// A cheap test that every item of a register group passes.
+#[inline]
+fn may_be_register_item(position: &[u8]) -> bool {
+    split(position).is_some_and(|(partition, key)| {
+        partition.holds_registers() && key[0] == 0 && key.contains(&b'{')
+    })
+}
+
 fn split(position: &[u8]) -> Option<(Partition, &[u8])> {
     let (partition, key) = position.split_first_chunk().filter(|it| !it.1.is_empty())?;
     Some((Partition(u16::from_be_bytes(*partition)), key))
@@ -224,4 +254,31 @@ fn split(position: &[u8]) -> Option<(Partition, &[u8])> {
 fn halfway(until: Instant) -> Instant {
     let now = Instant::now();
     now + until.saturating_duration_since(now) / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn position(name: &str) -> Vec<u8> {
+        [&Partition(3).registers().0.to_be_bytes()[..], b"\0", name.as_bytes()].concat()
+    }
+
+    #[test]
+    fn small_items_make_their_register_group_a_candidate() {
+        let sizes = Sizes::new();
+        let [small, large] = [100, 5_000].map(|bytes| Bytes::from(vec![0_u8; bytes]));
+        for number in 0..2_000 {
+            sizes.note(Space::Records, &position(&format!("g{{g}}{number}")), Some(&small));
+        }
+        sizes.note(Space::Records, &position("g{g}large"), Some(&large));
+        sizes.note(Space::Records, &position("{tag}large"), Some(&large));
+        let names = |candidates: &Mutex<Candidates>| -> Vec<Vec<u8>> {
+            lock(candidates).ranked().into_iter().map(|it| it.0.into_vec()).collect()
+        };
+        assert_eq!(names(&sizes.groups), [position("g{g}")]);
+        assert_eq!(names(&sizes.keys), [position("{tag}large")]);
+        let estimate = lock(&sizes.groups).ranked()[0].1;
+        assert!((100_000..400_000).contains(&estimate), "{estimate}");
+    }
 }

@@ -120,7 +120,7 @@ async fn until_listed(session: &Session, load: &str, list: &str, fields: &[&str]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn top_lists_items_transactions_and_queries() {
+async fn top_lists_groups_transactions_and_queries() {
     let (mut cluster, session) = start(3).await;
     let value = "v".repeat(2048);
     let steps = json!([
@@ -129,15 +129,14 @@ async fn top_lists_items_transactions_and_queries() {
     ]);
     let write = format!("coterie register transact doc '{steps}'");
     let names = ["kind", "key", "group", "sort"];
-    let body = json!(["register", "doc{doc}body", "doc", "body"]);
-    let count = json!(["register", "doc{doc}\u{1b}count", "doc", "\u{1b}count"]);
-    until_listed(&session, &write, "busiest", &names, json!([count, body])).await;
+    let group = json!(["register", "doc{doc}", "doc", ""]);
+    until_listed(&session, &write, "busiest", &names, json!([group])).await;
     // The journal has held the large value too, but is not a key.
-    until_listed(&session, "true", "largest", &names, json!([body])).await;
+    until_listed(&session, "true", "largest", &names, json!([group])).await;
+    until_listed(&session, "true", "largest", &["items"], json!([[2]])).await;
     let text = session.unrecorded("coterie top --scan").await.out;
-    for part in ["of 2 records", "doc, sort body", r"doc, sort \u001bcount", "register item"] {
-        assert!(text.contains(part), "{text}");
-    }
+    assert!(text.contains("of 2 records") && !text.contains("register item"), "{text}");
+    assert_eq!(text.matches("register group").count(), 1, "{text}");
 
     for node in [1, 2] {
         cluster.signal(node, Signal::STOP);
