@@ -155,6 +155,8 @@ pub mod proto {
 
     /// The request metadata that asks for a partial scan. A node that supports those echoes it.
     pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";
+    /// The request metadata that asks a register scan to name the groups that have changed. A node echoes it.
+    pub(crate) const GROUP_REPORTS: &str = "coterie-group-reports";
     /// The request metadata with the consistency level of a register scan, as its number.
     pub(crate) const SCAN_CONSISTENCY: &str = "coterie-consistency";
 

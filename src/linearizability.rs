@@ -250,6 +250,13 @@ impl State {
         }
     }
 
+    /// Whether it is a counter within these bounds. An absent one is 0.
+    #[allow(dead_code, reason = "the chaos harness shares this file")]
+    pub(crate) fn is_within(&self, least: i64, most: i64) -> bool {
+        let text = std::str::from_utf8(self.value.as_deref().unwrap_or(b"0"));
+        text.ok().and_then(|it| it.parse().ok()).is_some_and(|it| (least..=most).contains(&it))
+    }
+
     pub(crate) fn absent(&self) -> Self {
         Self { value: None, version: Some(0), floor: self.floor, expires: None }
     }

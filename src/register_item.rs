@@ -49,9 +49,17 @@ pub(crate) fn encode(group: &[u8], sort: &[u8]) -> Result<Bytes, InvalidName> {
 
 /// `None` if this register of database 0 is not an item.
 pub(crate) fn decode(name: &Bytes) -> Option<ItemName> {
-    let group = name.slice(..name.iter().position(|&byte| byte == b'{')?);
-    let prefix = encode(&group, b"").ok()?;
-    name.starts_with(&prefix).then(|| ItemName { group, sort: name.slice(prefix.len()..) })
+    let group = name.iter().position(|&byte| byte == b'{').filter(|_| is_item(name))?;
+    Some(ItemName { group: name.slice(..group), sort: name.slice(2 * group + 2..) })
+}
+
+/// Whether this register of database 0 is an item.
+pub(crate) fn is_item(name: &[u8]) -> bool {
+    let Some(at) = name.iter().position(|&byte| byte == b'{') else { return false };
+    let (group, tagged) = (&name[..at], &name[at + 1..]);
+    (1..=GROUP_BYTES_MAX).contains(&at)
+        && !group.contains(&b'}')
+        && tagged.strip_prefix(group).is_some_and(|rest| rest.first() == Some(&b'}'))
 }
 
 #[cfg(test)]

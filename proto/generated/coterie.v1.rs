@@ -3067,6 +3067,23 @@ pub struct RegisterScanResponse {
     #[prost(uint32, tag = "4")]
     pub partitions_total: u32,
 }
+/// With the request metadata `coterie-group-reports: true`, a message never ends inside a group that fits
+/// a snapshot, so it can have 8 MiB. A node that supports this at the scan's consistency level echoes the
+/// metadata, and the page_token of each response then holds this message.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegisterScanPage {
+    /// What the response would have had instead.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub page_token: ::prost::bytes::Bytes,
+    /// Groups that may not be shown as of one instant: larger ones that have changed, and one in the middle
+    /// of which the scan has resumed.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub changed_groups: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// How many partitions of this page may show half of a transaction on other keys with a hash tag.
+    #[prost(uint32, tag = "3")]
+    pub split_partitions: u32,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterEntry {
     #[prost(bytes = "bytes", tag = "1")]
@@ -3303,7 +3320,8 @@ pub mod registers_client {
         /// Streams registers, ordered by partition, database and key. It reads a majority of replicas, but
         /// is not linearizable: it can show a write whose outcome is unknown, and that never takes effect.
         /// It accepts the metadata coterie-allow-partial, as Kv.Scan does. The metadata coterie-consistency,
-        /// with the number of a Consistency, makes it read one replica or all instead.
+        /// with the number of a Consistency, makes it read one replica or all instead. Unless it reads one, it
+        /// shows each register group as of one instant: see RegisterScanPage for the exceptions.
         pub async fn scan(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterScanRequest>,
@@ -3422,7 +3440,8 @@ pub mod registers_server {
         /// Streams registers, ordered by partition, database and key. It reads a majority of replicas, but
         /// is not linearizable: it can show a write whose outcome is unknown, and that never takes effect.
         /// It accepts the metadata coterie-allow-partial, as Kv.Scan does. The metadata coterie-consistency,
-        /// with the number of a Consistency, makes it read one replica or all instead.
+        /// with the number of a Consistency, makes it read one replica or all instead. Unless it reads one, it
+        /// shows each register group as of one instant: see RegisterScanPage for the exceptions.
         async fn scan(
             &self,
             request: tonic::Request<super::RegisterScanRequest>,
@@ -5082,6 +5101,9 @@ pub struct CountResponse {
     /// Empty once the whole range has been counted.
     #[prost(bytes = "bytes", tag = "2")]
     pub page_token: ::prost::bytes::Bytes,
+    /// Only for a register group, as in RegisterQueryResponse.
+    #[prost(bool, tag = "3")]
+    pub is_same_instant: bool,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5491,6 +5513,58 @@ pub mod transact_step {
         Expire(Expire),
     }
 }
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitRequest {
+    /// If it is empty, the only step is on one item, and its sort key is the whole name of a register.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub group: ::prost::bytes::Bytes,
+    /// 1 to 256 steps, of which up to 16 are on ranges. Together, the ranges must fit a snapshot. All
+    /// conditions apply to the state before the transaction.
+    #[prost(message, repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<CommitStep>,
+}
+#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitStep {
+    /// Required. A step on a range needs its role on the group and the range's prefix.
+    #[prost(oneof = "commit_step::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<commit_step::Kind>,
+}
+/// Nested message and enum types in `CommitStep`.
+pub mod commit_step {
+    /// A step that requires its item to be a counter within bounds. An absent item counts as 0, and any
+    /// other value than a counter fails with NOT_AN_INTEGER.
+    #[non_exhaustive]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Bounded {
+        /// It must have no other condition.
+        #[prost(message, optional, tag = "1")]
+        pub step: ::core::option::Option<super::TransactStep>,
+        #[prost(sint64, optional, tag = "2")]
+        pub at_least: ::core::option::Option<i64>,
+        #[prost(sint64, optional, tag = "3")]
+        pub at_most: ::core::option::Option<i64>,
+    }
+    /// Required. A step on a range needs its role on the group and the range's prefix.
+    #[non_exhaustive]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Item(super::TransactStep),
+        #[prost(message, tag = "2")]
+        Bounded(Bounded),
+        /// A condition: the range has no item.
+        #[prost(message, tag = "3")]
+        RequireEmpty(super::SortRange),
+        /// A condition: what the page with this range_version covers has the same items, with the same versions.
+        #[prost(bytes, tag = "4")]
+        RequireUnchanged(::prost::bytes::Bytes),
+        /// Deletes the range's items, except those that another step writes.
+        #[prost(message, tag = "5")]
+        DeleteRange(super::SortRange),
+    }
+}
 /// It can exceed the 4 MiB that gRPC clients accept by default, so raise their limit to 5 MiB or more.
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5515,6 +5589,37 @@ pub struct TransactResult {
     /// Whether a delete removed an item. Always false without the read role.
     #[prost(bool, tag = "3")]
     pub deleted: bool,
+    /// How many a delete_range removed. Always 0 without the read role.
+    #[prost(uint64, tag = "4")]
+    pub deleted_items: u64,
+}
+/// It needs the write role, and with missing_only the read role too.
+#[non_exhaustive]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RegisterGroupLoadRequest {
+    /// Up to 10,000 distinct registers of one slot, with 4 MiB of values. They must have no conditions.
+    #[prost(message, repeated, tag = "1")]
+    pub registers: ::prost::alloc::vec::Vec<RegisterLoadRequest>,
+    /// Needed for sort_prefixes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub group: ::prost::bytes::Bytes,
+    /// Up to 16. The group's other items whose sort keys start with one of these are deleted.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub sort_prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Only create registers. If one has another value, or any would be deleted, nothing is changed.
+    #[prost(bool, tag = "4")]
+    pub missing_only: bool,
+}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegisterGroupLoadResponse {
+    #[prost(bool, tag = "1")]
+    pub succeeded: bool,
+    #[prost(uint64, tag = "2")]
+    pub written: u64,
+    /// Always 0 without the read role.
+    #[prost(uint64, tag = "3")]
+    pub deleted: u64,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5536,9 +5641,13 @@ pub struct RegisterQueryRequest {
     /// Omit the values.
     #[prost(bool, tag = "6")]
     pub keys_only: bool,
+    /// Fill the page up to the size of a snapshot. Raise the client's limit on messages to 8 MiB or more.
+    #[prost(bool, tag = "7")]
+    pub large_page: bool,
 }
-/// A page ends after 256 records, including those of deleted and expired items, or once it has 1 MiB of
-/// values. It can therefore have fewer items than the limit, or none, although more follow.
+/// A page ends at the limit, after 10,000 items, or once it has 1 MiB of names and values. It can be shorter, or even
+/// empty, if it passes more deleted items than a snapshot holds, or takes too long. Below feature level 7,
+/// it ends after 256 items, including deleted ones.
 #[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterQueryResponse {
@@ -5547,6 +5656,13 @@ pub struct RegisterQueryResponse {
     /// Empty only if the range has no further item.
     #[prost(bytes = "bytes", tag = "2")]
     pub page_token: ::prost::bytes::Bytes,
+    /// Whether the group has not changed since the first page. It is false on a later page if that is
+    /// unknown, and always below feature level 7.
+    #[prost(bool, tag = "3")]
+    pub is_same_instant: bool,
+    /// For require_unchanged. It covers this page. Empty below feature level 7.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub range_version: ::prost::bytes::Bytes,
 }
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5683,8 +5799,38 @@ pub(crate) mod register_groups_client {
                 )
                 .await
         }
+        /// A Transact with more kinds of steps. It is a method of its own, so that an older node cannot ignore them.
+        pub async fn commit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactResponse>,
+            tonic::Status,
+        > {
+            crate::codec::unary::call(
+                    &mut self.inner,
+                    request.into_request(),
+                    "/coterie.v1.RegisterGroups/Commit",
+                )
+                .await
+        }
+        /// For tools that copy registers: stores many registers of one hash slot at one instant. It may be repeated.
+        pub async fn load(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RegisterGroupLoadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RegisterGroupLoadResponse>,
+            tonic::Status,
+        > {
+            crate::codec::unary::call(
+                    &mut self.inner,
+                    request.into_request(),
+                    "/coterie.v1.RegisterGroups/Load",
+                )
+                .await
+        }
         /// Reads one page of a group's items, in order. Each page is linearizable, and never shows a part of a
-        /// transaction. Several pages are no snapshot.
+        /// transaction. Each says whether it shows the same instant as the first.
         pub async fn query(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterQueryRequest>,
@@ -5700,8 +5846,7 @@ pub(crate) mod register_groups_client {
                 .await
         }
         /// Counts the items that Query would return, without sending their values. Continue with the page token
-        /// until there is none, and add up the counts. The count is linearizable if the range fits one page of a
-        /// query. Otherwise it is no snapshot.
+        /// until there is none, and add up the counts. The count is linearizable if the range fits a snapshot.
         pub async fn count(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterCountRequest>,
@@ -5737,8 +5882,24 @@ pub(crate) mod register_groups_server {
             tonic::Response<super::TransactResponse>,
             tonic::Status,
         >;
+        /// A Transact with more kinds of steps. It is a method of its own, so that an older node cannot ignore them.
+        async fn commit(
+            &self,
+            request: tonic::Request<super::CommitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactResponse>,
+            tonic::Status,
+        >;
+        /// For tools that copy registers: stores many registers of one hash slot at one instant. It may be repeated.
+        async fn load(
+            &self,
+            request: tonic::Request<super::RegisterGroupLoadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RegisterGroupLoadResponse>,
+            tonic::Status,
+        >;
         /// Reads one page of a group's items, in order. Each page is linearizable, and never shows a part of a
-        /// transaction. Several pages are no snapshot.
+        /// transaction. Each says whether it shows the same instant as the first.
         async fn query(
             &self,
             request: tonic::Request<super::RegisterQueryRequest>,
@@ -5747,8 +5908,7 @@ pub(crate) mod register_groups_server {
             tonic::Status,
         >;
         /// Counts the items that Query would return, without sending their values. Continue with the page token
-        /// until there is none, and add up the counts. The count is linearizable if the range fits one page of a
-        /// query. Otherwise it is no snapshot.
+        /// until there is none, and add up the counts. The count is linearizable if the range fits a snapshot.
         async fn count(
             &self,
             request: tonic::Request<super::RegisterCountRequest>,
@@ -5841,6 +6001,34 @@ pub(crate) mod register_groups_server {
                         req,
                         move |request| async move {
                             <T as RegisterGroups>::transact(&inner, request).await
+                        },
+                    )
+                }
+                "/coterie.v1.RegisterGroups/Commit" => {
+                    let inner = self.inner.clone();
+                    crate::codec::unary::serve(
+                        (
+                            self.accept_compression_encodings,
+                            self.send_compression_encodings,
+                        ),
+                        (self.max_decoding_message_size, self.max_encoding_message_size),
+                        req,
+                        move |request| async move {
+                            <T as RegisterGroups>::commit(&inner, request).await
+                        },
+                    )
+                }
+                "/coterie.v1.RegisterGroups/Load" => {
+                    let inner = self.inner.clone();
+                    crate::codec::unary::serve(
+                        (
+                            self.accept_compression_encodings,
+                            self.send_compression_encodings,
+                        ),
+                        (self.max_decoding_message_size, self.max_encoding_message_size),
+                        req,
+                        move |request| async move {
+                            <T as RegisterGroups>::load(&inner, request).await
                         },
                     )
                 }

@@ -71,8 +71,17 @@ const LOOKUPS: &str = "coterie.v1.Lookups/";
 const REGISTERS: &str = "coterie.v1.Registers/";
 const REGISTER_GROUPS: &str = "coterie.v1.RegisterGroups/";
 const READS: &[&str] = &["Get", "BatchGet", "Scan", "Query", "Count"];
-const WRITES: &[&str] =
-    &["Set", "Delete", "BatchSet", "DeleteRange", "Increment", "Expire", "Load", "Transact"];
+const WRITES: &[&str] = &[
+    "Set",
+    "Delete",
+    "BatchSet",
+    "DeleteRange",
+    "Increment",
+    "Expire",
+    "Load",
+    "Transact",
+    "Commit",
+];
 
 /// The calls of clients that have ended, by method and status.
 #[derive(Debug)]

@@ -24,6 +24,7 @@ use crate::protocol::placement::{Placement, View};
 use crate::protocol::query::RangeQuery;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
+use crate::protocol::scan::Agreement;
 use crate::protocol::scan::{Direction, ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
@@ -450,8 +451,10 @@ impl<B: Backend> DataPath for Adapter<B> {
         self.0.run_each(ops, timeout, trace)
     }
 
-    fn scan(&self, query: ScanQuery, timeout: Duration) -> impl Future<Output = Scanned> {
-        self.0.scan_filtered(query, timeout)
+    async fn scan(&self, query: ScanQuery, timeout: Duration) -> Scanned {
+        let (page, is_complete) = self.0.scan_filtered(query, timeout).await?;
+        // A released backend does not tell whether the replicas agree.
+        Ok((page, if is_complete { Agreement::Divergent } else { Agreement::Incomplete }))
     }
 
     async fn range(

@@ -209,6 +209,7 @@ impl<B: NodeApi> Dispatch<B> {
                 "/coterie.v1.Registers/Set" => registers.set,
                 "/coterie.v1.Registers/Increment" => registers.increment,
                 "/coterie.v1.RegisterGroups/Transact" => register_groups.transact,
+                "/coterie.v1.RegisterGroups/Commit" => register_groups.commit,
                 "/coterie.v1.RegisterGroups/Query" => register_groups.query,
             }
         }

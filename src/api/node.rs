@@ -23,6 +23,7 @@ use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
+use crate::protocol::scan::Agreement;
 use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
@@ -31,8 +32,8 @@ use crate::telemetry::Traces;
 use crate::types::{ClusterId, Key, Partition, TraceContext, Wall};
 
 pub(crate) type Trace = Option<TraceContext>;
-/// A page of a partition, and whether R replicas contributed to it.
-pub(crate) type Scanned = Result<(MergedPage, bool), Failure>;
+/// A page of a partition, and how the replicas have served it.
+pub(crate) type Scanned = Result<(MergedPage, Agreement), Failure>;
 
 /// Why a change of the healing policy has not taken effect.
 #[derive(Debug)]

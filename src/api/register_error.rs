@@ -42,8 +42,10 @@ pub(crate) fn explain(
         RegisterError::TooLarge => rejected(
             "TRANSACTION_TOO_LARGE",
             &format!(
-                "the {noun}s of a transaction are limited to {} MiB in total, before and after it",
-                Transaction::BYTES_MAX >> 20
+                "the {noun}s of a transaction are limited to {} MiB in total, before and after it, and its \
+                 ranges to {} items, including recently deleted ones",
+                Transaction::BYTES_MAX >> 20,
+                crate::protocol::register::Snapshot::RECORDS_MAX
             ),
         ),
         RegisterError::NotStarted(Refusal::UpgradeRequired) => {

@@ -143,6 +143,11 @@ impl Entry {
         }
     }
 
+    /// The hash tag of a register.
+    pub(super) fn tag(&self) -> Option<Bytes> {
+        self.register_key()?.tag().map(Bytes::copy_from_slice)
+    }
+
     fn register_key(&self) -> Option<RegisterKey> {
         (self.space == KeySpace::Registers).then(|| RegisterKey::from_stored(self.key.clone()))?
     }

@@ -47,6 +47,10 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub highest_ballot: Option<u32>,
     pub incomplete: Incomplete,
+    /// The register groups that may not be as of one instant. Older releases ignore this field, so `warnings`
+    /// names them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changed_groups: Vec<String>,
     /// Other reasons why writes may be missing.
     pub warnings: Vec<String>,
     pub files: Vec<DataFile>,

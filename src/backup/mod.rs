@@ -17,6 +17,7 @@ pub(crate) mod manifest;
 pub(crate) mod online;
 pub(crate) mod reader;
 pub(crate) mod restore;
+mod restore_groups;
 pub(crate) mod restore_missing;
 pub(crate) mod restore_registers;
 pub(crate) mod restore_target;
@@ -25,6 +26,7 @@ pub(crate) mod salvage;
 pub(crate) mod selection;
 pub(crate) mod series;
 pub(crate) mod undelivered;
+mod units;
 pub(crate) mod writer;
 
 #[cfg(test)]

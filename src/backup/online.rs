@@ -152,6 +152,7 @@ pub async fn back_up(
                 return Err(unfinished(error, "backup", advice));
             }
         };
+        writer.note_groups(scan.scan.take_group_report());
         let partitions = page.partitions_done;
         position.clone_from(&page.position);
         writer = spawn_blocking(move || write_page(writer, &page)).await??;

@@ -1,7 +1,7 @@
 //! Reads and verifies a backup.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Totals};
 use crate::types::{Key, Partition};
 
 /// A batch ends at this many keys or bytes. Larger ones write no faster.
-const BATCH_KEYS: usize = 128;
-const BATCH_BYTES: usize = 512 << 10;
+pub(super) const BATCH_KEYS: usize = 128;
+pub(super) const BATCH_BYTES: usize = 512 << 10;
 
 /// A finished backup whose manifest is intact.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct Backup {
 }
 
 /// The entries of a backup, in order. No entry is returned before its file's checksum has matched.
-struct Entries {
+pub(super) struct Entries {
     backup: Backup,
     /// Files that have been opened.
     opened: usize,
@@ -52,18 +52,18 @@ impl Backup {
 
     /// Every entry. The backup is intact if this ends without an error.
     pub fn entries(&self) -> impl Iterator<Item = anyhow::Result<Entry>> + use<> {
-        let mut entries = Some(Entries {
+        self.reader().into_iter()
+    }
+
+    pub(super) fn reader(&self) -> Entries {
+        Entries {
             backup: self.clone(),
             opened: 0,
             file: None,
             block: Vec::new().into_iter(),
             last: None,
             totals: Totals::default(),
-        });
-        std::iter::from_fn(move || match entries.as_mut()?.read() {
-            Ok(entry) => entry.map(Ok),
-            Err(error) => Some(Err(error.context(unusable(&entries.take()?.backup.dir)))),
-        })
+        }
     }
 
     /// Reads the wanted entries in batches on a blocking thread, which ends with the receiver.
@@ -71,20 +71,62 @@ impl Backup {
         &self,
         is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
     ) -> mpsc::Receiver<anyhow::Result<Vec<Entry>>> {
-        let (sender, receiver) = mpsc::channel(2);
-        let entries = self.entries();
-        tokio::task::spawn_blocking(move || {
-            let entries = entries.take_while(|_| !sender.is_closed());
-            let mut entries = entries.filter(|entry| entry.as_ref().map_or(true, &is_wanted));
-            while let Some(batch) = next_batch(&mut entries).transpose()
-                && sender.blocking_send(batch).is_ok()
-            {}
-        });
-        receiver
+        batches(self.entries(), is_wanted)
     }
 }
 
+/// The same for any entries.
+pub(super) fn batches(
+    entries: impl Iterator<Item = anyhow::Result<Entry>> + Send + 'static,
+    is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
+) -> mpsc::Receiver<anyhow::Result<Vec<Entry>>> {
+    let (sender, receiver) = mpsc::channel(2);
+    tokio::task::spawn_blocking(move || {
+        let entries = entries.take_while(|_| !sender.is_closed());
+        let mut entries = entries.filter(|entry| entry.as_ref().map_or(true, &is_wanted));
+        while let Some(batch) = next_batch(&mut entries).transpose()
+            && sender.blocking_send(batch).is_ok()
+        {}
+    });
+    receiver
+}
+
 impl Entries {
+    /// It ends after an error.
+    pub(super) fn into_iter(self) -> impl Iterator<Item = anyhow::Result<Entry>> {
+        let mut entries = Some(self);
+        std::iter::from_fn(move || {
+            entries.as_mut()?.read_next().inspect_err(|_| entries = None).transpose()
+        })
+    }
+
+    pub(super) fn read_next(&mut self) -> anyhow::Result<Option<Entry>> {
+        self.read().with_context(|| unusable(&self.backup.dir))
+    }
+
+    /// Another reader at the same position.
+    pub(super) fn fork(&self) -> anyhow::Result<Self> {
+        let reopen = |open: &BufReader<File>| {
+            let position = open.get_ref().stream_position()? - open.buffer().len() as u64;
+            let name = &self.backup.manifest.files[self.opened - 1].name;
+            let mut file = File::open(self.backup.dir.join(name))?;
+            file.seek(SeekFrom::Start(position))?;
+            std::io::Result::Ok(BufReader::new(file))
+        };
+        Ok(Self {
+            backup: self.backup.clone(),
+            file: self
+                .file
+                .as_ref()
+                .map(reopen)
+                .transpose()
+                .with_context(|| unusable(&self.backup.dir))?,
+            block: self.block.clone(),
+            last: self.last.clone(),
+            ..*self
+        })
+    }
+
     fn read(&mut self) -> anyhow::Result<Option<Entry>> {
         let Backup { dir, manifest } = &self.backup;
         loop {

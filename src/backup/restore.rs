@@ -22,7 +22,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::entry::{Entry, KeySpace, Value};
 use super::online::{RETRY_PAUSE, is_transient, unfinished};
 use super::reader::Backup;
+use super::restore_groups::{Batch, restore_unit};
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use super::units::{self, Work};
 use super::{restore_missing, restore_registers};
 use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::context::Context;
@@ -61,9 +63,6 @@ struct Job {
     oversized: Option<String>,
 }
 
-/// What one batch has done, and the labels of what a dry run would have written.
-type Batch = (Restored, Vec<String>);
-
 impl Restore {
     /// Writes every selected entry. The extremes, which must be those of the selection, go first, so
     /// that a cluster with smaller limits is found at the start. After each batch, `progress` gets the
@@ -80,9 +79,12 @@ impl Restore {
             _ => Ok(()),
         };
         let what = if this.dry_run { "dry run" } else { "restore" };
-        let stopped = |error| unfinished(error, what, "run the same command again");
+        let stopped = |error: anyhow::Error| match error.downcast::<Error>() {
+            Ok(error) => unfinished(error, what, "run the same command again"),
+            Err(other) => other,
+        };
         let mut total = Restored::default();
-        let mut add = |total: &mut Restored, batch: Result<Batch, Error>| {
+        let mut add = |total: &mut Restored, batch: anyhow::Result<Batch>| {
             let (restored, planned) = batch.map_err(stopped)?;
             total.add(restored);
             check(total)?;
@@ -92,21 +94,23 @@ impl Restore {
             (this.distance(extremes).await.unwrap_or(0), Window::default());
         let (mut done, selection) = (Vec::new(), this.selection.clone());
         for (_, entry) in extremes.largest.iter().flatten() {
-            if !done.contains(entry) {
-                add(&mut total, this.restore(vec![entry.clone()], seed).await)?;
+            // A tagged key must be written together with the others of its tag.
+            if !done.contains(entry) && entry.tag().is_none() {
+                add(&mut total, this.run_work(Work::Single(vec![entry.clone()]), seed).await)?;
                 done.push(entry.clone());
             }
         }
         let is_left = move |entry: &Entry| selection.contains(entry) && !done.contains(entry);
-        let (mut batches, mut tasks) = (backup.batches(is_left), JoinSet::new());
+        let (mut batches, mut tasks) = (units::read(backup, is_left), JoinSet::new());
         loop {
             while tasks.len() < BATCHES_IN_FLIGHT + window.extra()
                 && let Some(batch) = batches.recv().await
             {
                 let (this, batch) = (this.clone(), batch?);
                 let (trips, began) = (round_trips(&batch), Instant::now());
-                tasks
-                    .spawn(async move { (this.restore(batch, seed).await, micros(began) / trips) });
+                tasks.spawn(
+                    async move { (this.run_work(batch, seed).await, micros(began) / trips) },
+                );
             }
             let Some(done) = tasks.join_next().await else { return Ok(total) };
             let (restored, trip) = done?;
@@ -125,6 +129,21 @@ impl Restore {
             least = Some(least.min(micros(began))).filter(|it| DISTANT.contains(it))?;
         }
         Some(least)
+    }
+
+    async fn run_work(&self, work: Work, seed: u64) -> anyhow::Result<Batch> {
+        let units = match work {
+            Work::Single(entries) => return Ok(self.restore(entries, seed).await?),
+            Work::Units(units) => units,
+        };
+        let (mut total, mut planned) = (Restored::default(), Vec::new());
+        let writes: Vec<_> = units.iter().map(|unit| restore_unit(self, unit)).collect();
+        for result in futures_util::future::join_all(writes).await {
+            let (restored, labels) = result?;
+            total.add(restored);
+            planned.extend(labels);
+        }
+        Ok((total, planned))
     }
 
     async fn restore(&self, mut entries: Vec<Entry>, seed: u64) -> Result<Batch, Error> {
@@ -323,7 +342,9 @@ impl Extremes {
 }
 
 /// The round trips of a batch that waits for nothing else: two for each write in a row.
-fn round_trips(batch: &[Entry]) -> u64 {
+fn round_trips(work: &Work) -> u64 {
+    // A transaction takes two rounds among the replicas.
+    let Work::Single(batch) = work else { return 3 };
     let registers = batch.iter().filter(|it| it.space == KeySpace::Registers).count();
     let values = batch.iter().map(|it| it.values.len()).fold(1, usize::max);
     2 * values.max(registers.div_ceil(restore_registers::WRITES_IN_FLIGHT)) as u64

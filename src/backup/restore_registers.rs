@@ -12,6 +12,7 @@ use super::entry::Entry;
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use crate::client::registers::Load;
 use crate::client::{Client, Error};
+use crate::proto::RegisterState;
 use crate::protocol::register::{Kind, Score, encode_elements};
 
 /// Concurrent writes of one batch. The API has no batch call for registers.
@@ -92,17 +93,13 @@ async fn restore_one(restore: &Restore, entry: &Entry) -> Result<Outcome, Error>
 }
 
 async fn write(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
-    let (value, registers) = (&entry.values[0], restore.client.registers());
+    let registers = restore.client.registers();
     let (mut version, mut conflicts, mut is_repeated) = (0, 0, false);
     loop {
         let (sent, now_ms) = (Instant::now(), restore.now_ms());
         let load = Load {
-            database: entry.database(),
-            name: Bytes::copy_from_slice(entry.name()),
-            kind: entry.kind,
-            value: value.bytes.clone(),
-            ttl: value.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms))),
             version: (conflicts < CONFLICTS_MAX).then_some(version),
+            ..load_of(entry, now_ms)
         };
         let Some(response) = registers.load(&load, restore.patience).await? else {
             return Ok(if is_repeated { Outcome::Written } else { Outcome::Expired });
@@ -119,7 +116,27 @@ async fn write(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     }
 }
 
-/// What [`write()`] would do. A Get cannot tell, because it reads only the strings of database 0.
+/// The write of an entry at `now_ms`, without a condition.
+pub(super) fn load_of(entry: &Entry, now_ms: u64) -> Load {
+    let value = &entry.values[0];
+    Load {
+        database: entry.database(),
+        name: Bytes::copy_from_slice(entry.name()),
+        kind: entry.kind,
+        value: value.bytes.clone(),
+        ttl: value.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms))),
+        version: None,
+    }
+}
+
+/// Whether the register exists with another value. The value of a collection cannot be read here, so one
+/// that exists counts as another.
+pub(super) async fn differs(restore: &Restore, entry: &Entry) -> Result<bool, Error> {
+    let state = present_state(restore, entry).await?;
+    Ok(state.is_some_and(|it| entry.kind != Kind::String || it.value != entry.values[0].bytes))
+}
+
+/// What [`write()`] would do.
 async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     if !entry.values[0].is_live(restore.now_ms()) {
         return Ok(Outcome::Expired);
@@ -127,6 +144,12 @@ async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     if !restore.missing_only {
         return Ok(Outcome::Written);
     }
+    let exists = present_state(restore, entry).await?.is_some();
+    Ok(if exists { Outcome::Exists } else { Outcome::Written })
+}
+
+/// A Get cannot tell, because it reads only the strings of database 0.
+async fn present_state(restore: &Restore, entry: &Entry) -> Result<Option<RegisterState>, Error> {
     let probe = Load {
         database: entry.database(),
         name: Bytes::copy_from_slice(entry.name()),
@@ -136,6 +159,5 @@ async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
         version: Some(NO_SUCH_VERSION),
     };
     let response = restore.client.registers().load(&probe, restore.patience).await?;
-    let exists = response.and_then(|it| it.state).is_some_and(|state| state.version != 0);
-    Ok(if exists { Outcome::Exists } else { Outcome::Written })
+    Ok(response.and_then(|it| it.state).filter(|state| state.version != 0))
 }

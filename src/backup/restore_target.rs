@@ -1,5 +1,6 @@
 //! The target and the result of a restore, for both key spaces.
 
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -38,6 +39,8 @@ pub struct Restore {
     pub value_bytes_max: Option<usize>,
     /// When the backup finished, in Unix milliseconds.
     pub backup_ms: u64,
+    /// Set once the cluster has turned out too old to restore a group in one transaction.
+    pub lacks_group_loads: AtomicBool,
 }
 
 /// What a restore has done.
@@ -57,9 +60,36 @@ pub struct Restored {
     /// Keys and registers that were kept because they have a value.
     pub existing_keys: u64,
     pub existing_registers: u64,
+    /// Items of replaced register groups that the backup lacks.
+    pub deleted_items: u64,
+    /// Groups and hash tags that were left alone, because they have changed.
+    pub kept_groups: Named,
+    /// Those that took more than one transaction.
+    pub stepwise_groups: Named,
     pub conflicting_keys: u64,
     /// The first conflicting keys.
     pub conflicts: Vec<(Vec<u8>, Conflict)>,
+}
+
+/// A count, and the first few names.
+#[derive(Debug, Default, Serialize)]
+pub struct Named {
+    pub count: u64,
+    pub names: Vec<String>,
+}
+
+impl Named {
+    const NAMES_MAX: usize = 100;
+
+    pub(super) fn push(&mut self, name: String) {
+        self.add(Self { count: 1, names: vec![name] });
+    }
+
+    fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.names.extend(other.names);
+        self.names.truncate(Self::NAMES_MAX);
+    }
 }
 
 /// Why a key that was missing needs a decision by the user.
@@ -84,8 +114,15 @@ impl Restore {
 
     /// Why the cluster would refuse one of the entry's values, if that is known.
     pub(super) fn size_refusal(&self, entry: &Entry) -> Option<String> {
-        let largest = entry.live(self.now_ms()).map(|value| value.bytes.len()).max()?;
-        let limit = self.value_bytes_max.filter(|limit| largest > *limit)?;
+        self.size_refusal_at(entry, self.value_bytes_max?)
+    }
+
+    pub(super) fn size_refusal_at(&self, entry: &Entry, limit: usize) -> Option<String> {
+        let largest = entry
+            .live(self.now_ms())
+            .map(|value| value.bytes.len())
+            .max()
+            .filter(|it| *it > limit)?;
         Some(format!("a value has {}, but the limit is {limit}", count(largest as u64, "byte")))
     }
 }
@@ -103,6 +140,9 @@ impl Restored {
         self.oversized.truncate(OVERSIZED_NAMED_MAX);
         self.existing_keys += other.existing_keys;
         self.existing_registers += other.existing_registers;
+        self.deleted_items += other.deleted_items;
+        self.kept_groups.add(other.kept_groups);
+        self.stepwise_groups.add(other.stepwise_groups);
         self.conflicting_keys += other.conflicting_keys;
         self.conflicts.extend(other.conflicts);
         self.conflicts.truncate(CONFLICTS_NAMED_MAX);

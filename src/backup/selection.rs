@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::entry::{Entry, KeySpace};
+use crate::collections::ColdSort as _;
 use crate::item::item_of;
+use crate::register_item;
 
 /// The default selects everything.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +36,23 @@ impl Selection {
         self.space.is_none_or(|space| space == entry.space)
             && (self.database.is_none() || self.database == database)
             && (self.patterns.is_empty() || self.patterns.iter().any(|it| it.matches(entry)))
+    }
+}
+
+impl Selection {
+    /// The parts of a register group that it selects, as ascending prefixes of sort keys that do not overlap.
+    pub(super) fn sort_prefixes(&self, group: &[u8]) -> Vec<Bytes> {
+        let name = register_item::encode(group, b"").unwrap_or_default();
+        let part = |pattern: &Pattern| match pattern {
+            Pattern::Group(it) => (it == group).then(Bytes::new),
+            Pattern::Prefix(it) if name.starts_with(it) => Some(Bytes::new()),
+            Pattern::Prefix(it) => it.starts_with(&name).then(|| it.slice(name.len()..)),
+        };
+        let mut parts: Vec<Bytes> = self.patterns.iter().filter_map(part).collect();
+        parts.extend(self.patterns.is_empty().then(Bytes::new));
+        parts.cold_sort();
+        parts.dedup_by(|later, earlier| later.starts_with(earlier));
+        parts
     }
 }
 

@@ -19,6 +19,7 @@ use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
     Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
+use crate::client::registers::{GroupReport, changed_groups_warning};
 use crate::files::{DirectorySync, Visibility, sync_parent};
 use crate::health::now_ms;
 use crate::types::{Key, Partition};
@@ -86,6 +87,18 @@ impl Writer {
         self.manifest.warnings.push(warning);
     }
 
+    /// Records what a scan has said about the groups that were added last.
+    pub(super) fn note_groups(&mut self, mut report: GroupReport) {
+        let Manifest { changed_groups, warnings, .. } = &mut self.manifest;
+        changed_groups.extend(report.names());
+        changed_groups.dedup();
+        report.changed.clear();
+        for warning in report.warnings() {
+            warnings.retain(|it| *it != warning);
+            warnings.push(warning);
+        }
+    }
+
     /// Records that the source has used this ballot. Zero stands for none.
     pub(super) fn note_ballot(&mut self, ballot: u32) {
         let highest = &mut self.manifest.highest_ballot;
@@ -128,6 +141,9 @@ impl Writer {
         self.close_file().with_context(|| self.unwritable())?;
         self.manifest.format = self.manifest.totals.format();
         self.manifest.incomplete = incomplete;
+        if !self.manifest.changed_groups.is_empty() {
+            self.warn(changed_groups_warning(&self.manifest.changed_groups));
+        }
         self.manifest.finished_ms = now_ms();
         manifest::store(&self.dir, MANIFEST, &self.manifest, self.visibility)
             .and_then(|()| fs::remove_file(self.dir.join(CHECKPOINT)))
@@ -261,6 +277,7 @@ fn new_manifest(source: Source) -> Manifest {
         totals: Totals::default(),
         highest_ballot: None,
         incomplete: Incomplete::default(),
+        changed_groups: Vec::new(),
         warnings: Vec::new(),
         files: Vec::new(),
     }

@@ -1,6 +1,7 @@
 //! `backup`: takes, verifies, lists or deletes backups.
 
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
@@ -52,7 +53,8 @@ the backups of another cluster; use --delete or --delete-before, which need no c
 On a secured cluster, the user needs the roles read and monitor, and only the owner can read the
 backup.
 
-Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable.
+Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable, 8 the backup is
+kept, but a register group of over 10,000 items or 4 MiB changed while it was read.
 
 Examples:
   coterie backup /backups/monday
@@ -109,20 +111,20 @@ struct Document<'a> {
 ///
 /// # Errors
 /// If the cluster cannot be read, the directory cannot be used, or the backup is damaged.
-pub async fn backup(args: BackupArgs) -> anyhow::Result<Exit> {
+pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     if args.list {
         series::list(&args.dir, args.output)?;
     } else if let Some(name) = &args.delete_before {
         series::delete(&retention::older_than(&args.dir, name)?, args.output)?;
     } else if args.delete.is_empty() {
-        take_or_verify(&args).await?;
+        return take_or_verify(&args).await;
     } else {
         series::delete(&retention::named(&args.dir, &args.delete)?, args.output)?;
     }
-    Ok(Exit::Ok)
+    Ok(Exit::Ok.into())
 }
 
-async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<()> {
+async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let (dir, manifest, resumed) = if args.verify {
         let backup = series::open(&args.dir, IfUnsure::Warn)?;
@@ -147,7 +149,9 @@ async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<()> {
         Output::Text => {
             print(if args.verify { "verified" } else { "backed up" }, &dir, &manifest, took)
         }
-    })
+    })?;
+    let is_whole = args.verify || manifest.changed_groups.is_empty();
+    Ok(if is_whole { Exit::Ok.into() } else { exit::GROUP_CHANGED.into() })
 }
 
 /// Reads the whole backup, and shows each entry to `visit`.

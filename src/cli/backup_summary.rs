@@ -24,6 +24,7 @@ pub(super) struct Summary<'a> {
     complete: bool,
     minority_partitions: &'a [u16],
     missing_partitions: &'a [u16],
+    changed_groups: &'a [String],
     warnings: Vec<String>,
 }
 
@@ -45,6 +46,7 @@ impl<'a> Summary<'a> {
             complete: incomplete.minority.is_empty() && incomplete.missing.is_empty(),
             minority_partitions: &incomplete.minority,
             missing_partitions: &incomplete.missing,
+            changed_groups: &manifest.changed_groups,
             warnings: manifest.all_warnings(),
         }
     }

@@ -31,6 +31,9 @@ impl From<Exit> for ExitCode {
     }
 }
 
+/// The exit code of a backup or an export that is kept, but has a register group that changed while it was read.
+pub(super) const GROUP_CHANGED: u8 = 8;
+
 /// An error with the exit code that it should end the process with.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]

@@ -90,7 +90,7 @@ struct Document {
 ///
 /// # Errors
 /// If the cluster cannot be read, or the file cannot be written.
-pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
+pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> {
     let format = Format::choose(args.format, &args.file);
     let format = if args.group_columns { format.with_group_columns() } else { format };
     let started = Instant::now();
@@ -128,7 +128,11 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     let summary = summary.map_err(|error| failure(error, args.allow_partial))?;
     let report = gaps.as_ref().map(Report::of);
     let is_complete = report.as_ref().is_none_or(|report| report.complete);
-    let exit = if is_complete { Exit::Ok } else { Exit::Degraded };
+    let exit = match (is_complete, summary.changed_groups) {
+        (true, 0) => Exit::Ok.into(),
+        (true, _) => exit::GROUP_CHANGED.into(),
+        (false, _) => Exit::Degraded.into(),
+    };
     if args.output == Output::Json {
         term::note(serde_json::to_string(&Document { summary, report })?);
         return Ok(exit);

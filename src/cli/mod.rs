@@ -225,8 +225,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         // It has exit codes that `Exit` lacks.
         Command::Register(args) => return on_one_thread(register::register(args)),
         Command::Import(args) => on_one_thread(import::import(args)),
-        Command::Export(args) => on_one_thread(export::export(args)),
-        Command::Backup(args) => on_one_thread(backup::backup(args)),
+        Command::Export(args) => return on_one_thread(export::export(args)),
+        Command::Backup(args) => return on_one_thread(backup::backup(args)),
         Command::Restore(args) => return on_one_thread(restore::restore(args)),
         Command::Salvage(args) => salvage::salvage(&args),
         Command::Status(args) => on_one_thread(status::status(args)),

@@ -23,7 +23,7 @@ use crate::backup::compare::find_other_data;
 use crate::backup::fencing::raise_ballots;
 use crate::backup::lineage::{Lineage, Relation};
 use crate::backup::restore::Extremes;
-use crate::backup::restore_target::{Conflict, Restore, Restored};
+use crate::backup::restore_target::{Conflict, Named, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
 use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
@@ -49,6 +49,9 @@ Registers get new versions, and need a cluster that supports them.
 
 Without --missing-only or --overwrite, the cluster must be empty, or hold only data from this
 backup, even with --prefix. If a restore is interrupted, run the same command again.
+
+A register group is one thing: --overwrite replaces it whole, and deletes its newer items.
+--missing-only leaves it alone if it has another value or a newer item.
 
 --missing-only never replaces a value. A concurrent write survives as a sibling, and its key is
 reported as a conflict. --dry-run checks the cluster's limit on values, but not its limits on
@@ -135,6 +138,9 @@ struct Document<'a> {
     oversized_keys: u64,
     existing_keys: u64,
     existing_registers: u64,
+    deleted_items: u64,
+    kept_groups: &'a Named,
+    stepwise_groups: &'a Named,
     conflicting_keys: u64,
     conflicts: Vec<Value>,
     dry_run: bool,
@@ -160,6 +166,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             term::note(format_args!("  {label}: {why}"));
         }
     }
+    print_groups(&restored, args.dry_run);
     if args.missing_only && restored.keys + restored.registers > 0 {
         term::note(
             "note: missing keys include those that were deleted on purpose since the backup",
@@ -175,6 +182,9 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             oversized_keys: restored.oversized_keys,
             existing_keys: restored.existing_keys,
             existing_registers: restored.existing_registers,
+            deleted_items: restored.deleted_items,
+            kept_groups: &restored.kept_groups,
+            stepwise_groups: &restored.stepwise_groups,
             conflicting_keys: restored.conflicting_keys,
             conflicts: restored.conflicts.iter().map(conflict_document).collect(),
             dry_run: args.dry_run,
@@ -297,6 +307,7 @@ async fn write(
         dry_run: args.dry_run,
         value_bytes_max,
         backup_ms: backup.manifest().finished_ms,
+        lacks_group_loads: false.into(),
     };
     let progress = Progress::start("restore", Some(entries), "keys");
     let show = |processed: u64, planned: &[String]| {
@@ -396,6 +407,7 @@ fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<(
     let others = [
         (kept, restored.existing_keys, "existing key"),
         (kept, restored.existing_registers, "existing register"),
+        (if dry_run { "would delete" } else { "deleted" }, restored.deleted_items, "newer item"),
         (skipped, restored.expired_values, "expired value"),
         (skipped, restored.expired_registers, "expired register"),
     ];
@@ -403,6 +415,20 @@ fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<(
         term::line(format_args!("{verb} {}", term::count(number, noun)))?;
     }
     Ok(())
+}
+
+fn print_groups(Restored { kept_groups, stepwise_groups, .. }: &Restored, dry_run: bool) {
+    let kept = if dry_run { "would be left alone" } else { "were left alone" };
+    let kept =
+        format!("have changed since the backup, and {kept}. To replace them, use --overwrite");
+    let stepwise = "were restored in several steps. If applications wrote to them meanwhile, restore them again";
+    for (groups, what) in [(kept_groups, &kept[..]), (stepwise_groups, stepwise)] {
+        if groups.count > 0 {
+            let count = term::grouped(groups.count);
+            term::note(format_args!("warning: register groups or hash tags ({count}) {what}:"));
+            groups.names.iter().for_each(|name| term::note(format_args!("  {name}")));
+        }
+    }
 }
 
 /// Names the key or item as an export does.

@@ -91,6 +91,11 @@ impl FullScan {
         [keys, registers].map(Option::unwrap_or_default)
     }
 
+    /// What the scan has said about register groups since the last call.
+    pub(crate) fn take_group_report(&mut self) -> registers::GroupReport {
+        self.registers.as_mut().map(|it| std::mem::take(&mut it.report)).unwrap_or_default()
+    }
+
     /// Whether the scan has ended without registers, because the cluster does not support them.
     pub(crate) fn lacks_registers(&self) -> bool {
         self.has_registers == Some(false)

@@ -20,6 +20,10 @@ impl Allowance {
         Self(u32::try_from(bytes).unwrap_or(u32::MAX))
     }
 
+    pub(crate) fn bytes(self) -> usize {
+        self.0 as usize
+    }
+
     pub(crate) fn check(self, bytes: usize) -> Result<(), Oversized> {
         let needed = Self::of(bytes);
         if needed <= self { Ok(()) } else { Err(Oversized(needed.0)) }

@@ -258,6 +258,18 @@ seeded_defects! {
     QueryListsLocally,
     /// A turn begins while its slots have places.
     TurnSplitsWindow,
+    /// A group keeps its version when it is written, so pages are joined without a check.
+    GroupVersionStays,
+    /// A counter's lower bound is ignored.
+    AtLeastIgnored,
+    /// A counter's upper bound is ignored.
+    AtMostIgnored,
+    /// A range that must be empty is not listed.
+    EmptyRangeNotListed,
+    /// A range that must be unchanged is not listed.
+    UnchangedRangeNotListed,
+    /// A range that is deleted is not listed.
+    DeletedRangeNotListed,
 }
 
 impl SeededDefect {

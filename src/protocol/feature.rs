@@ -134,6 +134,10 @@ capabilities! {
         /// Transactions and queries on the registers of one slot, and the journal that they store.
         Transactions,
     }
+    7 => {
+        /// Queries of a whole snapshot, and transactions with ranges, bounds on counters or many keys.
+        GroupSnapshots,
+    }
 }
 
 impl FeatureLevel {

@@ -62,6 +62,22 @@ pub struct ProbeQuery {
     pub consistency: Consistency,
 }
 
+/// How the replicas have served a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Agreement {
+    /// R replicas have returned the same registers. Pages of ordinary keys are not compared.
+    Unanimous,
+    Divergent,
+    /// Fewer than R replicas have answered.
+    Incomplete,
+}
+
+impl Agreement {
+    pub(crate) fn is_complete(self) -> bool {
+        self != Self::Incomplete
+    }
+}
+
 /// The order in which keys are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -90,6 +90,13 @@ fn every_defect_is_hunted_or_has_a_schedule() {
         SeededDefect::DeleteEngineAfterLoss,
         SeededDefect::JoinsWaitForDeadMember,
         SeededDefect::DelayRunsWhileBlocked,
+        // The tests of snapshots search for these.
+        SeededDefect::GroupVersionStays,
+        SeededDefect::AtLeastIgnored,
+        SeededDefect::AtMostIgnored,
+        SeededDefect::EmptyRangeNotListed,
+        SeededDefect::UnchangedRangeNotListed,
+        SeededDefect::DeletedRangeNotListed,
     ];
     for defect in SeededDefect::ALL {
         let lists = [schedules::SCHEDULED, turns::SCHEDULED, &scenarios];

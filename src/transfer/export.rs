@@ -129,9 +129,14 @@ pub async fn run(
             progress.show(done.into(), &format!("partitions, {records}"));
         }
     }
-    let summary = sink.finish().context("cannot write the records")?;
+    let mut summary = sink.finish().context("cannot write the records")?;
     if let Some(progress) = progress {
         progress.finish();
+    }
+    let report = scan.take_group_report();
+    if summary.registers > 0 {
+        summary.changed_groups = report.changed.len() as u64;
+        report.warnings().iter().for_each(|it| term::note(format_args!("warning: {it}")));
     }
     if scan.lacks_registers() {
         term::note("warning: no registers were exported, because the nodes do not serve them");

@@ -31,6 +31,9 @@ pub struct Summary {
     /// Registers written.
     #[serde(skip_serializing_if = "is_zero")]
     pub registers: u64,
+    /// Register groups that may not be as of one instant.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub changed_groups: u64,
     /// Registers that the format cannot hold.
     #[serde(skip_serializing_if = "is_zero")]
     pub registers_omitted: u64,

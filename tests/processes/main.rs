@@ -34,6 +34,7 @@ mod exports;
 mod folders;
 mod foreign;
 mod garbage;
+mod group_snapshots;
 mod groups;
 mod handoff;
 mod healing;

@@ -174,7 +174,7 @@ async fn upgrade(state: State) {
         cluster.spawn(node);
         run(&cluster, status).await.exits(0);
     }
-    until_status(&cluster, |status| status["feature_level"] == 6).await;
+    until_status(&cluster, |status| status["feature_level"] == 7).await;
     run(&cluster, heal).await.exits(0);
     assert_whole(&mut cluster, nodes.count()).await;
 }

@@ -257,6 +257,11 @@ async fn data_directories_of_format_10_open_without_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_11_open_without_loss() {
+    open_with_registers(11).await.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_with_a_change_log_open_without_loss() {
     open_fixture_with_registers(&Fixture::named("format-9-log"), 9).await.assert_running();
 }

@@ -52,6 +52,8 @@ described! { |it|
     RegisterScanRequest: "scan", RegisterPrefix(it.database, it.prefix.clone()), 1;
 
     TransactRequest: "transact", item(&it.group, it.steps.first().map(|it| &it.sort)), it.steps.len();
+    CommitRequest: "transact", item(&it.group, None), it.steps.len();
+    RegisterGroupLoadRequest: "transact", it.registers.first().map_or(Subject::None, |it| Register(it.database, it.key.clone())), it.registers.len();
     RegisterQueryRequest: "query", item(&it.group, None), 1;
     RegisterCountRequest: "count", item(&it.group, None), 1;
 }

@@ -231,7 +231,10 @@ impl<B: NodeApi> KvService<B> {
         match self.walk(&call, message, scope) {
             // It ends with its last answer.
             Ok((walk, place)) => {
-                let is_partial = walk.is_partial();
+                let echoes = [
+                    (ALLOW_PARTIAL, walk.is_partial()),
+                    (proto::GROUP_REPORTS, walk.reports_groups()),
+                ];
                 let (grant, backend) = (call.grant, self.backend.clone());
                 // Checked as a page leaves, because it may have been read long before.
                 let pages = walk.start(backend, place, call.traced, call.timer).map(move |page| {
@@ -239,10 +242,8 @@ impl<B: NodeApi> KvService<B> {
                     page
                 });
                 let mut response = Response::<BoxStream<_>>::new(Box::pin(pages));
-                if is_partial {
-                    response
-                        .metadata_mut()
-                        .insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
+                for (name, _) in echoes.into_iter().filter(|it| it.1) {
+                    response.metadata_mut().insert(name, MetadataValue::from_static("true"));
                 }
                 Ok(response)
             }

@@ -95,7 +95,7 @@ pub(super) async fn count<B: NodeApi>(
     }
     call.traced.details.note_items(count);
     let page_token = names.rest().map(|rest| selection.token(rest)).unwrap_or_default();
-    Ok(proto::CountResponse { count: count as u64, page_token })
+    Ok(proto::CountResponse { count: count as u64, page_token, is_same_instant: false })
 }
 
 pub(super) async fn delete<B: NodeApi>(

@@ -8,60 +8,96 @@ use tonic::{Request, Response, Status};
 
 use super::kv::{Call, KvService, Leveled, leveled, places, unless_given_up};
 use super::page_budget::PageBudget;
+use super::register_pages;
 use super::register_range::Selection;
 use super::registers::state;
-use super::steps::{self, Step};
+use super::steps::{self, Steps};
 use crate::api::admission::access::Grant;
 use crate::api::admission::gate::Gate;
 use crate::api::node::NodeApi;
 use crate::api::register_error::{register_failed, upgrade_required};
 use crate::api::{error, node_clock};
+use crate::collections::ColdSort as _;
 use crate::proto;
 use crate::proto::register_groups_server::RegisterGroups;
 use crate::protocol::feature::Capability;
 use crate::protocol::register::{
-    self, Answer, Operation, QueryItem, QueryPage, Refusal, RegisterError, RegisterKey,
-    StepResults, Transaction, TransactionBody, Write,
+    self, Answer, Form, RangeAction, Refusal, RegisterError, RegisterKey, StepResults, Write,
+    integer,
 };
 
 pub(crate) struct RegisterGroupService<B>(pub(crate) Arc<KvService<B>>);
 
 leveled!(|_| (proto::Consistency::Quorum.into(), true);
-    TransactRequest, RegisterQueryRequest, RegisterCountRequest);
+    TransactRequest, CommitRequest, RegisterGroupLoadRequest, RegisterQueryRequest, RegisterCountRequest);
 
 impl<B: NodeApi> RegisterGroupService<B> {
-    async fn run_steps(
-        &self,
-        call: &Call,
-        message: proto::TransactRequest,
-    ) -> Result<proto::TransactResponse, Status> {
-        let steps = steps::parse(message, self.0.settings.value_bytes_max)?;
-        steps.iter().try_for_each(|step| check_roles(&call.grant, step))?;
-        self.check_level()?;
-        let keys = steps.iter().map(|step| step.key.clone()).collect();
-        let body = TransactionBody::Steps(steps.iter().map(|step| step.action.clone()).collect());
-        let transaction = Transaction::new(keys, body)
+    /// Returns an answer for each item, and then for each range.
+    async fn run_steps(&self, call: &Call, steps: &Steps) -> Result<Vec<Answer>, Status> {
+        check_roles(&call.grant, steps)?;
+        let transaction = steps
+            .transaction()
             .ok_or_else(|| error::defect("valid steps do not make a transaction"))?;
-        let name_bytes: usize = steps.iter().map(|step| step.key.name().len()).sum();
-        let count = places(name_bytes + transaction.value_bytes()).max(steps.len());
+        let name_bytes: usize = steps.items.iter().map(|it| it.1.key.name().len()).sum();
+        let count = steps.items.len().min(register::Transaction::KEYS_MAX);
+        let count = places(name_bytes + transaction.value_bytes()).max(count);
+        let request = register::Request::transact(transaction);
+        let needed = request.operation.turn_capability().unwrap_or(Capability::Transactions);
+        self.check_level(needed)?;
         let _places = Gate::enter(&self.0.requests, count)?;
         unless_given_up().await;
         let timeout = node_clock::limit(call.timeout, &call.metadata)?;
-        for step in &steps {
+        for (_, step) in &steps.items {
             self.count_traffic(&step.key, step.action.write.is_some());
         }
-        let answer = self.run(call, register::Request::transact(transaction), timeout).await?;
-        match StepResults::decode(answer.value) {
-            Ok(StepResults::Answers(answers)) if answers.len() == steps.len() => {
-                Ok(transact_response(&call.grant, &steps, answers))
-            }
-            Ok(StepResults::Rejected(index, why)) => {
-                Err(error::of_step(index, &register_failed(why, &self.0.backend)))
-            }
-            Ok(StepResults::Answers(_)) | Err(_) => {
-                Err(error::defect("the results do not fit the transaction"))
-            }
+        for (_, range) in &steps.ranges {
+            self.count_traffic(&request.key, range.step.action == RangeAction::Delete);
         }
+        let backend = &self.0.backend;
+        let answer =
+            match backend.registers(vec![(request, call.traced.context())], timeout).await.pop() {
+                Some(Ok(answer)) => answer,
+                Some(Err(RegisterError::NotStarted(Refusal::UpgradeRequired))) => {
+                    return Err(self.upgrade_required(needed));
+                }
+                Some(Err(error)) => return Err(register_failed(error, backend)),
+                None => return Err(error::defect("a request has no result")),
+            };
+        match StepResults::decode(answer.value) {
+            Ok(StepResults::Answers(answers))
+                if answers.len() == steps.items.len() + steps.ranges.len() =>
+            {
+                Ok(answers)
+            }
+            Ok(StepResults::Rejected(index, why)) if index < steps.items.len() => {
+                Err(error::of_step(steps.items[index].0, &register_failed(why, backend)))
+            }
+            Ok(_) | Err(_) => Err(error::defect("the results do not fit the transaction")),
+        }
+    }
+
+    async fn respond(
+        &self,
+        call: &Call,
+        steps: Result<Steps, Status>,
+    ) -> Result<proto::TransactResponse, Status> {
+        let steps = steps?;
+        Ok(transact_response(&call.grant, &steps, self.run_steps(call, &steps).await?))
+    }
+
+    async fn load_registers(
+        &self,
+        call: &Call,
+        message: proto::RegisterGroupLoadRequest,
+    ) -> Result<proto::RegisterGroupLoadResponse, Status> {
+        let steps = steps::parse_load(message, self.0.settings.value_bytes_max)?;
+        let answers = self.run_steps(call, &steps).await?;
+        let written =
+            answers[..steps.items.len()].iter().filter(|it| it.status == register::Status::Changed);
+        let written = written.count() as u64;
+        let response = transact_response(&call.grant, &steps, answers);
+        let deleted = response.results.iter().map(|it| it.deleted_items).sum();
+        Ok(proto::RegisterGroupLoadResponse { succeeded: response.succeeded, written, deleted })
     }
 
     async fn read_page(
@@ -70,25 +106,31 @@ impl<B: NodeApi> RegisterGroupService<B> {
         message: proto::RegisterQueryRequest,
         timeout: Duration,
     ) -> Result<proto::RegisterQueryResponse, Status> {
-        let selection = Selection::parse(&message)?;
-        call.grant.query(&selection.common_prefix())?;
-        self.check_level()?;
-        let (cluster, _) = self.0.cluster()?;
-        let Some(query) = selection.query_after(message.page_token, cluster)? else {
-            return Ok(proto::RegisterQueryResponse::default());
+        let backend = &self.0.backend;
+        let form = match backend.view() {
+            Some(view) if view.supports(Capability::GroupSnapshots) && message.large_page => {
+                Form::Snapshot
+            }
+            Some(view) if view.supports(Capability::GroupSnapshots) => Form::Page,
+            _ => Form::Basic,
         };
+        let selection = Selection::parse(&message, form)?;
+        call.grant.query(&selection.common_prefix())?;
+        self.check_level(Capability::Transactions)?;
+        let (cluster, _) = self.0.cluster()?;
         let _place = Gate::enter(&self.0.requests, 1)?;
-        let group = selection.group().clone();
-        self.count_traffic(&group, false);
-        let request = register::Request::new(group, Operation::Query(Box::new(query)));
-        let answer = self.run(call, request, timeout).await?;
-        let QueryPage { items, last } = QueryPage::decode(answer.value)
-            .map_err(|_| error::defect("the result of a query is not a page"))?;
-        call.traced.details.items = Some(items.len());
-        Ok(proto::RegisterQueryResponse {
-            items: items.into_iter().map(item).collect(),
-            page_token: last.map(|last| selection.token(last, cluster)).unwrap_or_default(),
-        })
+        self.count_traffic(selection.group(), false);
+        let trace = call.traced.context();
+        let page = register_pages::read(
+            backend,
+            (&selection, cluster),
+            message.page_token,
+            trace,
+            timeout,
+        )
+        .await?;
+        call.traced.details.items = Some(page.items.len());
+        Ok(page)
     }
 
     /// The proposer is a replica, so the pages of a query for keys move no values between nodes.
@@ -103,49 +145,43 @@ impl<B: NodeApi> RegisterGroupService<B> {
             range,
             page_token,
             keys_only: true,
+            large_page: true,
             ..Default::default()
         };
         let budget = PageBudget::start(call.timeout);
-        let mut count = 0;
+        let (mut count, mut is_same_instant) = (0, true);
         loop {
             let page = self.read_page(call, query.clone(), budget.left()).await?;
             count += page.items.len();
+            // A single page is one instant, even if the cluster is too old to say so.
+            is_same_instant &= page.is_same_instant || query.page_token.is_empty();
             query.page_token = page.page_token;
             if query.page_token.is_empty() || budget.is_spent() {
                 break;
             }
         }
         call.traced.details.items = Some(count);
-        Ok(proto::CountResponse { count: count as u64, page_token: query.page_token })
+        Ok(proto::CountResponse {
+            count: count as u64,
+            page_token: query.page_token,
+            is_same_instant,
+        })
     }
 
-    async fn run(
-        &self,
-        call: &Call,
-        request: register::Request,
-        timeout: Duration,
-    ) -> Result<Answer, Status> {
-        let backend = &self.0.backend;
-        match backend.registers(vec![(request, call.traced.context())], timeout).await.pop() {
-            Some(Ok(answer)) => Ok(answer),
-            Some(Err(RegisterError::NotStarted(Refusal::UpgradeRequired))) => {
-                Err(self.upgrade_required())
-            }
-            Some(Err(error)) => Err(register_failed(error, backend)),
-            None => Err(error::defect("a request has no result")),
-        }
-    }
-
-    fn check_level(&self) -> Result<(), Status> {
+    fn check_level(&self, needed: Capability) -> Result<(), Status> {
         match self.0.backend.view() {
-            Some(view) if !view.supports(Capability::Transactions) => Err(self.upgrade_required()),
+            Some(view) if !view.supports(needed) => Err(self.upgrade_required(needed)),
             _ => Ok(()),
         }
     }
 
-    fn upgrade_required(&self) -> Status {
-        let what = "transactions and queries of register groups";
-        upgrade_required(what, Capability::Transactions, &self.0.backend)
+    fn upgrade_required(&self, needed: Capability) -> Status {
+        let what = if needed == Capability::Transactions {
+            "transactions and queries of register groups"
+        } else {
+            "steps on ranges, bounds on counters and loads of groups"
+        };
+        upgrade_required(what, needed, &self.0.backend)
     }
 
     fn count_traffic(&self, key: &RegisterKey, is_write: bool) {
@@ -163,7 +199,30 @@ impl<B: NodeApi> RegisterGroups for RegisterGroupService<B> {
     ) -> Result<Response<proto::TransactResponse>, Status> {
         let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Transact", request);
         call.traced.details.batch_size = Some(message.steps.len());
-        let answer = self.run_steps(&call, message).await;
+        let answer =
+            self.respond(&call, steps::parse(message, self.0.settings.value_bytes_max)).await;
+        call.end(answer)
+    }
+
+    async fn commit(
+        &self,
+        request: Request<proto::CommitRequest>,
+    ) -> Result<Response<proto::TransactResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Commit", request);
+        call.traced.details.batch_size = Some(message.steps.len());
+        let answer = self
+            .respond(&call, steps::parse_commit(message, self.0.settings.value_bytes_max))
+            .await;
+        call.end(answer)
+    }
+
+    async fn load(
+        &self,
+        request: Request<proto::RegisterGroupLoadRequest>,
+    ) -> Result<Response<proto::RegisterGroupLoadResponse>, Status> {
+        let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Load", request);
+        call.traced.details.batch_size = Some(message.registers.len());
+        let answer = self.load_registers(&call, message).await;
         call.end(answer)
     }
 
@@ -187,36 +246,57 @@ impl<B: NodeApi> RegisterGroups for RegisterGroupService<B> {
     }
 }
 
-fn check_roles(grant: &Grant, step: &Step) -> Result<(), Status> {
-    let name = step.key.name();
-    if step.action.write.is_some() {
-        grant.write(&name)?;
+fn check_roles(grant: &Grant, steps: &Steps) -> Result<(), Status> {
+    for (_, step) in &steps.items {
+        let name = step.key.name();
+        if step.action.write.is_some() {
+            grant.write(&name)?;
+        }
+        if step.reveals_state() {
+            grant.read(&name)?;
+        }
     }
-    if step.reveals_state() {
-        grant.read(&name)?;
+    for (_, range) in &steps.ranges {
+        match range.step.action {
+            RangeAction::Delete => grant.write(&range.name_prefix)?,
+            RangeAction::Require(_) | RangeAction::RequireNoOthers => {
+                grant.query(&range.name_prefix)?
+            }
+        }
     }
     Ok(())
 }
 
 fn transact_response(
     grant: &Grant,
-    steps: &[Step],
+    steps: &Steps,
     answers: Vec<Answer>,
 ) -> proto::TransactResponse {
     let succeeded = answers.iter().all(|it| it.status != register::Status::ConditionFailed);
-    let result = |(step, answer): (&Step, Answer)| {
+    let (mut answers, mut results) = (answers.into_iter(), Vec::new());
+    for ((index, step), answer) in steps.items.iter().zip(&mut answers) {
         let may_read = grant.may_read(&step.key.name());
         let is_delete = step.action.write == Some(Write::Delete);
-        proto::TransactResult {
+        let result = proto::TransactResult {
             condition_failed: answer.status == register::Status::ConditionFailed,
             deleted: is_delete && answer.status == register::Status::Changed && may_read,
             // Without the read role, a step can only have replaced the whole state.
             state: (succeeded || may_read).then(|| state(answer)),
-        }
-    };
-    proto::TransactResponse { succeeded, results: steps.iter().zip(answers).map(result).collect() }
-}
-
-fn item(QueryItem { sort, version, kind, value, ttl_ms }: QueryItem) -> proto::RegisterItem {
-    proto::RegisterItem { sort, value, version, ttl_ms: ttl_ms.unwrap_or(0), r#type: kind.into() }
+            deleted_items: 0,
+        };
+        results.push((*index, result));
+    }
+    for ((index, range), answer) in steps.ranges.iter().zip(answers) {
+        let deleted = integer(&answer.value).filter(|_| grant.may_read(&range.name_prefix));
+        let result = proto::TransactResult {
+            condition_failed: answer.status == register::Status::ConditionFailed,
+            deleted_items: deleted.map_or(0, i64::unsigned_abs),
+            ..proto::TransactResult::default()
+        };
+        results.push((*index, result));
+    }
+    if !steps.ranges.is_empty() {
+        results.cold_sort_by_key(|it| it.0);
+    }
+    proto::TransactResponse { succeeded, results: results.into_iter().map(|it| it.1).collect() }
 }

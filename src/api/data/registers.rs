@@ -322,7 +322,11 @@ impl<B: NodeApi> Registers for RegisterService<B> {
 }
 
 /// The type with this number, if `value` is a valid stored value of it.
-fn checked_kind(fields: &mut Fields, number: i32, value: &Bytes) -> Option<register::Kind> {
+pub(super) fn checked_kind(
+    fields: &mut Fields,
+    number: i32,
+    value: &Bytes,
+) -> Option<register::Kind> {
     match register::Kind::from_wire(number) {
         None => fields.refuse("type", format!("{number} is not a type that this node knows")),
         Some(kind) if kind.decode(value.clone()).is_ok() => Some(kind),

@@ -1,13 +1,29 @@
-//! Parses the steps of a `Transact` request.
+//! Parses the steps of `Transact`, `Commit` and `Load` requests.
 
 use std::collections::BTreeMap;
 
 use tonic::Status;
 
+use super::range_steps::OnRange;
+use super::registers::checked_kind;
 use crate::api::request::Fields;
 use crate::proto;
+use crate::proto::commit_step::{Bounded, Kind};
 use crate::proto::transact_step::{self, Action};
-use crate::protocol::register::{RegisterKey, Transaction, TransactionStep, Value, Write};
+use crate::protocol::register::{
+    Condition, RangeAction, Ranges, RegisterKey, Snapshot, Transaction, TransactionBody,
+    TransactionStep, Value, Write,
+};
+
+/// They are within the limits of a [`Transaction`], and name distinct registers of one slot.
+#[derive(Default)]
+pub(super) struct Steps {
+    /// Each with its index in the request.
+    pub(super) items: Vec<(usize, Step)>,
+    pub(super) ranges: Vec<(usize, OnRange)>,
+    /// A key of the slot, unless the steps are those of a `Transact`.
+    group: Option<RegisterKey>,
+}
 
 pub(super) struct Step {
     pub(super) key: RegisterKey,
@@ -23,14 +39,66 @@ impl Step {
     }
 }
 
-/// The steps are within the limits of a [`Transaction`], and name distinct registers of one slot.
+impl Steps {
+    pub(super) fn transaction(&self) -> Option<Transaction> {
+        let (keys, steps) =
+            self.items.iter().map(|(_, it)| (it.key.clone(), it.action.clone())).unzip();
+        let Some(group) = self.group.clone() else {
+            return Transaction::new(keys, TransactionBody::Steps(steps));
+        };
+        let on_ranges = self.ranges.iter().map(|(_, it)| it.step.clone()).collect();
+        Transaction::with_ranges(keys, steps, Ranges { group, steps: on_ranges })
+    }
+
+    fn check(self, mut fields: Fields, list: &str) -> Result<Self, Status> {
+        let mut seen = BTreeMap::new();
+        for (index, step) in &self.items {
+            if let Some(earlier) = seen.insert(&step.key, index) {
+                let why =
+                    format!("an item can have only one step, and {list}[{earlier}] has this one");
+                fields.refuse::<()>(&format!("{list}[{index}].sort"), why);
+            }
+        }
+        let bytes: usize = self.items.iter().map(|it| it.1.action.value_bytes()).sum();
+        if bytes > Transaction::BYTES_MAX {
+            let why = format!(
+                "the values of a transaction are limited to {} bytes in total, but these have {bytes}",
+                Transaction::BYTES_MAX
+            );
+            fields.refuse::<()>(list, why);
+        }
+        if self.ranges.len() > Ranges::STEPS_MAX {
+            let why = format!("at most {} steps can be on ranges", Ranges::STEPS_MAX);
+            fields.refuse::<()>(list, why);
+        }
+        if fields.any_refused() { Err(fields.into_status()) } else { Ok(self) }
+    }
+}
+
 pub(super) fn parse(
     message: proto::TransactRequest,
     value_bytes_max: usize,
-) -> Result<Vec<Step>, Status> {
-    let proto::TransactRequest { group, steps } = message;
+) -> Result<Steps, Status> {
     let mut fields = Fields::default();
-    fields.register_item(&group, b"");
+    if fields.register_item(&message.group, b"").is_none() {
+        return Err(fields.into_status());
+    }
+    let steps =
+        message.steps.into_iter().map(|it| proto::CommitStep { kind: Some(Kind::Item(it)) });
+    let message = proto::CommitRequest { group: message.group, steps: steps.collect() };
+    Ok(Steps { group: None, ..parse_commit(message, value_bytes_max)? })
+}
+
+pub(super) fn parse_commit(
+    message: proto::CommitRequest,
+    value_bytes_max: usize,
+) -> Result<Steps, Status> {
+    let proto::CommitRequest { group: name, steps } = message;
+    let mut fields = Fields::default();
+    let is_on_item =
+        |it: &proto::CommitStep| matches!(it.kind, Some(Kind::Item(_) | Kind::Bounded(_)));
+    let is_alone = name.is_empty() && matches!(&steps[..], [only] if is_on_item(only));
+    let group = if is_alone { None } else { fields.register_item(&name, b"") };
     if !(1..=Transaction::KEYS_MAX).contains(&steps.len()) {
         let why = format!(
             "a transaction must have 1 to {} steps, but this one has {}",
@@ -42,41 +110,122 @@ pub(super) fn parse(
     if fields.any_refused() {
         return Err(fields.into_status());
     }
-    check_distinct(&mut fields, &steps);
-    let mut parsed = Vec::with_capacity(steps.len());
+    let mut parsed = Steps::default();
     for (index, step) in steps.into_iter().enumerate() {
-        let parse = |fields: &mut Fields| parse_step(fields, &group, step, value_bytes_max);
-        parsed.extend(fields.in_element("steps", index, parse));
+        fields.in_element("steps", index, |fields| {
+            let on_range = match (step.kind, &group) {
+                (Some(Kind::Item(step)), _) => {
+                    let step = parse_step(fields, &name, step, value_bytes_max);
+                    return parsed.items.extend(step.map(|it| (index, it)));
+                }
+                (Some(Kind::Bounded(step)), _) => {
+                    let step = parse_bounded(fields, &name, step, value_bytes_max);
+                    return parsed.items.extend(step.map(|it| (index, it)));
+                }
+                (Some(Kind::RequireEmpty(range)), Some(group)) => {
+                    Some(OnRange::parse(fields, group, &range, RangeAction::Require(0)))
+                }
+                (Some(Kind::RequireUnchanged(version)), Some(group)) => {
+                    OnRange::unchanged(fields, group, version)
+                }
+                (Some(Kind::DeleteRange(range)), Some(group)) => {
+                    Some(OnRange::parse(fields, group, &range, RangeAction::Delete))
+                }
+                // It may be a kind that only a later release knows, so the others must not run without it.
+                (None, _) | (_, None) => {
+                    fields.refuse("kind", "set a kind that this node knows".to_owned())
+                }
+            };
+            parsed.ranges.extend(on_range.map(|it| (index, it)));
+        });
     }
-    let bytes: usize = parsed.iter().map(|step| step.action.value_bytes()).sum();
-    if bytes > Transaction::BYTES_MAX {
-        let why = format!(
-            "the values of a transaction are limited to {} bytes in total, but these have {bytes}",
-            Transaction::BYTES_MAX
+    parsed.group = group.or_else(|| Some(parsed.items.first()?.1.key.clone()));
+    parsed.check(fields, "steps")
+}
+
+pub(super) fn parse_load(
+    message: proto::RegisterGroupLoadRequest,
+    value_bytes_max: usize,
+) -> Result<Steps, Status> {
+    let proto::RegisterGroupLoadRequest { registers, group, sort_prefixes, missing_only } = message;
+    let (mut fields, mut parsed) = (Fields::default(), Steps::default());
+    if !(1..=Snapshot::RECORDS_MAX).contains(&registers.len()) {
+        fields.refuse::<()>("registers", format!("give 1 to {}", Snapshot::RECORDS_MAX));
+        return Err(fields.into_status());
+    }
+    for (index, register) in registers.into_iter().enumerate() {
+        let parse =
+            |fields: &mut Fields| parse_register(fields, register, missing_only, value_bytes_max);
+        parsed.items.extend(fields.in_element("registers", index, parse).map(|it| (index, it)));
+    }
+    let group = (!sort_prefixes.is_empty()).then(|| fields.register_item(&group, b"")).flatten();
+    let action = if missing_only { RangeAction::RequireNoOthers } else { RangeAction::Delete };
+    for (prefix, group) in sort_prefixes.into_iter().zip(group.iter().cycle()) {
+        let range = proto::SortRange { prefix, ..proto::SortRange::default() };
+        let index = parsed.items.len() + parsed.ranges.len();
+        parsed.ranges.push((index, OnRange::parse(&mut fields, group, &range, action)));
+    }
+    parsed.group = group.or_else(|| Some(parsed.items.first()?.1.key.clone()));
+    let slot = parsed.group.as_ref().map(RegisterKey::own_slot);
+    if parsed.items.iter().any(|it| Some(it.1.key.own_slot()) != slot) {
+        fields.refuse::<()>(
+            "registers",
+            "they must share a hash slot with each other and the group".to_owned(),
         );
-        fields.refuse::<()>("steps", why);
     }
-    if fields.any_refused() { Err(fields.into_status()) } else { Ok(parsed) }
+    parsed.check(fields, "registers")
 }
 
-fn check_distinct(fields: &mut Fields, steps: &[proto::TransactStep]) {
-    let mut seen = BTreeMap::new();
-    for (index, step) in steps.iter().enumerate() {
-        if let Some(earlier) = seen.insert(&step.sort, index) {
-            let why = format!("an item can have only one step, and steps[{earlier}] has this one");
-            fields.refuse::<()>(&format!("steps[{index}].sort"), why);
-        }
+fn parse_register(
+    fields: &mut Fields,
+    register: proto::RegisterLoadRequest,
+    missing_only: bool,
+    value_bytes_max: usize,
+) -> Option<Step> {
+    if register.condition.is_some() {
+        return fields.refuse("condition", "it must not be set".to_owned());
     }
+    let key = fields.register_key(register.database, &register.key)?;
+    let value = fields.value(register.value, value_bytes_max)?;
+    let kind = checked_kind(fields, register.r#type, &value)? as u8;
+    let ttl_ms = (register.ttl_ms != 0).then_some(register.ttl_ms);
+    let write = if missing_only {
+        Write::Fill { kind, value, ttl_ms }
+    } else {
+        Write::Set { kind, value, ttl_ms, keep_ttl: false }
+    };
+    Some(Step { key, action: TransactionStep { condition: None, write: Some(write) } })
 }
 
-/// The result is valid only if no field was refused.
+fn parse_bounded(
+    fields: &mut Fields,
+    group: &[u8],
+    bounded: Bounded,
+    value_bytes_max: usize,
+) -> Option<Step> {
+    let Bounded { step, at_least, at_most } = bounded;
+    let mut step = parse_step(fields, group, step.unwrap_or_default(), value_bytes_max)?;
+    if step.action.condition.is_some() || at_least.or(at_most).is_none() {
+        return fields
+            .refuse("bounded", "set at_least or at_most, and no other condition".to_owned());
+    }
+    step.action.condition =
+        Some(Condition::Within(at_least.unwrap_or(i64::MIN), at_most.unwrap_or(i64::MAX)));
+    Some(step)
+}
+
+/// The result is valid only if no field was refused. Without a group, the sort key is a whole name.
 fn parse_step(
     fields: &mut Fields,
     group: &[u8],
     step: proto::TransactStep,
     value_bytes_max: usize,
 ) -> Option<Step> {
-    let key = fields.register_item(group, &step.sort);
+    let key = if group.is_empty() {
+        fields.register_key(0, &step.sort)
+    } else {
+        fields.register_item(group, &step.sort)
+    };
     let condition = step.condition.and_then(|it| fields.condition(it, value_bytes_max));
     let write = match step.action {
         Some(Action::Get(_)) => None,

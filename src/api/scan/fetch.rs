@@ -12,9 +12,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::journals::Mark;
 use crate::api::error;
 use crate::protocol::op::Failure;
-use crate::protocol::scan::{BOUNDED, ScanQuery};
+use crate::protocol::register::RegisterKey;
+use crate::protocol::scan::{Agreement, BOUNDED, ScanQuery};
 use crate::protocol::step::MergedPage;
 use crate::types::Key;
 
@@ -25,8 +27,33 @@ const PAGE_BYTES_MAX: u32 = 768 << 10;
 /// A fetch ends after a page that took this long, so that the client sees progress.
 const SLOW_PAGE: Duration = Duration::from_millis(500);
 
-/// A page, and whether R replicas contributed to it.
-pub(super) type Read = Result<(MergedPage, bool), Failure>;
+pub(super) type Read = Result<(MergedPage, Facts), Failure>;
+
+/// What a scan knows of a page, besides its live records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Facts {
+    pub(super) agreement: Agreement,
+    /// Some register with a hash tag, which may be deleted.
+    pub(super) tagged: Option<RegisterKey>,
+    /// Whether one of those is not an item of a group.
+    pub(super) has_loose_tags: bool,
+    /// The journal, as the page has shown it or as it was read afterwards.
+    pub(super) journal: Option<Mark>,
+    /// Whether a transaction may have run while it was read.
+    pub(super) had_transactions: bool,
+}
+
+impl Facts {
+    pub(super) fn of(agreement: Agreement) -> Self {
+        Self {
+            agreement,
+            tagged: None,
+            has_loose_tags: false,
+            journal: None,
+            had_transactions: false,
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Fetched {
@@ -57,7 +84,7 @@ pub(super) async fn fetch<R: Future<Output = Read>>(
         query.bytes_max = if is_due { limit } else { BOUNDED + limit };
         let result = read(query.clone()).await;
         fetched.slowest = fetched.slowest.max(began.elapsed());
-        if !is_due && !matches!(result, Ok((_, true))) {
+        if !is_due && !result.as_ref().is_ok_and(|it| it.1.agreement.is_complete()) {
             due.cancelled().await;
             continue;
         }
@@ -111,7 +138,8 @@ mod tests {
     fn a_huge_record_is_read_only_once_its_fetch_is_due() {
         let read = |query: ScanQuery| {
             let is_declined = bound_of(query.bytes_max).is_some();
-            let page = (!is_declined).then(|| (MergedPage::default(), true));
+            let page =
+                (!is_declined).then(|| (MergedPage::default(), Facts::of(Agreement::Unanimous)));
             std::future::ready(page.ok_or_else(|| Failure::before(Reason::QuorumNotReached)))
         };
         let (partition, after, filter) = (Partition(0), Bytes::new(), ScanFilter::default());
@@ -122,6 +150,9 @@ mod tests {
         let mut running = Box::pin(fetch(query, reserved, due.clone(), read));
         assert!(running.as_mut().now_or_never().is_none());
         due.cancel();
-        assert_eq!(running.now_or_never().unwrap().pages, [Ok((MergedPage::default(), true))]);
+        assert_eq!(
+            running.now_or_never().unwrap().pages,
+            [Ok((MergedPage::default(), Facts::of(Agreement::Unanimous)))]
+        );
     }
 }

@@ -24,7 +24,7 @@ use crate::protocol::register::{
     Ballot, Journal, Operation, Refusal, RegisterError, RegisterKey, Request, State,
 };
 use crate::protocol::scan::{ScanFilter, ScanQuery};
-use crate::types::Partition;
+use crate::types::{Partition, Stamp};
 
 /// Reading this many journals costs about as much as a probe, which a short scan thus avoids.
 const READS_BEFORE_PROBE: usize = 64;
@@ -38,6 +38,31 @@ pub(super) struct Journals {
     /// The end of the last window, and the partitions in it that have no journal.
     probed_until: u16,
     absent: BTreeSet<Partition>,
+}
+
+/// What a scan has seen of a journal. Every transaction changes it before it writes a register.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// With its stamp, which is zero if there is no journal.
+    Empty(Stamp),
+    /// It has entries, or could not be read.
+    Busy,
+}
+
+impl Mark {
+    pub(super) const ABSENT: Self = Self::Empty(Stamp(0));
+
+    pub(super) fn of(record: &Record) -> Self {
+        let state = State::of(record);
+        if state.size() == 0 { Self::Empty(state.stamp) } else { Self::Busy }
+    }
+
+    /// The present journal in the partition of `page`.
+    pub(super) async fn read(backend: &impl DataPath, page: &ScanQuery, timeout: Duration) -> Self {
+        read(backend, page, Some(EMPTY_BYTES_MAX), timeout)
+            .await
+            .map_or(Self::Busy, |it| Self::of(&it))
+    }
 }
 
 /// Why a partition may hold half of a transaction.
@@ -76,10 +101,10 @@ pub(super) async fn replay(
     page: &ScanQuery,
     timeout: Duration,
     due: &CancellationToken,
-) -> Result<(), NotReplayed> {
+) -> Result<Mark, NotReplayed> {
     let was_due = due.is_cancelled();
     match read(backend, page, Some(EMPTY_BYTES_MAX), timeout).await {
-        Ok(record) if State::of(&record).size() == 0 => return Ok(()),
+        Ok(record) if Mark::of(&record) != Mark::Busy => return Ok(Mark::of(&record)),
         Err(failure) if was_due => return Err(NotReplayed::Unread(failure)),
         Ok(_) | Err(_) => due.cancelled().await,
     }
@@ -87,11 +112,13 @@ pub(super) async fn replay(
     let journal = Journal::of(&record)
         .map_err(|_| NotReplayed::Failed(error::defect("a journal cannot be decoded")))?;
     // One replay covers all entries.
-    let Some((key, _)) = journal.entries.into_iter().next() else { return Ok(()) };
+    let Some((key, _)) = journal.entries.into_iter().next() else { return Ok(Mark::of(&record)) };
     // Unlike a Get, a fence works on every type, and returns no value.
     let fence = Request::new(key, Operation::Fence(Ballot::default()));
     let results = backend.registers(vec![(fence, None)], timeout).await;
-    results.into_iter().try_for_each(|result| result.map(drop).map_err(refused))
+    let finished = results.into_iter().try_for_each(|result| result.map(drop));
+    finished.map_err(|error| NotReplayed::Failed(refused(error, "a transaction to finish")))?;
+    Ok(Mark::Busy)
 }
 
 /// The newest journal of R replicas. The default record stands for none.
@@ -103,8 +130,8 @@ async fn read(
 ) -> Result<Record, Failure> {
     let filter = ScanFilter { prefix: prefix(), omit_values_above };
     let query = ScanQuery { after: Bytes::new(), bytes_max: EMPTY_BYTES_MAX, filter, ..*page };
-    let (page, is_complete) = backend.scan(query, timeout).await?;
-    if !is_complete {
+    let (page, agreement) = backend.scan(query, timeout).await?;
+    if !agreement.is_complete() {
         return Err(Failure::before(Reason::QuorumNotReached));
     }
     let journal = page.entries.into_iter().find(|(key, _)| RegisterKey::is_journal(key));
@@ -116,14 +143,17 @@ pub(super) fn prefix() -> Bytes {
     RegisterKey::journal().stored().bytes().clone()
 }
 
-fn refused(error: RegisterError) -> NotReplayed {
-    let (reason, why) = if error == RegisterError::NotStarted(Refusal::Overloaded) {
+/// The status of a scan whose request to a proposer has failed.
+pub(super) fn refused(error: RegisterError, needs: &str) -> Status {
+    let (reason, why) = if matches!(
+        error,
+        RegisterError::NotStarted(Refusal::Overloaded | Refusal::Oversized(_))
+    ) {
         (Reason::Overloaded, "the node or the proposer is overloaded")
     } else {
         (Reason::QuorumNotReached, "no proposer has completed it (see `coterie status`)")
     };
-    let message = format!("the scan needs a transaction to finish, but {why}");
-    NotReplayed::Failed(error::refused(reason, message))
+    error::refused(reason, format!("the scan needs {needs}, but {why}"))
 }
 
 #[cfg(test)]

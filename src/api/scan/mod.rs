@@ -4,9 +4,11 @@
 mod compat_tests;
 mod expired;
 mod fetch;
+mod groups;
 mod journals;
 pub(super) mod names;
 pub(crate) mod pager;
 mod plan;
+pub(super) mod snapshot;
 pub(crate) mod token;
 pub(super) mod walk;

@@ -60,8 +60,8 @@ impl Names {
         let mut query = self.query.as_scan();
         query.partial = self.is_partial;
         query.filter.omit_values_above = Some(0);
-        let (mut page, is_complete) = backend.scan(query, timeout).await?;
-        self.has_gap |= !is_complete;
+        let (mut page, agreement) = backend.scan(query, timeout).await?;
+        self.has_gap |= !agreement.is_complete();
         match &page.next {
             Some(last) => self.query.scan.skip_through(last),
             None => self.query.scan.keys = Range::default(),

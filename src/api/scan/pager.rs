@@ -15,8 +15,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::expired;
-use super::fetch::{Fetched, PAGE_BYTES, Read, fetch, next_page};
-use super::journals::{self, Journals, NotReplayed};
+use super::fetch::{Facts, Fetched, PAGE_BYTES, Read, fetch, next_page};
+use super::journals::{self, Journals, Mark, NotReplayed};
 use super::plan::Plan;
 use crate::api::error;
 use crate::api::node::DataPath;
@@ -25,9 +25,10 @@ use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
 use crate::protocol::register::RegisterKey;
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery, bound_of, just_before};
+use crate::protocol::scan::{Agreement, ProbeQuery, ScanFilter, ScanQuery, bound_of, just_before};
 use crate::protocol::step::MergedPage;
 use crate::protocol::window::Window;
+use crate::register_item;
 use crate::types::{Key, Partition};
 
 /// Fetches that are due at a time. It bounds the pages that a scan holds outside the node's pool.
@@ -71,7 +72,7 @@ pub(crate) enum Order {
 }
 
 /// Where a scan continues.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) partition: Partition,
     /// Empty at the start of the partition.
@@ -83,6 +84,16 @@ pub(crate) struct Page {
     pub(crate) partition: Partition,
     pub(crate) entries: Vec<(Key, Record)>,
     pub(crate) gap: Option<Gap>,
+    pub(super) facts: Facts,
+}
+
+/// What a fetch does about its partition's journal.
+#[derive(Clone, Copy)]
+enum Before {
+    Ignore,
+    Replay,
+    /// It was like this before the fetch began.
+    Known(Mark),
 }
 
 /// What a partial scan could not read.
@@ -176,6 +187,11 @@ impl<B: DataPath> Pager<B> {
         self
     }
 
+    /// Whether its pages say if transactions ran meanwhile.
+    pub(super) fn reads_journals(&self) -> bool {
+        self.journals.is_some()
+    }
+
     /// How many partitions it may read at a time.
     pub(crate) fn width(&self) -> usize {
         AHEAD + self.window.extra()
@@ -207,7 +223,12 @@ impl<B: DataPath> Pager<B> {
             self.move_to_next_page();
             let Some(Fetch { task, .. }) = self.ahead.pop_front() else {
                 // A whole window was empty. The caller gets its turn before the next probe.
-                return Ok(Some(Page { partition, entries: vec![], gap: None }));
+                return Ok(Some(Page {
+                    partition,
+                    entries: vec![],
+                    gap: None,
+                    facts: Facts::of(Agreement::Unanimous),
+                }));
             };
             self.current =
                 task.await.map_err(|_| error::defect("a scan page was never completed"))??;
@@ -233,9 +254,13 @@ impl<B: DataPath> Pager<B> {
             let Some(partition) = self.plan.next_read() else { break };
             let is_resumed = partition == self.position.partition;
             let after = if is_resumed { self.position.after.clone() } else { Bytes::new() };
-            let replays = self.journals.as_mut().is_some_and(|it| it.take_read(partition));
+            let before = match self.journals.as_mut().map(|it| it.take_read(partition)) {
+                None => Before::Ignore,
+                Some(true) => Before::Replay,
+                Some(false) => Before::Known(Mark::ABSENT),
+            };
             let at = Position { partition, after };
-            self.ahead.push_back(self.request(at, reserved, is_due, replays));
+            self.ahead.push_back(self.request(at, reserved, is_due, before));
         }
     }
 
@@ -267,8 +292,9 @@ impl<B: DataPath> Pager<B> {
             self.plan.note_read(read.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
         }
         let Selection { prefix, partial, order, .. } = &self.selection;
+        let facts = read.as_ref().map_or(Facts::of(Agreement::Incomplete), |it| it.1.clone());
         let (MergedPage { mut entries, next }, gap) = match read {
-            Ok((page, is_complete)) => (page, (!is_complete).then_some(Gap::Incomplete)),
+            Ok((page, _)) => (page, (!facts.agreement.is_complete()).then_some(Gap::Incomplete)),
             Err(failure) if *partial && failure.reason == Reason::QuorumNotReached => {
                 let gap = if at.after.is_empty() { Gap::Missing } else { Gap::Incomplete };
                 (MergedPage::default(), Some(gap))
@@ -280,16 +306,20 @@ impl<B: DataPath> Pager<B> {
             let next = Position { partition: at.partition, after };
             if !self.current.pages.is_empty() {
                 self.position = next;
-                return Ok(Page { partition: at.partition, entries, gap });
+                return Ok(Page { partition: at.partition, entries, gap, facts });
             }
             let place = match order {
                 Order::Sorted => 0,
                 Order::Interleaved => self.ahead.len(),
             };
-            self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD, false));
+            let before = facts
+                .journal
+                .filter(|_| self.reads_journals())
+                .map_or(Before::Ignore, Before::Known);
+            self.ahead.insert(place, self.request(next, self.reserve(), place < AHEAD, before));
         }
         self.move_to_next_page();
-        Ok(Page { partition: at.partition, entries, gap })
+        Ok(Page { partition: at.partition, entries, gap, facts })
     }
 
     /// The partitions of a window that have no key with the prefix.
@@ -302,13 +332,12 @@ impl<B: DataPath> Pager<B> {
         empty.into_iter().map(Partition::ordinary).collect()
     }
 
-    /// If it `replays`, the fetch starts with the partition's journal.
     fn request(
         &self,
         at: Position,
         reserved: Option<OwnedSemaphorePermit>,
         is_due: bool,
-        replays: bool,
+        before: Before,
     ) -> Fetch {
         let Selection { prefix, values, consistency, partial, timeout, .. } =
             self.selection.clone();
@@ -328,7 +357,7 @@ impl<B: DataPath> Pager<B> {
         if is_due {
             due.cancel();
         }
-        let pages = read_pages(backend, query, reserved, due.clone(), timeout, replays);
+        let pages = read_pages(backend, query, reserved, due.clone(), timeout, before);
         Fetch { at, due, task: AbortOnDropHandle::new(tokio::spawn(pages)) }
     }
 
@@ -344,24 +373,39 @@ async fn read_pages<B: DataPath>(
     reserved: Option<OwnedSemaphorePermit>,
     due: CancellationToken,
     timeout: Duration,
-    replays: bool,
+    before: Before,
 ) -> Result<Fetched, Status> {
-    let replayed = if replays {
+    let replayed = match before {
+        Before::Ignore => Ok(None),
+        Before::Known(mark) => Ok(Some(mark)),
         // Few fetches need it, so the others do not carry its state.
-        Box::pin(journals::replay(&backend, &query, timeout, &due)).await
-    } else {
-        Ok(())
+        Before::Replay => {
+            Box::pin(journals::replay(&backend, &query, timeout, &due)).await.map(Some)
+        }
     };
-    let is_replayed = match replayed {
-        Ok(()) => true,
-        Err(_) if query.partial => false,
+    let (before, is_replayed) = match replayed {
+        Ok(mark) => (mark, true),
+        Err(_) if query.partial => (Some(Mark::Busy), false),
         Err(NotReplayed::Unread(failure)) => return Err(refused(&backend, &failure)),
         Err(NotReplayed::Failed(status)) => return Err(status),
     };
-    let read = move |query| read_page(backend.clone(), query, timeout);
-    let mut fetched = fetch(query, reserved, due, read).await;
-    for (_, is_complete) in fetched.pages.iter_mut().flatten() {
-        *is_complete &= is_replayed;
+    let reader = backend.clone();
+    let read = move |query| read_page(reader.clone(), query, timeout);
+    let mut fetched = fetch(query.clone(), reserved, due, read).await;
+    let Some(before) = before else { return Ok(fetched) };
+    let shown = fetched.pages.back().and_then(|it| it.as_ref().ok()?.1.journal);
+    let has_tags = fetched.pages.iter().flatten().any(|it| it.1.tagged.is_some());
+    let after = match shown {
+        Some(mark) => mark,
+        None if has_tags => Box::pin(Mark::read(&backend, &query, timeout)).await,
+        None => before,
+    };
+    for (_, facts) in fetched.pages.iter_mut().flatten() {
+        (facts.journal, facts.had_transactions) =
+            (Some(after), after != before || after == Mark::Busy);
+        if !is_replayed {
+            facts.agreement = Agreement::Incomplete;
+        }
     }
     Ok(fetched)
 }
@@ -370,15 +414,42 @@ async fn read_page<B: DataPath>(backend: B, query: ScanQuery, timeout: Duration)
     let (partition, consistency) = (query.partition, query.consistency);
     // A bounded page gets a second attempt.
     let limit = if bound_of(query.bytes_max).is_some() { timeout / 4 } else { timeout };
-    let (mut page, is_complete) = backend.scan(query, limit).await?;
+    let has_prefix = !query.filter.prefix.is_empty();
+    let (mut page, agreement) = backend.scan(query, limit).await?;
+    let mut facts = Facts::of(agreement);
     if partition.holds_registers() {
+        note_tags(&page, &mut facts);
+        // The journal follows all registers.
+        facts.journal = (!has_prefix && page.next.is_none()).then(|| {
+            let journal =
+                page.entries.iter().rev().take(2).find(|it| RegisterKey::is_journal(&it.0));
+            journal.map_or(Mark::ABSENT, |it| Mark::of(&it.1))
+        });
         // A proposer needs a majority, which other scans must not wait for.
-        let has_majority = is_complete && consistency != Consistency::One;
+        let has_majority = agreement.is_complete() && consistency != Consistency::One;
         let patience = if has_majority { timeout / 2 } else { Duration::ZERO };
         let now = backend.expiry_time();
         expired::remove(&backend, &mut page.entries, now, patience).await;
     }
-    Ok((page, is_complete))
+    Ok((page, facts))
+}
+
+fn note_tags(page: &MergedPage, facts: &mut Facts) {
+    let braced = page.entries.iter().filter(|it| it.0.bytes().contains(&b'{'));
+    for key in braced
+        .filter_map(|it| RegisterKey::from_stored(it.0.clone()))
+        .filter(|it| it.tag().is_some())
+    {
+        facts.has_loose_tags |= group_prefix(key.stored().bytes()).is_none();
+        facts.tagged.get_or_insert(key);
+    }
+}
+
+/// What the stored keys of a group's items start with, if this is one of them.
+pub(super) fn group_prefix(stored: &Bytes) -> Option<Bytes> {
+    let (0, name) = stored.split_first()? else { return None };
+    let group = name.iter().position(|&byte| byte == b'{')?;
+    register_item::is_item(name).then(|| stored.slice(..2 * group + 3))
 }
 
 /// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or

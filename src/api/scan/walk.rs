@@ -1,6 +1,6 @@
 //! Streams the pages of a scan to a gRPC client, in messages that each carry a page token.
 //!
-//! A scan holds at most two messages besides its [`Pager`], and ends if the client stops reading.
+//! A scan holds at most two messages besides its pages and one snapshot, and ends if the client stops reading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::pager::{Gap, Order, Page, Pager, Position, Selection};
+use super::groups::Groups;
+use super::pager::{Gap, Order, Page, Position, Selection};
 use super::token::{self, PageToken};
 use crate::api::admission::gate::{Gate, Place};
 use crate::api::error;
@@ -25,6 +26,7 @@ use crate::api::timer::Timer;
 use crate::api::trace::Traced;
 use crate::proto;
 use crate::protocol::context::Context;
+use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::register::{RegisterKey, State};
 use crate::types::{ClusterId, Key, Partition, Wall};
@@ -61,6 +63,8 @@ pub(crate) struct Walk {
     until: Option<Instant>,
     /// In a partial scan, the gaps since the last message.
     gaps: Option<proto::PartialScanPage>,
+    /// Whether each token is wrapped in a report on register groups.
+    reports_groups: bool,
     timer: Timer,
 }
 
@@ -129,6 +133,9 @@ impl Walk {
             contexts: message.contexts.then_some(cluster),
         };
         let is_partial = metadata.get(proto::ALLOW_PARTIAL).is_some_and(|value| value == "true");
+        let reports_groups = scope != Scope::Keys
+            && consistency != Consistency::One
+            && metadata.get(proto::GROUP_REPORTS).is_some_and(|value| value == "true");
         let selection = Selection {
             registers: scope != Scope::Keys,
             prefix,
@@ -149,12 +156,17 @@ impl Walk {
             patience: settings.scan_patience,
             until,
             gaps: is_partial.then(proto::PartialScanPage::default),
+            reports_groups,
             timer: Timer::default(),
         })
     }
 
     pub(crate) fn is_partial(&self) -> bool {
         self.gaps.is_some()
+    }
+
+    pub(crate) fn reports_groups(&self) -> bool {
+        self.reports_groups
     }
 
     /// Walks in a task of its own, which ends when the client goes, or takes nothing any more.
@@ -195,8 +207,7 @@ impl Walk {
 
     async fn walk<B: DataPath>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
         let mut gathered = Gathered::new();
-        let mut pager = Pager::new(backend.clone(), self.selection.clone(), self.position.clone())
-            .replaying_journals();
+        let mut pager = Groups::new(backend.clone(), self.selection.clone(), self.position.clone());
         let ended = loop {
             let Some(page) = pager.next().await.transpose() else { break Ok(()) };
             if self.until.is_some_and(|until| Instant::now() >= until) {
@@ -207,14 +218,15 @@ impl Walk {
                 Ok(page) => self.gather(backend, page, &mut gathered),
                 Err(status) => break Err(status),
             }
-            if !self.has_ended() && self.is_due(&gathered) {
-                self.send(&mut gathered, sender).await?;
+            let must_go_on = self.reports_groups && pager.is_inside_snapshot();
+            if !self.has_ended() && !must_go_on && self.is_due(&gathered) {
+                self.send(&mut gathered, &mut pager.report, sender).await?;
                 count(backend);
             }
         };
         // Before an error, a message that says nothing new would pass for progress.
         if ended.is_ok() || self.sent != self.position {
-            self.send(&mut gathered, sender).await?;
+            self.send(&mut gathered, &mut pager.report, sender).await?;
         }
         ended.map_err(End::Failed)
     }
@@ -244,7 +256,12 @@ impl Walk {
     }
 
     /// Sends what was gathered, with the token of where the walk stands.
-    async fn send(&mut self, gathered: &mut Gathered, sender: &Sender) -> Result<(), End> {
+    async fn send(
+        &mut self,
+        gathered: &mut Gathered,
+        report: &mut proto::RegisterScanPage,
+        sender: &Sender,
+    ) -> Result<(), End> {
         let Position { partition, after } = self.position.clone();
         let token = PageToken {
             cluster: self.cluster,
@@ -256,6 +273,10 @@ impl Walk {
         let mut page_token = if self.has_ended() { Bytes::new() } else { token.encode() };
         if let Some(gaps) = self.gaps.as_mut().map(std::mem::take) {
             page_token = proto::PartialScanPage { page_token, ..gaps }.encode_to_vec().into();
+        }
+        let report = std::mem::take(report);
+        if self.reports_groups {
+            page_token = proto::RegisterScanPage { page_token, ..report }.encode_to_vec().into();
         }
         let message = proto::ScanResponse {
             entries: std::mem::take(&mut gathered.entries),

@@ -17,6 +17,9 @@ use crate::client::Options;
 use crate::client::registers::{Condition, Group, Registers};
 use crate::term::Output;
 
+/// The conditions that exclude all others.
+const CONDITION: &str = "one-condition";
+
 /// Update keys atomically: compare-and-set, counters, locks, watches and transactions
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -183,9 +186,14 @@ Examples:
   increment  optionally delta (by default 1) and ttl
   expire     ttl, or "never": true
 
-Any step can have one condition: "if_absent": true, "if_present": true, "if_version": "VERSION" or
-"if_value": "VALUE". The fields work like the flags of the commands with the same names. For bytes
-that are not text, give base64 in sort_b64, value_b64 or if_value_b64.
+Any step can have one condition: "if_absent": true, "if_present": true, "if_version": "VERSION",
+"if_value": "VALUE", or the numbers if_at_least and if_at_most. The fields work like the flags of the
+commands with the same names. For bytes that are not text, give base64 in sort_b64, value_b64 and so on.
+
+Up to 16 steps can be on ranges instead, and have no `sort`:
+
+  require_empty, delete_range  any of prefix, gte, gt, lte and lt, or "all": true
+  require_unchanged            range_version, from `register query --range-version`
 
 Each line of output has a step's sort key, `ok`, the item's version (0 if it does not exist), and
 the value after a get or an increment. If a condition does not hold, or an item to expire does not
@@ -209,8 +217,8 @@ Examples:
 Each line has an item's sort key, a tab and its value. With -o json, it also has the version and the
 TTL. Sort keys are compared byte by byte, so `10` comes before `9`.
 
-A query reads pages of up to 256 items or 1 MiB. Each page is linearizable, and never shows half of
-a transaction. Several pages are not a snapshot.
+Up to 10,000 items and 4 MiB are read at one instant. Recently deleted items count too. A larger
+range has several pages, and the command warns if the group changes between them.
 
 If --limit leaves items out, standard error has a token for --page-token. With -o json, that line
 is {\"page_token\":\"…\"}.
@@ -223,13 +231,24 @@ Examples:
   coterie register query inbox/7 --prefix msg/ --count
   coterie register query inbox/7 --gte msg/40 --lt msg/50 -o json")]
     Query(QueryArgs),
+    /// Delete a range of a register group, or all of it, atomically
+    #[command(after_help = "\
+The range can have up to 10,000 items and 4 MiB. Recently deleted items count too. To delete more,
+though not atomically, use `register delete --prefix`.
+
+Exit codes: 0 deleted or already empty. `coterie register --help` lists the others.
+
+Examples:
+  coterie register delete-range inbox/7 --prefix msg/ --lt msg/40
+  coterie register delete-range inbox/7 --all")]
+    DeleteRange(DeleteRangeArgs),
     /// List the registers that start with a prefix, and their values
     #[command(after_help = "\
 Registers are ordered by partition, and bytewise within each partition. A scan is not a snapshot
 and is not linearizable: it can show a write with an unknown outcome that never takes effect.
 
-To list a register group, use `register query`. A scan can show half of a transaction, and only its
-JSON names an item by group and sort key.
+It shows each register group as of one instant, or warns. Only its JSON names an item by group and
+sort key. To list one group, use `register query`.
 
 Exit codes: 0 found, 3 no registers match. `coterie register --help` lists the others.
 
@@ -293,20 +312,25 @@ pub(super) struct Common {
 }
 
 #[derive(Args, Debug)]
-#[group(multiple = false)]
 pub(super) struct ConditionArgs {
     /// Only if the register does not exist
-    #[arg(long = "if-absent")]
+    #[arg(long = "if-absent", group = CONDITION)]
     absent: bool,
     /// Only if the register exists
-    #[arg(long = "if-present")]
+    #[arg(long = "if-present", group = CONDITION)]
     present: bool,
     /// Only if the register has this version; 0 means that it does not exist
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", group = CONDITION)]
     if_version: Option<u64>,
     /// Only if the register has this value
-    #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true, group = CONDITION)]
     if_value: Option<OsString>,
+    /// Only if the register is a counter of at least this; an absent one counts as 0
+    #[arg(long, value_name = "N", allow_negative_numbers = true, conflicts_with = CONDITION)]
+    if_at_least: Option<i64>,
+    /// Only if the register is a counter of at most this
+    #[arg(long, value_name = "N", allow_negative_numbers = true, conflicts_with = CONDITION)]
+    if_at_most: Option<i64>,
 }
 
 /// One register group, and how to reach it.
@@ -338,9 +362,29 @@ pub(super) struct QueryArgs {
     pub(super) range: SortRange,
     #[command(flatten)]
     pub(super) paging: Paging,
+    /// Fail, instead of warning, if the group changes between pages
+    #[arg(long)]
+    pub(super) snapshot: bool,
+    /// Print the result's range version on standard error, for a require_unchanged step
+    #[arg(long, conflicts_with = "count")]
+    pub(super) range_version: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(super) output: ScanOutput,
+    #[command(flatten)]
+    pub(super) group: GroupArgs,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct DeleteRangeArgs {
+    #[command(flatten)]
+    pub(super) range: SortRange,
+    /// Delete the whole group
+    #[arg(long, conflicts_with = "SortRange", required_unless_present = "SortRange")]
+    all: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(super) output: Output,
     #[command(flatten)]
     pub(super) group: GroupArgs,
 }
@@ -461,5 +505,11 @@ impl ConditionArgs {
             .or(self.if_version.map(Condition::Version))
             .or(self.absent.then_some(Condition::Absent))
             .or(self.present.then_some(Condition::Present))
+            .or(bounds(self.if_at_least, self.if_at_most))
     }
+}
+
+pub(super) fn bounds(least: Option<i64>, most: Option<i64>) -> Option<Condition> {
+    let between = least.zip(most).map(|(least, most)| Condition::Between(least, most));
+    between.or(least.map(Condition::AtLeast)).or(most.map(Condition::AtMost))
 }

@@ -71,6 +71,7 @@ pub async fn register(args: RegisterArgs) -> anyhow::Result<ExitCode> {
         Command::Watch { common, after, wait } => watch(&common, after, wait).await,
         Command::Transact(args) => transact::transact(&args).await,
         Command::Query(args) => query::query(&args).await,
+        Command::DeleteRange(args) => query::delete_range(&args).await,
         Command::Scan(args) => scan::scan(args).await,
         Command::Update(args) => update::update(&args).await,
         Command::Lock(args) => lock::lock(&args).await,

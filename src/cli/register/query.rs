@@ -1,19 +1,22 @@
-//! `register query`.
+//! `register query` and `register delete-range`.
 
 use std::io::{self, BufWriter, Write as _};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use bytes::Bytes;
+use serde_json::json;
 
-use super::args::QueryArgs;
+use super::args::{DeleteRangeArgs, QueryArgs};
 use super::listing::Listed;
-use crate::cli::exit::Exit;
+use crate::cli::args::to_base64;
+use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::namesakes::not_found;
 use crate::cli::range::{Bound, note_page_token, print_count};
 use crate::cli::register_name::item_key;
 use crate::cli::scan::ScanOutput;
 use crate::client::registers::{Item, Query};
-use crate::term;
+use crate::term::{self, Output};
 use crate::transfer::syntax::tsv;
 
 pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
@@ -21,8 +24,10 @@ pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     let client = group.registers().client();
     let failed = || format!("cannot query register group {}", args.group.name());
     if args.paging.count {
-        let count = group.count(query_of(args)).await.with_context(failed)?;
+        let (count, has_changed) =
+            group.count_checked(query_of(args)).await.with_context(failed)?;
         print_count(count, args.output)?;
+        warn_if(has_changed, args);
         if count == 0 {
             args.group.sought().print_notes(client).await;
         }
@@ -38,6 +43,15 @@ pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
         }
         out.flush()?;
     }
+    warn_if(items.has_changed(), args);
+    if args.range_version {
+        let why = "there is no range version: it needs feature level 7, and a result that fits one snapshot";
+        let version = to_base64(&Bytes::from(items.range_version().context(why)?));
+        match args.output {
+            ScanOutput::Tsv => term::note(format_args!("range version: {version}")),
+            ScanOutput::Json => term::note(json!({ "range_version": version })),
+        }
+    }
     if is_empty {
         return Err(not_found("no items found", args.group.sought().notes(client).await));
     }
@@ -45,14 +59,59 @@ pub(super) async fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     Ok(Exit::Ok.into())
 }
 
-fn query_of(args: &QueryArgs) -> Query {
-    let mut query = args.range.bounds().fold(Query::all(), |query, (bound, sort)| match bound {
+pub(super) async fn delete_range(args: &DeleteRangeArgs) -> anyhow::Result<ExitCode> {
+    let range = range_of(args.range.bounds())
+        .map_err(|why| Coded::error(Exit::Usage, format!("{why}; use --all")))?;
+    let deleted = args.group.open()?.delete_range(range).await;
+    let deleted = deleted
+        .with_context(|| format!("cannot delete from register group {}", args.group.name()))?;
+    exit::told(match args.output {
+        Output::Json => term::json(&json!({ "deleted": deleted })),
+        Output::Text => {
+            term::line(format_args!("deleted {}", term::count(deleted, "item"))).map_err(Into::into)
+        }
+    })?;
+    Ok(Exit::Ok.into())
+}
+
+/// The range of a delete or a condition. An unset shell variable must not make it the whole group.
+pub(super) fn range_of(
+    bounds: impl Iterator<Item = (Bound, Bytes)>,
+) -> Result<Query, &'static str> {
+    let bounds: Vec<_> = bounds.collect();
+    if bounds.iter().any(|(_, sort)| sort.is_empty()) {
+        return Err("a prefix or a bound must not be empty");
+    }
+    Ok(within(bounds.into_iter()))
+}
+
+fn warn_if(has_changed: bool, args: &QueryArgs) {
+    let group = args.group.name();
+    let warning = format!(
+        "register group {group} may have changed between two pages, so the result may show half of a transaction"
+    );
+    match args.output {
+        _ if !has_changed => {}
+        ScanOutput::Tsv => term::note(format_args!("warning: {warning}")),
+        ScanOutput::Json => term::note(json!({ "warning": warning })),
+    }
+}
+
+fn within(bounds: impl Iterator<Item = (Bound, Bytes)>) -> Query {
+    bounds.fold(Query::all(), |query, (bound, sort)| match bound {
         Bound::Prefix => query.prefix(sort),
         Bound::Gte => query.gte(sort),
         Bound::Gt => query.gt(sort),
         Bound::Lte => query.lte(sort),
         Bound::Lt => query.lt(sort),
-    });
+    })
+}
+
+fn query_of(args: &QueryArgs) -> Query {
+    let mut query = within(args.range.bounds());
+    if args.snapshot {
+        query = query.snapshot();
+    }
     if let Some(token) = &args.paging.page_token {
         query = query.page_token(token.clone());
     }

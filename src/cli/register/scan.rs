@@ -33,6 +33,9 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
         }
         out.flush()?;
     }
+    for warning in scan.report.warnings() {
+        term::note(format_args!("warning: {warning}"));
+    }
     if shown == 0 {
         let note = note_on_prefix(KeySpace::REGISTERS, &prefix, &client, &args.target).await;
         return Err(not_found("no registers found", note));

@@ -11,23 +11,29 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use super::args::bounds;
 use super::output::Verb;
+use super::query::range_of;
 use crate::cli::args;
 use crate::cli::name::shown_bytes;
-use crate::client::registers::{Condition, Step};
+use crate::cli::range::Bound;
+use crate::client::registers::{Condition, Query, Step};
 use crate::protocol::register::Transaction;
 use crate::register_item;
 use crate::transfer::syntax::Fields;
 
 /// Programs such as jq round a JSON number from this size on.
 const INEXACT_MIN: u64 = 1 << 53;
-const OPS: &str = "get, set, delete, increment or expire";
+const OPS: &str =
+    "get, set, delete, increment, expire, require_empty, require_unchanged or delete_range";
 
 /// A step, and what the output needs to know about it.
 #[derive(Debug)]
 pub(super) struct ParsedStep {
+    /// For a step on a range, its `op`.
     pub(super) sort: Bytes,
-    /// `None` for a get.
+    pub(super) is_on_range: bool,
+    /// `None` for a get, and for a condition on a range.
     pub(super) verb: Option<Verb>,
     pub(super) step: Step,
 }
@@ -53,7 +59,10 @@ pub(super) fn parse(group: &[u8], json: &[u8]) -> Result<Vec<ParsedStep>, String
     let mut steps: Vec<ParsedStep> = Vec::new();
     for (index, json) in all.into_iter().enumerate() {
         let step = parse_step(group, json.get()).map_err(|why| format!("steps[{index}]: {why}"))?;
-        if let Some(first) = steps.iter().position(|other| other.sort == step.sort) {
+        if let Some(first) = steps
+            .iter()
+            .position(|other| other.sort == step.sort && !other.is_on_range && !step.is_on_range)
+        {
             return Err(format!(
                 "steps[{first}] and steps[{index}] have the same sort key, {}; an item can have \
                  only one step",
@@ -69,24 +78,59 @@ fn parse_step(group: &[u8], json: &str) -> Result<ParsedStep, String> {
     let mut fields = Unused::of(json)?;
     let op: String =
         fields.take("op", OPS)?.ok_or_else(|| format!("`op` is missing; use {OPS}"))?;
-    let sort = fields.bytes("sort")?.ok_or("`sort` is missing")?;
-    register_item::encode(group, &sort).map_err(|why| why.to_string())?;
-    let (verb, step) = match op.as_str() {
-        "get" => (None, Step::get(sort.clone())),
-        "set" => (Some(Verb::Set), set(sort.clone(), &mut fields)?),
-        "delete" => (Some(Verb::Delete), Step::delete(sort.clone())),
-        "increment" => (Some(Verb::Increment), increment(sort.clone(), &mut fields)?),
-        "expire" => (Some(Verb::Expire), expire(sort.clone(), &mut fields)?),
-        _ => return Err(format!("`op` must be {OPS}, but is {}", shown_bytes(op.as_bytes()))),
+    let on_range =
+        |verb, step| ParsedStep { sort: op.clone().into(), is_on_range: true, verb, step };
+    let parsed = match op.as_str() {
+        "require_empty" => on_range(None, Step::require_empty(range(&mut fields)?)),
+        "delete_range" => on_range(Some(Verb::Delete), Step::delete_range(range(&mut fields)?)),
+        "require_unchanged" => {
+            let version: String =
+                fields.take("range_version", "a string")?.ok_or("`range_version` is missing")?;
+            let version =
+                args::base64(&version).map_err(|why| format!("`range_version`: {why}"))?;
+            on_range(None, Step::require_unchanged(version.into()))
+        }
+        _ => on_item(group, &op, &mut fields)?,
     };
-    let step = condition(&mut fields)?.into_iter().fold(step, Step::when);
     match fields.0.keys().next() {
         Some(name) => Err(format!(
             "`{op}` has no field {}; see `coterie register transact --help`",
             shown_bytes(name.as_bytes())
         )),
-        None => Ok(ParsedStep { sort, verb, step }),
+        None => Ok(parsed),
     }
+}
+
+fn range(fields: &mut Unused) -> Result<Query, String> {
+    let mut given = Vec::new();
+    for (name, bound) in [
+        ("prefix", Bound::Prefix),
+        ("gte", Bound::Gte),
+        ("gt", Bound::Gt),
+        ("lte", Bound::Lte),
+        ("lt", Bound::Lt),
+    ] {
+        given.extend(fields.bytes(name)?.map(|sort| (bound, sort)));
+    }
+    if given.is_empty() != fields.flag("all")? {
+        return Err("give either `all`, or any of `prefix`, `gte`, `gt`, `lte` and `lt`".to_owned());
+    }
+    Ok(range_of(given.into_iter())?)
+}
+
+fn on_item(group: &[u8], op: &str, fields: &mut Unused) -> Result<ParsedStep, String> {
+    let sort = fields.bytes("sort")?.ok_or("`sort` is missing")?;
+    register_item::encode(group, &sort).map_err(|why| why.to_string())?;
+    let (verb, step) = match op {
+        "get" => (None, Step::get(sort.clone())),
+        "set" => (Some(Verb::Set), set(sort.clone(), fields)?),
+        "delete" => (Some(Verb::Delete), Step::delete(sort.clone())),
+        "increment" => (Some(Verb::Increment), increment(sort.clone(), fields)?),
+        "expire" => (Some(Verb::Expire), expire(sort.clone(), fields)?),
+        _ => return Err(format!("`op` must be {OPS}, but is {}", shown_bytes(op.as_bytes()))),
+    };
+    let step = condition(fields)?.into_iter().fold(step, Step::when);
+    Ok(ParsedStep { sort, is_on_range: false, verb, step })
 }
 
 fn set(sort: Bytes, fields: &mut Unused) -> Result<Step, String> {
@@ -115,6 +159,10 @@ fn condition(fields: &mut Unused) -> Result<Option<Condition>, String> {
         fields.flag("if_present")?.then_some(Condition::Present),
         fields.0.remove("if_version").map(version).transpose()?.map(Condition::Version),
         fields.bytes("if_value")?.map(Condition::Value),
+        bounds(
+            fields.take("if_at_least", "a 64-bit integer")?,
+            fields.take("if_at_most", "a 64-bit integer")?,
+        ),
     ];
     let mut given = conditions.into_iter().flatten();
     let first = given.next();

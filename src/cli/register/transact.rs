@@ -35,7 +35,9 @@ struct StepDocument {
     sort_b64: Option<String>,
     condition_failed: bool,
     #[serde(flatten)]
-    register: Document,
+    register: Option<Document>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_items: Option<u64>,
 }
 
 pub(super) async fn transact(args: &TransactArgs) -> anyhow::Result<ExitCode> {
@@ -95,8 +97,18 @@ fn document(steps: &[ParsedStep], outcome: &TransactionOutcome) -> TransactionDo
             register.value = None;
             register.value_b64 = None;
         }
-        let (sort, sort_b64) = text_or_base64(&step.sort);
-        StepDocument { sort, sort_b64, condition_failed: result.condition_failed, register }
+        let (sort, sort_b64) =
+            if step.is_on_range { (None, None) } else { text_or_base64(&step.sort) };
+        let deleted_items =
+            (step.is_on_range && step.verb.is_some()).then_some(result.deleted_items);
+        let register = (!step.is_on_range).then_some(register);
+        StepDocument {
+            sort,
+            sort_b64,
+            condition_failed: result.condition_failed,
+            register,
+            deleted_items,
+        }
     };
     let steps = steps.iter().zip(&outcome.steps).map(step_document).collect();
     TransactionDocument { succeeded: outcome.succeeded, steps }
@@ -110,7 +122,12 @@ fn print(steps: &[ParsedStep], outcome: &TransactionOutcome) -> io::Result<()> {
             (false, true) => "failed",
             (false, false) => "skipped",
         };
-        let version = version_of(result.register.as_ref()).to_string();
+        let version = if step.is_on_range {
+            result.deleted_items
+        } else {
+            version_of(result.register.as_ref())
+        }
+        .to_string();
         let mut columns = vec![&step.sort[..], status.as_bytes(), version.as_bytes()];
         let shown = result.register.as_ref().filter(|_| shows_value(step, outcome));
         columns.extend(shown.map(|register| &register.value[..]));

@@ -107,16 +107,17 @@ impl<'a> Call<'a, Stub> {
         F: Fn(Stub, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
-        let call = || Self::new(registers, method, kind).run(&send);
-        let answered = match &registers.client.throttle {
-            Some(throttle) => throttle.one(call).await,
-            None => call().await,
-        };
-        Ok(answered?.response)
+        throttled(registers, || Self::new(registers, method, kind).run(&send)).await
     }
 }
 
 impl<'a> Call<'a, GroupStub> {
+    /// A call that only nodes with feature level 7 know.
+    pub(super) fn with_ranges(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
+        let subject = "steps on ranges and bounds on counters";
+        Self::of(registers, Service { subject, stub: Link::group_stub }, method, kind)
+    }
+
     pub(super) fn on_group(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
         let subject = "transactions and queries of register groups";
         Self::of(registers, Service { subject, stub: Link::group_stub }, method, kind)
@@ -331,6 +332,21 @@ impl Failed {
         let is_starting = ["NOT_FOUNDED", "NOT_SERVING"].contains(&error.reason());
         Self { is_turned_away: is_refused || is_starting || error.was_turned_away(), error }
     }
+}
+
+/// Makes calls until the client's throttle, if it has one, no longer asks for another.
+pub(super) async fn throttled<R, Called>(
+    registers: &Registers,
+    call: impl Fn() -> Called,
+) -> Result<R, Error>
+where
+    Called: Future<Output = Result<Answered<R>, Error>>,
+{
+    let answered = match &registers.client.throttle {
+        Some(throttle) => throttle.one(call).await,
+        None => call().await,
+    };
+    Ok(answered?.response)
 }
 
 fn is_transient(error: &Error) -> bool {

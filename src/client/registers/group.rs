@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::Register;
 use super::handle::Registers;
+use super::step::Operation;
 use super::update::Change;
-use super::write::{Operation, Write};
+use super::write::Write;
 use crate::client::error::Error;
 use crate::register_item::{self, InvalidName};
 

@@ -6,13 +6,16 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use tonic::Request;
 
-use super::call::{Call, Kind};
+use super::call::{Call, Kind, throttled};
 use super::{Condition, Registers};
 use crate::client::error::{Error, ErrorKind};
-use crate::client::link::Stub;
+use crate::client::link::{GroupStub, Stub};
 use crate::client::options::millis;
 use crate::client::throttle::Overload as _;
-use crate::proto::{RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse};
+use crate::proto::{
+    RegisterGroupLoadRequest, RegisterGroupLoadResponse, RegisterLimitsRequest,
+    RegisterLoadRequest, RegisterWriteResponse,
+};
 use crate::protocol::register;
 
 /// The pause after a call has failed at every node.
@@ -35,7 +38,50 @@ pub(crate) struct Load {
     pub(crate) version: Option<u64>,
 }
 
+/// Registers of one slot to store at one instant. The fields are those of [`RegisterGroupLoadRequest`].
+pub(crate) struct GroupLoad {
+    pub(crate) registers: Vec<Load>,
+    pub(crate) group: Bytes,
+    pub(crate) sort_prefixes: Vec<Bytes>,
+    pub(crate) missing_only: bool,
+}
+
+impl Load {
+    /// The message of an attempt that starts so long after the call.
+    fn to_proto(&self, elapsed: Duration) -> RegisterLoadRequest {
+        RegisterLoadRequest {
+            key: self.name.clone(),
+            value: self.value.clone(),
+            ttl_ms: self.ttl.map_or(0, |ttl| millis(ttl.saturating_sub(elapsed)).max(1)),
+            condition: self.version.map(|it| Condition::Version(it).into_proto()),
+            database: self.database.into(),
+            r#type: self.kind as i32,
+        }
+    }
+}
+
 impl Registers {
+    /// Retries for `patience`, even after an unknown outcome.
+    pub(crate) async fn load_group(
+        &self,
+        load: &GroupLoad,
+        patience: Duration,
+    ) -> Result<RegisterGroupLoadResponse, Error> {
+        let began = Instant::now();
+        let send = |mut stub: GroupStub, request: Request<()>| {
+            let request = request.map(|()| RegisterGroupLoadRequest {
+                registers: load.registers.iter().map(|it| it.to_proto(began.elapsed())).collect(),
+                group: load.group.clone(),
+                sort_prefixes: load.sort_prefixes.clone(),
+                missing_only: load.missing_only,
+            });
+            async move { stub.load(request).await }
+        };
+        let call =
+            || Call::with_ranges(self, "coterie.v1.RegisterGroups/Load", Kind::Load).run(&send);
+        persist(patience, LEVEL_SPREADS_WITHIN, || throttled(self, &call)).await
+    }
+
     /// Stores a value, and retries for `patience`, even after an unknown outcome. Returns `None` if
     /// the value has expired. A failed condition does not prove that no attempt took effect.
     pub(crate) async fn load(
@@ -46,14 +92,7 @@ impl Registers {
         let began = Instant::now();
         let ttl = || load.ttl.map(|ttl| ttl.saturating_sub(began.elapsed()));
         let send = |mut stub: Stub, request: Request<()>| {
-            let request = request.map(|()| RegisterLoadRequest {
-                key: load.name.clone(),
-                value: load.value.clone(),
-                ttl_ms: ttl().map_or(0, millis),
-                condition: load.version.map(|it| Condition::Version(it).into_proto()),
-                database: load.database.into(),
-                r#type: load.kind as i32,
-            });
+            let request = request.map(|()| load.to_proto(began.elapsed()));
             async move { stub.load(request).await }
         };
         let call = || async {

@@ -44,13 +44,17 @@
 //! ```
 
 mod call;
+mod commit;
+mod condition;
 mod group;
 mod handle;
 #[cfg(feature = "server")]
 mod load;
 mod lock;
 mod query;
+mod report;
 mod scan;
+mod step;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -63,17 +67,20 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::call::{Call, Kind};
+pub use self::condition::Condition;
 pub use self::group::Group;
 pub use self::handle::Registers;
 #[cfg(feature = "server")]
-pub(crate) use self::load::Load;
+pub(crate) use self::load::{GroupLoad, Load};
 pub use self::lock::Lock;
-pub use self::query::{Item, Items, Query};
+pub use self::query::{Item, Items, Query, RangeVersion};
+#[cfg(feature = "server")]
+pub(crate) use self::report::{GroupReport, changed_groups_warning};
 pub use self::scan::{Entry, Scan};
-pub use self::transaction::{Step, StepOutcome, TransactionOutcome};
+pub use self::step::{Step, StepOutcome, TransactionOutcome};
 pub use self::update::Change;
 use self::wait::Wait;
-pub use self::write::{Condition, Outcome, Write};
+pub use self::write::{Outcome, Write};
 use super::call::{time_until, within};
 use super::error::Error;
 use super::options::millis;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tonic::Code;
 
 use super::call::{Call, Kind};
 use super::group::Group;
@@ -18,6 +19,24 @@ use crate::proto::{RegisterCountRequest, RegisterItem, RegisterQueryRequest, Sor
 pub struct Query {
     request: RegisterQueryRequest,
     limit: Option<u64>,
+    needs_snapshot: bool,
+}
+
+/// Identifies what a query has found, for [`Step::require_unchanged`](super::Step::require_unchanged). It
+/// converts to and from bytes, so that it can be stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeVersion(Bytes);
+
+impl From<Bytes> for RangeVersion {
+    fn from(bytes: Bytes) -> Self {
+        Self(bytes)
+    }
+}
+
+impl From<RangeVersion> for Bytes {
+    fn from(version: RangeVersion) -> Self {
+        version.0
+    }
 }
 
 /// The items of a query. It holds one page, and reads the next only when that is wanted.
@@ -28,6 +47,10 @@ pub struct Items {
     rest: Option<Query>,
     /// The items that have been read, but not returned.
     read: VecDeque<Item>,
+    pages: u64,
+    has_changed: bool,
+    /// That of the last page.
+    range_version: Bytes,
 }
 
 /// An item that a query has found.
@@ -105,31 +128,70 @@ impl Query {
         self
     }
 
+    /// Fails with the reason `GROUP_CHANGED`, instead of joining pages that may show different instants.
+    pub fn snapshot(self) -> Self {
+        Self { needs_snapshot: true, ..self }
+    }
+
+    /// `None` if it has a limit or a page token.
+    pub(super) fn into_range(self) -> Option<SortRange> {
+        let is_whole = self.limit.is_none() && self.request.page_token.is_empty();
+        is_whole.then(|| self.request.range.unwrap_or_default())
+    }
+
+    /// Takes the news that pages of a group may show different instants.
+    fn on_change(&self, group: &Group) -> Result<(), Error> {
+        let message = format!(
+            "register group `{}` may have changed between two pages, because the range exceeds a snapshot",
+            group.name().escape_ascii()
+        );
+        if self.needs_snapshot {
+            return Err(Error::concluded(Code::FailedPrecondition, "GROUP_CHANGED", message));
+        }
+        tracing::warn!("{message}");
+        Ok(())
+    }
+
     fn range(&mut self) -> &mut SortRange {
         self.request.range.get_or_insert_default()
     }
 }
 
 impl Group {
-    /// Reads items in order. Each [page](Items::next_page) is linearizable, and never shows a part of a
-    /// transaction. Several pages are no snapshot.
+    /// Reads items in order. A range of up to 10,000 items and 4 MiB is one *snapshot*: it shows a single
+    /// instant. Recently deleted items count too.
+    ///
+    /// A larger range has several pages. If the group changes between them, the client logs a warning with
+    /// `tracing`. See also [`Items::has_changed`] and [`Query::snapshot`].
     #[must_use]
     pub fn query(&self, query: Query) -> Items {
-        Items { group: self.clone(), rest: Some(query), read: VecDeque::new() }
+        Items {
+            group: self.clone(),
+            rest: Some(query),
+            read: VecDeque::new(),
+            pages: 0,
+            has_changed: false,
+            range_version: Bytes::new(),
+        }
     }
 
-    /// Counts the items in the range of `query`, without transferring their values. The count is
-    /// linearizable if the range fits one [page](Items::next_page). Otherwise it is no snapshot.
+    /// Counts the items in the range of `query`, without transferring their values. It treats a change
+    /// of a large group as a [query](Group::query) does.
     ///
     /// # Errors
     /// See [`Error`]. A query with a limit is refused.
     pub async fn count(&self, query: Query) -> Result<u64, Error> {
+        Ok(self.count_checked(query).await?.0)
+    }
+
+    /// Also returns whether the group may have changed between pages.
+    pub(crate) async fn count_checked(&self, query: Query) -> Result<(u64, bool), Error> {
         if query.limit.is_some() {
             return Err(Error::invalid("a count has no limit".to_owned()));
         }
-        let RegisterQueryRequest { range, page_token, .. } = query.request;
+        let RegisterQueryRequest { range, page_token, .. } = query.request.clone();
         let mut message = RegisterCountRequest { group: self.name().clone(), range, page_token };
-        let mut count = 0;
+        let (mut count, mut has_changed) = (0, false);
         loop {
             let call =
                 Call::on_group(&self.registers, "coterie.v1.RegisterGroups/Count", Kind::Read);
@@ -139,8 +201,11 @@ impl Group {
             });
             let page = answered.await?.response;
             count += page.count;
+            if !page.is_same_instant && !std::mem::replace(&mut has_changed, true) {
+                query.on_change(self)?;
+            }
             if page.page_token.is_empty() {
-                return Ok(count);
+                return Ok((count, has_changed));
             }
             message.page_token = page.page_token;
         }
@@ -159,8 +224,7 @@ impl Items {
 
     /// The next page, or what is left of the current one. `None` at the end.
     ///
-    /// A page ends after 256 records, including those of deleted items, or once it has 1 MiB of values.
-    /// It can therefore be empty although more items follow.
+    /// Each page shows one instant. It can be empty although more items follow.
     ///
     /// # Errors
     /// See [`Error`]. It can then be called again.
@@ -185,6 +249,20 @@ impl Items {
         self.rest.as_ref().map(|query| query.request.page_token.clone())
     }
 
+    /// Whether the pages so far may show different instants.
+    #[must_use]
+    pub fn has_changed(&self) -> bool {
+        self.has_changed
+    }
+
+    /// Identifies the items that were read, and the part of the range that they cover. `None` unless they came in
+    /// one page, and below feature level 7.
+    #[must_use]
+    pub fn range_version(&self) -> Option<RangeVersion> {
+        (self.pages == 1 && !self.range_version.is_empty())
+            .then(|| self.range_version.clone().into())
+    }
+
     /// Reads one more page, and returns whether there was one.
     async fn read_page(&mut self) -> Result<bool, Error> {
         let Some(query) = self.rest.as_mut().filter(|it| it.limit != Some(0)) else {
@@ -193,6 +271,7 @@ impl Items {
         let message = RegisterQueryRequest {
             group: self.group.name().clone(),
             limit: query.limit.map_or(0, |it| u32::try_from(it).unwrap_or(u32::MAX)),
+            large_page: true,
             ..query.request.clone()
         };
         let method = "coterie.v1.RegisterGroups/Query";
@@ -202,6 +281,11 @@ impl Items {
             async move { stub.query(request).await }
         });
         let page = answered.await?.response;
+        if self.pages > 0 && !page.is_same_instant && !self.has_changed {
+            query.on_change(&self.group)?;
+            self.has_changed = true;
+        }
+        (self.pages, self.range_version) = (self.pages + 1, page.range_version);
         query.limit = query.limit.map(|it| it.saturating_sub(page.items.len() as u64));
         query.request.page_token = page.page_token;
         self.rest.take_if(|it| it.request.page_token.is_empty());

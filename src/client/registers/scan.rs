@@ -6,12 +6,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Registers;
 use super::call::{Call, Kind};
+use super::report::GroupReport;
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::partial::Partial;
 use crate::proto::{
-    ALLOW_PARTIAL, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
-    SCAN_CONSISTENCY,
+    ALLOW_PARTIAL, GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse,
+    RegisterType, SCAN_CONSISTENCY,
 };
 use crate::register_item;
 
@@ -26,6 +27,9 @@ pub struct Scan {
     pub(in crate::client) partial: Option<Partial>,
     stream: Option<Streaming<RegisterScanResponse>>,
     has_ended: bool,
+    pub(crate) report: GroupReport,
+    /// Whether the node of `stream` reports on groups.
+    gets_reports: bool,
 }
 
 /// A register that a scan found.
@@ -49,7 +53,8 @@ impl Registers {
     /// Lists the registers of database 0 with a prefix, ordered by partition and then by key.
     ///
     /// A scan is not a snapshot, and is not linearizable. It can show a write whose outcome is
-    /// unknown, and that never takes effect.
+    /// unknown, and that never takes effect. It shows each group as of one instant, except those in
+    /// [`Scan::changed_groups`].
     #[must_use]
     pub fn scan(&self, prefix: impl Into<Bytes>) -> Scan {
         let request = RegisterScanRequest { prefix: prefix.into(), ..Default::default() };
@@ -60,6 +65,8 @@ impl Registers {
             partial: None,
             stream: None,
             has_ended: false,
+            report: GroupReport::default(),
+            gets_reports: false,
         }
     }
 }
@@ -79,6 +86,12 @@ impl Scan {
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
         self
+    }
+
+    /// The groups so far that may not be shown as of one instant, because they exceed a snapshot and have
+    /// changed, or because the scan had to resume in the middle of them.
+    pub fn changed_groups(&self) -> impl Iterator<Item = &Bytes> {
+        self.report.changed.iter()
     }
 
     /// Lists another Redis database than 0. Call it before the first page.
@@ -112,6 +125,8 @@ impl Scan {
             Some(page) => page,
             None => self.open_stream().await?,
         };
+        let reported = self.report.on_page(&mut page, self.gets_reports);
+        reported.map_err(|status| Error::from_status(status, "", false))?;
         if let Some(partial) = &mut self.partial {
             partial
                 .on_progress(&mut page.page_token, page.partitions_done, page.partitions_total)
@@ -142,6 +157,7 @@ impl Scan {
             (&self.request, self.consistency, self.partial.is_some());
         let send = |mut stub: Stub, mut request: Request<()>| async move {
             request.metadata_mut().insert(SCAN_CONSISTENCY, consistency.into());
+            request.metadata_mut().insert(GROUP_REPORTS, MetadataValue::from_static("true"));
             if is_partial {
                 request.metadata_mut().insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
             }
@@ -155,7 +171,7 @@ impl Scan {
         if let Some(partial) = &mut self.partial {
             partial.on_response(&metadata);
         }
-        self.stream = Some(stream);
+        (self.stream, self.gets_reports) = (Some(stream), metadata.contains_key(GROUP_REPORTS));
         Ok(page)
     }
 }

@@ -148,6 +148,18 @@ impl RegisterGroups for Script {
     }
 
     /// As an older build answers.
+    async fn commit(&self, _: Request<proto::CommitRequest>) -> Answer<proto::TransactResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn load(
+        &self,
+        _: Request<proto::RegisterGroupLoadRequest>,
+    ) -> Answer<proto::RegisterGroupLoadResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    /// As an older build answers.
     async fn query(
         &self,
         _: Request<proto::RegisterQueryRequest>,
@@ -163,7 +175,7 @@ impl RegisterGroups for Script {
         let token = Bytes::from([&it.get_ref().page_token[..], b"k"].concat());
         let count = token.len() as u64;
         let page_token = if count < 3 { token } else { Bytes::new() };
-        Ok(Response::new(proto::CountResponse { count, page_token }))
+        Ok(Response::new(proto::CountResponse { count, page_token, is_same_instant: true }))
     }
 }
 

@@ -26,6 +26,32 @@ pub enum Change {
     Delete,
 }
 
+/// The pauses after conflicts.
+pub(super) struct Backoff {
+    left: Duration,
+    limit: Duration,
+    conflicts: u64,
+}
+
+impl Backoff {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { left: timeout, limit: PAUSE_MIN, conflicts: 0 }
+    }
+
+    /// Fails once the pauses add up to more than the timeout.
+    pub(super) async fn pause(&mut self, subject: &str) -> Result<(), Error> {
+        let pause = self.limit.mul_f64(rand::random());
+        tokio::time::sleep(pause).await;
+        (self.limit, self.conflicts) = (PAUSE_MAX.min(self.limit * 2), self.conflicts + 1);
+        self.left = self.left.checked_sub(pause).ok_or_else(|| {
+            let conflicts = self.conflicts;
+            let message = format!("other writes changed {subject} first, {conflicts} times in a row; nothing was changed");
+            Error::concluded(Code::Unavailable, "CONTENDED", message)
+        })?;
+        Ok(())
+    }
+}
+
 impl Change {
     /// [`Change::Set`] of anything that converts to bytes.
     pub fn set(value: impl Into<Bytes>) -> Self {
@@ -57,8 +83,8 @@ impl Registers {
         key: Bytes,
         mut change: impl FnMut(Option<Register>) -> Changed,
     ) -> Result<Option<Register>, E> {
-        let (mut paused, mut limit, mut conflicts) = (Duration::ZERO, PAUSE_MIN, 0_u64);
-        while paused <= self.timeout {
+        let mut backoff = Backoff::new(self.timeout);
+        loop {
             let current = self.get(key.clone()).await?;
             let version = current.as_ref().map_or(0, |it| it.version);
             let wanted = change(current.clone()).await?;
@@ -73,13 +99,7 @@ impl Registers {
             if outcome.succeeded {
                 return Ok(outcome.register);
             }
-            let pause = limit.mul_f64(rand::random());
-            tokio::time::sleep(pause).await;
-            (paused, limit, conflicts) = (paused + pause, PAUSE_MAX.min(limit * 2), conflicts + 1);
+            backoff.pause("the register").await?;
         }
-        let message = format!(
-            "other writes changed the register first, {conflicts} times in a row; nothing was changed"
-        );
-        Err(Error::concluded(Code::Unavailable, "CONTENDED", message).into())
     }
 }

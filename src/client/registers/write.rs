@@ -7,26 +7,15 @@ use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use super::call::{Answered, Call, Kind};
+use super::commit::commit;
+use super::condition::Condition;
+use super::step::{Operation, Step};
 use super::{Register, Registers};
 use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::options::millis;
-use crate::proto::{self, RegisterWriteResponse, register_condition};
+use crate::proto::{self, RegisterWriteResponse};
 use crate::register_item::InvalidName;
-
-/// What must be true of a register for a write to take effect.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Condition {
-    /// The register does not exist.
-    Absent,
-    /// The register exists.
-    Present,
-    /// The register has this version. Version 0 is the same as [`Condition::Absent`].
-    Version(u64),
-    /// The register has this value.
-    Value(Bytes),
-}
 
 /// A write to a register, which is sent when it is awaited.
 ///
@@ -43,14 +32,6 @@ pub struct Write {
     ttl: Option<Duration>,
     keep_ttl: bool,
     condition: Option<Condition>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
-    Set(Bytes),
-    Delete,
-    Increment(i64),
-    Expire,
 }
 
 /// The answer to a [`Write`].
@@ -128,12 +109,30 @@ impl Write {
     }
 
     async fn send(self) -> Result<Outcome, Error> {
+        if self.condition.as_ref().and_then(Condition::bounds).is_some() {
+            return Box::pin(self.send_bounded()).await;
+        }
         let is_guarded = self.condition.as_ref().is_some_and(Condition::holds_only_once);
         match self.send_as(if is_guarded { Kind::GuardedWrite } else { Kind::Write }).await? {
             // The earlier attempt may be what has changed the version.
             Answered { response, doubt: Some(error) } if !response.succeeded => Err(error),
             Answered { response, .. } => Ok(response),
         }
+    }
+
+    /// Only a transaction can carry bounds. Without a group, its step names a whole register.
+    async fn send_bounded(self) -> Result<Outcome, Error> {
+        let Self { registers, key, operation, ttl, keep_ttl, condition } = self;
+        let sort = key.map_err(Error::from_name)?;
+        let step = Step { ttl, keep_ttl, condition, ..Step::new(sort, Some(operation)) };
+        let mut outcome = commit(&registers, Bytes::new(), vec![step]).await?;
+        let step = outcome.steps.pop();
+        let deleted = step.as_ref().is_some_and(|it| it.deleted);
+        Ok(Outcome {
+            succeeded: outcome.succeeded,
+            register: step.and_then(|it| it.register),
+            deleted,
+        })
     }
 
     pub(super) async fn send_as(self, kind: Kind) -> Result<Answered<Outcome>, Error> {
@@ -200,23 +199,5 @@ impl Outcome {
     #[must_use]
     pub fn integer(&self) -> Option<i64> {
         self.register.as_ref()?.integer()
-    }
-}
-
-impl Condition {
-    /// Whether a write with this condition can take effect at most once. A register never has a version
-    /// twice, but it can be absent twice.
-    pub(super) fn holds_only_once(&self) -> bool {
-        matches!(self, Self::Version(1..))
-    }
-
-    pub(super) fn into_proto(self) -> proto::RegisterCondition {
-        let kind = match self {
-            Self::Absent => register_condition::Kind::Exists(false),
-            Self::Present => register_condition::Kind::Exists(true),
-            Self::Version(version) => register_condition::Kind::Version(version),
-            Self::Value(value) => register_condition::Kind::Value(value),
-        };
-        proto::RegisterCondition { kind: Some(kind) }
     }
 }

@@ -12,9 +12,7 @@ use crate::api::backend::{HintsHeld, NodeStatus};
 use crate::api::calls::Calls;
 use crate::api::compat::{Backend, Reply, forward};
 use crate::api::full_reply::FullReply;
-use crate::api::node::{
-    Administration, ClusterState, DataPath, NodeApi, Readiness, Scanned, Trace,
-};
+use crate::api::node::{Administration, ClusterState, DataPath, NodeApi, Readiness, Trace};
 use crate::gossip::ControlCore;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
@@ -54,8 +52,12 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         DataPath::get_each(self, ops, timeout, trace)
     }
 
-    async fn scan_filtered(&self, query: ScanQuery, timeout: Duration) -> Scanned {
-        DataPath::scan(self, query, timeout).await
+    async fn scan_filtered(
+        &self,
+        query: ScanQuery,
+        timeout: Duration,
+    ) -> Result<(MergedPage, bool), Failure> {
+        DataPath::scan(self, query, timeout).await.map(|(page, it)| (page, it.is_complete()))
     }
 
     async fn run_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Outcome> {
@@ -90,9 +92,9 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         bytes_max: u32,
         consistency: Consistency,
         timeout: Duration,
-    ) -> Scanned {
+    ) -> Result<(MergedPage, bool), Failure> {
         let (partial, filter) = (true, ScanFilter::default());
         let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
-        DataPath::scan(self, query, timeout).await
+        DataPath::scan(self, query, timeout).await.map(|(page, it)| (page, it.is_complete()))
     }
 }

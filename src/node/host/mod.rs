@@ -58,6 +58,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{
     Claim, Job, Place, Program, Refusal, RegisterError, RegisterResult, Request, Reservation, Time,
 };
+use crate::protocol::scan::Agreement;
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
 use crate::protocol::worker::{RegisterStats, ReplicaLag, WorkerInput};
@@ -351,12 +352,12 @@ impl<C: HostedWorker> Host<C> {
         Ok(self.page(query, timeout_micros).await?.0)
     }
 
-    /// Returns a page, and whether R replicas contributed to it.
+    /// Returns a page, and how the replicas have served it.
     pub(super) async fn page(
         &self,
         query: ScanQuery,
         timeout_micros: u64,
-    ) -> Result<(MergedPage, bool), Failure> {
+    ) -> Result<(MergedPage, Agreement), Failure> {
         let (answer, answered) = oneshot::channel();
         self.0.turn(self.index(query.partition), |turn| {
             let deadline = turn.now.mono.after_micros(timeout_micros);

@@ -31,6 +31,7 @@ use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
+use crate::protocol::scan::Agreement;
 use crate::protocol::step::{Conditions, MergedPage, Page, ReadFailed, Space, Ticket, Token};
 use crate::protocol::worker::{JobId, Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
@@ -196,7 +197,7 @@ pub(super) struct State<C> {
 pub(super) enum Waiter {
     Op(oneshot::Sender<Attempt>),
     /// A page, and whether R replicas contributed to it.
-    Scan(oneshot::Sender<Result<(MergedPage, bool), Failure>>),
+    Scan(oneshot::Sender<Result<(MergedPage, Agreement), Failure>>),
     Range(oneshot::Sender<RangeAttempt>),
     Probe(oneshot::Sender<Vec<Partition>>),
     Register(oneshot::Sender<RegisterResult>),
@@ -327,7 +328,10 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::LateReply(ticket, outcome) => self.reply_late(ticket, outcome),
             WorkerEffect::Publish(publication) => self.host.publisher.push(*publication),
             WorkerEffect::IncompletePage(ticket, page) => {
-                self.reply_page(ticket, Ok((page, false)));
+                self.reply_page(ticket, Ok((page, Agreement::Incomplete)));
+            }
+            WorkerEffect::DivergentPage(ticket, page) => {
+                self.reply_page(ticket, Ok((page, Agreement::Divergent)));
             }
             WorkerEffect::Oversized(ticket, size) => self.reply(ticket, Err(size)),
             WorkerEffect::Run(id, job) => self.wakeups.jobs.push((id, job)),
@@ -361,7 +365,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 if let Err(failure) = &page {
                     count_overload(failure);
                 }
-                self.reply_page(ticket, page.map(|page| (page, true)));
+                self.reply_page(ticket, page.map(|page| (page, Agreement::Unanimous)));
             }
             WorkerEffect::ProbeReply(ticket, empty) => {
                 if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
@@ -425,7 +429,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         }
     }
 
-    fn reply_page(&mut self, ticket: Ticket, page: Result<(MergedPage, bool), Failure>) {
+    fn reply_page(&mut self, ticket: Ticket, page: Result<(MergedPage, Agreement), Failure>) {
         match self.state.waiting.remove(&ticket) {
             Some(Waiter::Scan(answer)) => _ = answer.send(page),
             Some(Waiter::Range(answer)) => _ = answer.send(Ok(page.map(|(page, _)| page))),

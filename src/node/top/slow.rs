@@ -107,6 +107,7 @@ impl SlowRequests {
             | WorkerEffect::Oversized(ticket, _)
             | WorkerEffect::RegisterReply(ticket, _)
             | WorkerEffect::ScanReply(ticket, _)
+            | WorkerEffect::DivergentPage(ticket, _)
             | WorkerEffect::IncompletePage(ticket, _) => {
                 let own = &mut self.running[slot(ticket.0, RUNNING_SLOTS)];
                 let request = own.take_if(|running| running.ticket == *ticket);

@@ -155,6 +155,7 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
             Effect::Reply(ticket, Outcome::Written(receipt))
         }
         WorkerEffect::ZoneFailure(ticket, _, it) => Effect::Reply(ticket, Outcome::Failed(it)),
+        WorkerEffect::DivergentPage(ticket, page) => Effect::ScanReply(ticket, Ok(page)),
         WorkerEffect::IncompletePage(ticket, page) => {
             out.push(Effect::Event(Event::ScanIncomplete(ticket)));
             Effect::ScanReply(ticket, Ok(page))

@@ -2,10 +2,10 @@
 
 use super::fields::{decode_register_key, list, option};
 use super::scan::decode_direction;
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::codec::{DecodeError, Reader, Write, decode_listed, encode_listed};
 use crate::protocol::register::{
-    self, Ballot, Condition, Listing, Operation, Program, Query, RegisterKey, Transaction,
-    TransactionBody, TransactionStep,
+    self, Ballot, Condition, Form, Listing, Operation, Program, Query, RangeAction, RangeStep,
+    Ranges, RegisterKey, SortRange, Transaction, TransactionBody, TransactionStep,
 };
 use crate::protocol::scan::Direction;
 
@@ -15,6 +15,10 @@ const PROGRAM: u8 = 6;
 const STEPS: u8 = 7;
 const PROGRAM_ON_KEYS: u8 = 8;
 const QUERY: u8 = 9;
+/// These are sent from feature level 7.
+const QUERY_OF_FORM: u8 = 10;
+const STEPS_WITH_RANGES: u8 = 11;
+const FILL: u8 = 12;
 
 /// The request's key precedes the operation, so a transaction leaves out its first key.
 pub(super) fn encode_operation(operation: &Operation, out: &mut impl Write) {
@@ -39,10 +43,13 @@ pub(super) fn encode_operation(operation: &Operation, out: &mut impl Write) {
         }
         Operation::Transact(transaction) => encode_transaction(transaction, out),
         Operation::Query(query) => {
-            out.put_u8(QUERY);
-            out.bytes(&query.start);
-            out.bool(query.end.is_some());
-            query.end.iter().for_each(|end| out.bytes(end));
+            if query.form == Form::Basic {
+                out.put_u8(QUERY);
+            } else {
+                out.put_u8(QUERY_OF_FORM);
+                encode_listed(&Form::ALL, query.form, out);
+            }
+            encode_bounds(&query.start, query.end.as_deref(), out);
             out.bool(query.direction == Direction::Backward);
             out.put_u32_le(query.limit);
             out.bool(query.keys_only);
@@ -60,7 +67,9 @@ pub(super) fn decode_operation(
         1 => Operation::Watch { version: r.u64()?, micros: r.varint()? },
         PROGRAM => Operation::Run(decode_program(r)?),
         STEPS | PROGRAM_ON_KEYS => Operation::Transact(Box::new(decode_transaction(key, tag, r)?)),
-        QUERY => Operation::Query(Box::new(Query {
+        STEPS_WITH_RANGES => Operation::Transact(Box::new(decode_with_ranges(key, r)?)),
+        QUERY | QUERY_OF_FORM => Operation::Query(Box::new(Query {
+            form: if tag == QUERY { Form::Basic } else { decode_listed(&Form::ALL, r)? },
             start: r.bytes()?,
             end: option(r, Reader::bytes)?,
             direction: decode_direction(r)?,
@@ -94,8 +103,15 @@ pub(super) fn decode_listing(r: &mut Reader) -> Result<Listing, DecodeError> {
 
 fn encode_transaction(transaction: &Transaction, out: &mut impl Write) {
     let is_program = matches!(transaction.body(), TransactionBody::Program(_));
-    out.put_u8(if is_program { PROGRAM_ON_KEYS } else { STEPS });
-    encode_keys(&transaction.keys()[1..], out);
+    if let Some(ranges) = transaction.ranges() {
+        out.put_u8(STEPS_WITH_RANGES);
+        out.varint(ranges.steps.len() as u64);
+        ranges.steps.iter().for_each(|step| encode_range_step(step, out));
+        encode_keys(transaction.keys(), out);
+    } else {
+        out.put_u8(if is_program { PROGRAM_ON_KEYS } else { STEPS });
+        encode_keys(&transaction.keys()[1..], out);
+    }
     match transaction.body() {
         TransactionBody::Program(program) => encode_program(program, out),
         TransactionBody::Steps(steps) => {
@@ -123,6 +139,42 @@ fn decode_transaction(
         TransactionBody::Program(decode_program(r)?)
     };
     Transaction::new(keys, body).ok_or(DecodeError::Malformed("transaction"))
+}
+
+fn decode_with_ranges(group: &RegisterKey, r: &mut Reader) -> Result<Transaction, DecodeError> {
+    let ranges = Ranges { group: group.clone(), steps: list(r, 3, decode_range_step)? };
+    let keys = list(r, 2, decode_register_key)?;
+    let steps = keys.iter().map(|_| decode_step(r)).collect::<Result<_, _>>()?;
+    Transaction::with_ranges(keys, steps, ranges).ok_or(DecodeError::Malformed("transaction"))
+}
+
+fn encode_bounds(start: &[u8], end: Option<&[u8]>, out: &mut impl Write) {
+    out.bytes(start);
+    out.bool(end.is_some());
+    end.into_iter().for_each(|end| out.bytes(end));
+}
+
+fn encode_range_step(RangeStep { range, action }: &RangeStep, out: &mut impl Write) {
+    encode_bounds(&range.start, range.end.as_deref(), out);
+    match action {
+        RangeAction::Require(digest) => {
+            out.put_u8(0);
+            out.put_u128_le(*digest);
+        }
+        RangeAction::RequireNoOthers => out.put_u8(1),
+        RangeAction::Delete => out.put_u8(2),
+    }
+}
+
+fn decode_range_step(r: &mut Reader) -> Result<RangeStep, DecodeError> {
+    let range = SortRange { start: r.bytes()?, end: option(r, Reader::bytes)? };
+    let action = match r.u8()? {
+        0 => RangeAction::Require(r.u128()?),
+        1 => RangeAction::RequireNoOthers,
+        2 => RangeAction::Delete,
+        _ => return Err(DecodeError::Malformed("range step")),
+    };
+    Ok(RangeStep { range, action })
 }
 
 fn decode_step(r: &mut Reader) -> Result<TransactionStep, DecodeError> {
@@ -156,6 +208,12 @@ fn encode_write(write: &register::Write, out: &mut impl Write) {
             encode_ttl(*ttl_ms, out);
             out.bool(*keep_ttl);
         }
+        register::Write::Fill { kind, value, ttl_ms } => {
+            out.put_u8(FILL);
+            out.put_u8(*kind);
+            out.bytes(value);
+            encode_ttl(*ttl_ms, out);
+        }
         register::Write::Delete => out.put_u8(3),
         register::Write::Increment { delta, ttl_ms } => {
             out.put_u8(4);
@@ -177,6 +235,7 @@ fn decode_write(tag: u8, r: &mut Reader) -> Result<register::Write, DecodeError>
             ttl_ms: decode_ttl(r)?,
             keep_ttl: r.bool()?,
         },
+        FILL => register::Write::Fill { kind: r.u8()?, value: r.bytes()?, ttl_ms: decode_ttl(r)? },
         3 => register::Write::Delete,
         4 => register::Write::Increment { delta: r.u64()?.cast_signed(), ttl_ms: decode_ttl(r)? },
         5 => register::Write::Expire { ttl_ms: decode_ttl(r)? },
@@ -199,6 +258,11 @@ fn encode_condition(condition: Option<&Condition>, out: &mut impl Write) {
             out.put_u8(3);
             out.bytes(value);
         }
+        Some(Condition::Within(least, most)) => {
+            out.put_u8(4);
+            out.put_i64_le(*least);
+            out.put_i64_le(*most);
+        }
     }
 }
 
@@ -208,6 +272,7 @@ fn decode_condition(r: &mut Reader) -> Result<Option<Condition>, DecodeError> {
         1 => Some(Condition::Exists(r.bool()?)),
         2 => Some(Condition::Version(r.u64()?)),
         3 => Some(Condition::Value(r.bytes()?)),
+        4 => Some(Condition::Within(r.u64()?.cast_signed(), r.u64()?.cast_signed())),
         _ => return Err(DecodeError::Malformed("condition")),
     })
 }

@@ -510,8 +510,8 @@ mod tests {
 
     use super::*;
     use crate::protocol::register::{
-        self, Access, Condition, Operation, Place, Program, Query, Transaction, TransactionBody,
-        TransactionStep,
+        self, Access, Condition, Operation, Place, Program, Query, RangeAction, Transaction,
+        TransactionBody, TransactionStep,
     };
     use crate::protocol::scan::Direction;
     use crate::types::{Partition, Wall};
@@ -533,9 +533,27 @@ mod tests {
             direction: Direction::Backward,
             limit: 5,
             keys_only: true,
+            form: register::Form::Basic,
         };
         let scan = Box::new(query.scan(&keys[0]));
-        let query = Request::new(keys[0].clone(), Operation::Query(Box::new(query)));
+        let queries = register::Form::ALL.map(|form| {
+            Request::new(
+                keys[0].clone(),
+                Operation::Query(Box::new(Query { form, ..query.clone() })),
+            )
+        });
+        let fill = register::Write::Fill { kind: 1, value: "v".into(), ttl_ms: Some(2) };
+        let steps =
+            vec![
+                TransactionStep { condition: Some(Condition::Within(-1, 2)), write: Some(fill) };
+                2
+            ];
+        let range = register::SortRange { start: "a".into(), end: None };
+        let actions = [RangeAction::Require(5), RangeAction::RequireNoOthers, RangeAction::Delete];
+        let on_ranges = actions.map(|action| register::RangeStep { range: range.clone(), action });
+        let ranges = register::Ranges { group: keys[1].clone(), steps: on_ranges.into() };
+        let with_ranges =
+            Request::transact(Transaction::with_ranges(keys.clone(), steps, ranges).unwrap());
         let forward = |request| {
             RegisterMessage::Forward(Forward {
                 call,
@@ -552,7 +570,7 @@ mod tests {
         let commit = Question::Accept { key: RegisterKey::journal(), state, round: RoundNumber(2) };
         let listing = Some(Box::new(Listing { keys, is_complete: false }));
         let listed = Vote::Granted(Grant { listing, ..Grant::default() });
-        (transactions.into_iter().chain([query]).map(forward))
+        (transactions.into_iter().chain(queries).chain([with_ranges]).map(forward))
             .chain(
                 [Question::List(scan), commit].map(|it| RegisterMessage::Ask(call, Ballot(4), it)),
             )

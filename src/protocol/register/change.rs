@@ -26,6 +26,12 @@ pub enum Write {
     Expire {
         ttl_ms: Option<u64>,
     },
+    /// Creates the register. If it exists with another value, that counts as a failed condition.
+    Fill {
+        kind: u8,
+        value: Bytes,
+        ttl_ms: Option<u64>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +39,8 @@ pub enum Condition {
     Exists(bool),
     Version(u64),
     Value(Bytes),
+    /// A counter from the first number to the second. An absent one is 0.
+    Within(i64, i64),
 }
 
 impl Condition {
@@ -45,13 +53,14 @@ impl Condition {
             Self::Exists(exists) => state.value.is_some() == *exists,
             Self::Version(version) => state.version() == *version,
             Self::Value(value) => state.plain()? == Some(value),
+            Self::Within(least, most) => (*least..=*most).contains(&counter(state)?),
         })
     }
 }
 
 impl Write {
     pub(super) fn value_bytes(&self) -> usize {
-        if let Self::Set { value, .. } = self { value.len() } else { 0 }
+        if let Self::Set { value, .. } | Self::Fill { value, .. } = self { value.len() } else { 0 }
     }
 
     pub(super) fn evaluate(
@@ -77,14 +86,20 @@ impl Write {
                 store(*kind, value.clone(), *ttl_ms, *keep_ttl)
             }
             (Self::Increment { delta, ttl_ms }, _) => {
-                let old = state.plain()?.map_or(Some(0), |text| integer(text));
-                let sum = old.ok_or(RegisterError::NotAnInteger)?.checked_add(*delta);
-                let sum = sum.ok_or(RegisterError::Overflow)?;
+                let sum = counter(state)?.checked_add(*delta).ok_or(RegisterError::Overflow)?;
                 store(Value::PLAIN, sum.to_string().into(), *ttl_ms, true)
+            }
+            (Self::Fill { kind, value, ttl_ms }, None) => {
+                store(*kind, value.clone(), *ttl_ms, false)
+            }
+            (Self::Fill { kind, value, .. }, Some(old))
+                if (old.kind, &old.bytes) == (*kind, value) =>
+            {
+                Step::Keep
             }
             (Self::Delete, None) => Step::Keep,
             (Self::Delete, Some(_)) => Step::Store(None),
-            (Self::Expire { .. }, None) => Step::ConditionFailed,
+            (Self::Expire { .. }, None) | (Self::Fill { .. }, Some(_)) => Step::ConditionFailed,
             (Self::Expire { ttl_ms }, Some(value)) => Step::Store(Some(Value {
                 expiry: ttl_ms.map(expiry),
                 margin_ms: 0,
@@ -92,6 +107,10 @@ impl Write {
             })),
         })
     }
+}
+
+fn counter(state: &State) -> Result<i64, RegisterError> {
+    state.plain()?.map_or(Some(0), |text| integer(text)).ok_or(RegisterError::NotAnInteger)
 }
 
 /// Accepts only what an increment writes: no plus sign, spaces or leading zeros.

@@ -210,13 +210,15 @@ impl Evaluation {
     ) -> Result<Option<Answer>, RegisterError> {
         let keys = transaction.keys();
         let mut states = self.workspace().states(keys);
-        if self.is_time_unknown && states.iter().any(State::has_ttl) {
+        let mut ranges = transaction.evaluate_ranges(self.workspace());
+        if self.is_time_unknown && self.meets_ttl(transaction, &states) {
             return Err(RegisterError::NotStarted(Refusal::UncertainClock));
         }
         Transaction::admit(states.iter().map(State::size).sum(), allowance)?;
         // An attempt that needs more effort must not use up a stamp.
         let stamp = stamps.clone().next();
-        let evaluated = transaction.evaluate(&states, stamp, self.time, interpreter, effort);
+        let evaluated =
+            transaction.evaluate((&states, &mut ranges), stamp, self.time, interpreter, effort);
         let Some(Output { step: steps, bytes, extras }) = evaluated else { return Ok(None) };
         let mut status = Status::Unchanged;
         let mut changes = Vec::new();
@@ -240,8 +242,20 @@ impl Evaluation {
         for (index, is_relative) in changes {
             workspace.store(&keys[index], states[index].clone(), is_relative);
         }
+        for key in &ranges.deleted {
+            workspace.store(key, State { stamp, changed: stamp, value: None }, false);
+            status = Status::Changed;
+        }
+        let version = states.first().map_or(0, |state| state.changed.0);
         self.is_closed = workspace.stored_bytes() >= Transaction::BYTES_MAX;
-        Ok(Some(Answer { extras, ..Answer::with_output(status, states[0].changed.0, bytes) }))
+        Ok(Some(Answer { extras, ..Answer::with_output(status, version, bytes) }))
+    }
+
+    /// A transaction with ranges may depend on any register of the turn.
+    fn meets_ttl(&mut self, transaction: &Transaction, states: &[State]) -> bool {
+        let has_ranges = transaction.ranges().is_some_and(|it| !it.steps.is_empty());
+        states.iter().any(State::has_ttl)
+            || has_ranges && self.workspace().all().values().any(State::has_ttl)
     }
 
     fn workspace(&mut self) -> &mut Workspace {

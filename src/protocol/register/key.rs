@@ -96,6 +96,11 @@ impl RegisterKey {
         self.0.bytes().slice(1..)
     }
 
+    /// Its hash tag, if it has one.
+    pub(crate) fn tag(&self) -> Option<&[u8]> {
+        tag(&self.0.bytes()[1..])
+    }
+
     pub(crate) fn own_slot(&self) -> u32 {
         Self::slot(&self.0.bytes()[1..])
     }

@@ -6,11 +6,12 @@ use super::change::{Condition, Write};
 use super::key::RegisterKey;
 use super::place::Place;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
-use super::query::Query;
+use super::query::{Form, Query};
 use super::result::{Answer, RegisterError, Status};
 use super::state::{Ballot, State};
 use super::transaction::Transaction;
 use crate::protocol::allowance::Allowance;
+use crate::protocol::feature::Capability;
 use crate::protocol::zones::MinZones;
 use crate::types::Wall;
 
@@ -55,7 +56,7 @@ impl Request {
     }
 
     pub(crate) fn transact(transaction: Transaction) -> Self {
-        Self::new(transaction.keys()[0].clone(), Operation::Transact(Box::new(transaction)))
+        Self::new(transaction.key().clone(), Operation::Transact(Box::new(transaction)))
     }
 }
 
@@ -81,6 +82,15 @@ impl Operation {
     /// Whether it concerns several registers, and so runs in a turn.
     pub(crate) fn needs_turn(&self) -> bool {
         matches!(self, Self::Transact(_) | Self::Query(_))
+    }
+
+    /// What a proposer must support to run it in a turn.
+    pub(crate) fn turn_capability(&self) -> Option<Capability> {
+        match self {
+            Self::Transact(it) if it.ranges().is_some() => Some(Capability::GroupSnapshots),
+            Self::Query(it) if it.form != Form::Basic => Some(Capability::GroupSnapshots),
+            _ => self.needs_turn().then_some(Capability::Transactions),
+        }
     }
 
     /// The bytes of the values that it carries.
@@ -124,7 +134,9 @@ impl Operation {
             Self::Run(_) | Self::Transact(_) | Self::Query(_) => {
                 return Answer::with_output(status, state.changed.0, output);
             }
-            Self::Write(Write::Set { .. } | Write::Expire { .. }, _) => status == Status::Changed,
+            Self::Write(Write::Set { .. } | Write::Expire { .. } | Write::Fill { .. }, _) => {
+                status == Status::Changed
+            }
             Self::Watch { version, .. } => {
                 *version == state.version() && state.size() > REPEATED_BYTES_MAX
             }

@@ -8,13 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut as _, Bytes};
 
 use super::key::RegisterKey;
+use super::range::{Snapshot, SortRange};
 use super::state::State;
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
 use crate::protocol::scan::{Direction, RangeScan};
 use crate::types::Wall;
 
-/// A page takes no further register once their values have this many bytes.
-const PAGE_BYTES: u32 = 1 << 20;
+/// The size of a page that stock gRPC clients accept, even with one more value.
+const PAGE_BYTES: usize = 1 << 20;
+const BASIC_RECORDS_MAX: usize = 256;
+/// Starts the encoding of a page that has an instant. Other pages start with 0 or 1.
+const INSTANT: u8 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
@@ -26,13 +30,27 @@ pub struct Query {
     /// The most items of the page. It has at least one, unless it has met only tombstones.
     pub(crate) limit: u32,
     pub(crate) keys_only: bool,
+    pub(crate) form: Form,
+}
+
+/// How much a page holds. All but the first are sent from feature level 7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// Up to 256 records, without a [`PageInstant`].
+    Basic,
+    /// A snapshot that ends after 1 MiB.
+    Page,
+    Snapshot,
+    /// A snapshot for a scan. It can cover the whole partition, so its sort keys are whole stored keys.
+    /// It has the values of collections too.
+    Stored,
 }
 
 /// The first names of a range in the query's direction, including those of tombstones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
     pub(crate) keys: Vec<RegisterKey>,
-    /// Whether they reach the end of the range. Otherwise there is at least one.
+    /// Whether they reach the end of the range.
     pub(crate) is_complete: bool,
 }
 
@@ -42,6 +60,18 @@ pub(crate) struct QueryPage {
     pub(crate) items: Vec<QueryItem>,
     /// The last sort key that the page covers, unless it reaches the end of the range.
     pub(crate) last: Option<Bytes>,
+    pub(crate) instant: Option<PageInstant>,
+}
+
+/// When a page was read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PageInstant {
+    /// If two pages have the same one, other than zero, the group was not written between them.
+    pub(crate) group_version: u64,
+    /// What the TTLs count from.
+    pub(crate) time: Wall,
+    /// Whether the page has ended early, because writers were waiting.
+    pub(crate) is_hurried: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,64 +80,113 @@ pub(crate) struct QueryItem {
     pub(crate) version: u64,
     /// The number of a [`Kind`](super::Kind).
     pub(crate) kind: u8,
-    /// Empty for a collection, and if the query wants only keys.
+    /// Empty if the query wants only keys, and for a collection unless it is [`Form::Stored`].
     pub(crate) value: Bytes,
     pub(crate) ttl_ms: Option<u64>,
 }
 
-impl Query {
-    /// The records that one page covers at most, including tombstones.
-    pub(crate) const RECORDS_MAX: u32 = 256;
+/// How far the loaded registers fill a page.
+pub(crate) struct Coverage {
+    /// The listed records that the page covers.
+    pub(crate) records: usize,
+    /// Of their keys and values.
+    pub(crate) bytes: usize,
+    /// Whether it takes no further record.
+    pub(crate) is_finished: bool,
+}
 
-    /// What each replica lists.
-    pub(crate) fn scan(&self, prefix: &RegisterKey) -> RangeScan {
-        let prefix = &prefix.stored().bytes()[..];
-        let stored = |sort: &Bytes| Bytes::from([prefix, sort].concat());
-        let end = self.end.as_ref().map_or_else(|| after_all_with(prefix), stored);
+impl Form {
+    /// Encoded by position.
+    pub(crate) const ALL: [Self; 4] = [Self::Basic, Self::Page, Self::Snapshot, Self::Stored];
+
+    /// A page takes no further register once it has this many bytes.
+    pub(crate) fn bytes_max(self) -> usize {
+        if matches!(self, Self::Basic | Self::Page) { PAGE_BYTES } else { Snapshot::BYTES_MAX }
+    }
+
+    pub(crate) fn records_max(self) -> usize {
+        if self == Self::Basic { BASIC_RECORDS_MAX } else { Snapshot::RECORDS_MAX }
+    }
+}
+
+impl Query {
+    /// What the replicas list first. `key` is that of the request.
+    pub(crate) fn scan(&self, key: &RegisterKey) -> RangeScan {
+        let range = SortRange { start: self.start.clone(), end: self.end.clone() };
+        let count = (self.limit as usize).clamp(BASIC_RECORDS_MAX, self.form.records_max());
         RangeScan {
-            keys: stored(&self.start)..end,
+            keys: range.stored(self.prefix(key)),
             direction: self.direction,
-            count_max: Self::RECORDS_MAX,
-            bytes_max: PAGE_BYTES,
+            count_max: u32::try_from(count).unwrap_or(u32::MAX),
+            bytes_max: u32::try_from(self.form.bytes_max()).unwrap_or(u32::MAX),
         }
     }
 
-    /// The page at the time `now`.
-    ///
-    /// # Errors
-    /// The listed keys from the first one that it needs and that `states` lacks.
-    pub(crate) fn page<'a>(
+    pub(crate) fn coverage(
         &self,
-        prefix: &RegisterKey,
-        listing: &'a Listing,
+        listing: &Listing,
         states: &BTreeMap<RegisterKey, State>,
-        now: Wall,
-    ) -> Result<QueryPage, &'a [RegisterKey]> {
-        let mut page = QueryPage::default();
-        let mut bytes = 0;
-        for (index, key) in listing.keys.iter().enumerate() {
-            let state = states.get(key).ok_or(&listing.keys[index..])?;
-            let sort = key.stored().bytes().slice(prefix.stored().bytes().len()..);
-            page.last = Some(sort.clone());
-            if let Some(value) = &state.value {
-                let shown = state.plain().ok().flatten().filter(|_| !self.keys_only);
-                page.items.push(QueryItem {
-                    sort,
-                    version: state.version(),
-                    kind: value.kind,
-                    value: shown.cloned().unwrap_or_default(),
-                    ttl_ms: state.ttl_ms(now),
-                });
-                bytes += value.bytes.len();
-            }
-            let is_full =
-                page.items.len() >= self.limit.max(1) as usize || bytes >= PAGE_BYTES as usize;
-            if is_full && index + 1 < listing.keys.len() {
-                return Ok(page);
+    ) -> Coverage {
+        let (mut records, mut bytes, mut items) = (0, 0, 0);
+        for key in &listing.keys {
+            let Some(state) = states.get(key) else { break };
+            records += 1;
+            bytes += key.stored().bytes().len() + state.size();
+            items += u32::from(state.value.is_some());
+            if items >= self.limit.max(1)
+                || bytes >= self.form.bytes_max()
+                || records >= self.form.records_max()
+            {
+                return Coverage { records, bytes, is_finished: true };
             }
         }
-        page.last.take_if(|_| listing.is_complete);
-        Ok(page)
+        Coverage {
+            records,
+            bytes,
+            is_finished: listing.is_complete && records == listing.keys.len(),
+        }
+    }
+
+    /// The page at the time `now`, as far as its registers are loaded. `key` is that of the request.
+    pub(crate) fn page(
+        &self,
+        key: &RegisterKey,
+        listing: &Listing,
+        states: &BTreeMap<RegisterKey, State>,
+        now: Wall,
+    ) -> QueryPage {
+        let covered = &listing.keys[..self.coverage(listing, states).records];
+        let prefix = self.prefix(key).len();
+        let sort = |key: &RegisterKey| key.stored().bytes().slice(prefix..);
+        let item = |key: &RegisterKey| {
+            let state = &states[key];
+            let value = state.value.as_ref()?;
+            let is_shown = !self.keys_only && (self.form == Form::Stored || state.plain().is_ok());
+            Some(QueryItem {
+                sort: sort(key),
+                version: state.version(),
+                kind: value.kind,
+                value: if is_shown { value.bytes.clone() } else { Bytes::new() },
+                ttl_ms: state.ttl_ms(now),
+            })
+        };
+        let is_last = listing.is_complete && covered.len() == listing.keys.len();
+        let last = covered.last().filter(|_| !is_last).map(sort);
+        QueryPage { items: covered.iter().filter_map(item).collect(), last, instant: None }
+    }
+
+    /// Makes it the query of the page that follows the sort key `last`. It can only narrow the range.
+    pub(crate) fn continue_after(&mut self, last: &Bytes) {
+        match self.direction {
+            Direction::Forward => {
+                self.start = self.start.clone().max([last, &[0][..]].concat().into())
+            }
+            Direction::Backward => self.end = self.end.iter().chain([last]).min().cloned(),
+        }
+    }
+
+    fn prefix<'a>(&self, key: &'a RegisterKey) -> &'a [u8] {
+        if self.form == Form::Stored { &[] } else { key.stored().bytes() }
     }
 }
 
@@ -122,9 +201,7 @@ impl Listing {
         let mut keys: Vec<RegisterKey> = in_range.cloned().collect();
         keys.sort_by(|a, b| direction.order(a, b));
         keys.retain(|key| end.is_none_or(|end| direction.order(key, end).is_le()));
-        let is_complete = end.is_none() && keys.len() <= Query::RECORDS_MAX as usize;
-        keys.truncate(Query::RECORDS_MAX as usize);
-        Self { keys, is_complete }
+        Self { keys, is_complete: end.is_none() }
     }
 
     /// Adds those of the keys that lie in the part of the range that it covers.
@@ -136,7 +213,10 @@ impl Listing {
         let is_listed = |key: &RegisterKey| {
             self.keys.binary_search_by(|it| scan.direction.order(it, key)).is_ok()
         };
-        let new = keys.filter(|&key| scan.keys.contains(key.stored().bytes()) && !is_listed(key));
+        let has_begun = self.is_complete || !self.keys.is_empty();
+        let new = keys.filter(|&key| {
+            has_begun && scan.keys.contains(key.stored().bytes()) && !is_listed(key)
+        });
         let new = Self { keys: new.cloned().collect(), is_complete: true };
         if !new.keys.is_empty() {
             *self = Self::merge(&[self, &new], scan);
@@ -146,7 +226,13 @@ impl Listing {
 
 impl QueryPage {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(self.items.iter().map(|it| it.value.len() + 32).sum());
+        if let Some(PageInstant { group_version, time, is_hurried }) = self.instant {
+            out.put_u8(INSTANT);
+            out.put_u64_le(group_version);
+            out.put_u64_le(time.0);
+            out.bool(is_hurried);
+        }
         out.bool(self.last.is_some());
         self.last.iter().for_each(|last| out.bytes(last));
         for item in &self.items {
@@ -160,7 +246,13 @@ impl QueryPage {
     }
 
     pub(crate) fn decode(value: Bytes) -> Result<Self, DecodeError> {
-        let mut r = Reader::new(value);
+        let has_instant = value.first() == Some(&INSTANT);
+        let mut r = Reader::new(value.slice(usize::from(has_instant)..));
+        let mut instant = None;
+        if has_instant {
+            let (group_version, time) = (r.u64()?, Wall(r.u64()?));
+            instant = Some(PageInstant { group_version, time, is_hurried: r.bool()? });
+        }
         let last = if r.bool()? { Some(r.bytes()?) } else { None };
         let mut items = Vec::new();
         while !r.is_at_end() {
@@ -172,15 +264,8 @@ impl QueryPage {
                 ttl_ms: Some(r.varint()?).filter(|ttl_ms| *ttl_ms != 0),
             });
         }
-        Ok(Self { items, last })
+        Ok(Self { items, last, instant })
     }
-}
-
-/// The first key after all that start with the stored key of a register.
-fn after_all_with(prefix: &[u8]) -> Bytes {
-    let last = prefix.iter().rposition(|byte| *byte != u8::MAX);
-    let last = last.expect("the first byte is the number of a database");
-    [&prefix[..last], &[prefix[last] + 1]].concat().into()
 }
 
 #[cfg(test)]
@@ -207,6 +292,7 @@ mod tests {
             direction,
             limit: 9,
             keys_only: false,
+            form: Form::Basic,
         };
         query.scan(&RegisterKey::new(b"{g}").unwrap())
     }
@@ -245,9 +331,20 @@ mod tests {
         let prefix = RegisterKey::new(b"{g}").unwrap();
         let page = |limit, listed: &str| {
             let direction = Direction::Forward;
-            let query = Query { start: "".into(), end: None, direction, limit, keys_only: false };
+            let query = Query {
+                start: "".into(),
+                end: None,
+                direction,
+                limit,
+                keys_only: false,
+                form: Form::Basic,
+            };
             let listing = listing(listed);
-            let page = query.page(&prefix, &listing, &states, Wall(0)).map_err(<[_]>::len)?;
+            let missing = listing.keys.len() - query.coverage(&listing, &states).records;
+            if missing > 0 && !query.coverage(&listing, &states).is_finished {
+                return Err(missing);
+            }
+            let page = query.page(&prefix, &listing, &states, Wall(0));
             let page = QueryPage::decode(page.encode()).unwrap();
             Ok::<_, usize>((page.items.len(), page.last))
         };

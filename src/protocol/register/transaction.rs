@@ -7,18 +7,22 @@ use bytes::{BufMut as _, Bytes};
 use super::change::{Condition, Write};
 use super::key::RegisterKey;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
+use super::range::{RangeAction, RangeResults, Ranges, Snapshot};
 use super::result::{Answer, RegisterError, Status};
 use super::state::State;
+use super::workspace::Workspace;
 use crate::collections::InsertAll as _;
 use crate::protocol::allowance::Allowance;
 use crate::protocol::codec::{DecodeError, Reader, Write as _, decode_listed, encode_listed};
 use crate::types::Stamp;
 
-/// Invariant: it has 1 to [`Self::KEYS_MAX`] distinct keys of one slot.
+/// Invariant: it has distinct keys of one slot. Without ranges, they are 1 to [`Self::KEYS_MAX`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
     keys: Vec<RegisterKey>,
     body: TransactionBody,
+    /// Set for every transaction that needs feature level 7, even if it has no step on a range.
+    ranges: Option<Box<Ranges>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +42,7 @@ pub struct TransactionStep {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StepResults {
-    /// One for each step. If any condition has failed, nothing was changed, and all show the present states.
+    /// One for each step, and then for each range. If any condition has failed, nothing was changed, and all show the present states.
     Answers(Vec<Answer>),
     /// The step with this index cannot run on its register's value. Nothing was changed.
     Rejected(usize, RegisterError),
@@ -55,16 +59,37 @@ impl Transaction {
 
     /// `None` unless the keys meet the invariant, and any steps are as many as the keys.
     pub(crate) fn new(keys: Vec<RegisterKey>, body: TransactionBody) -> Option<Self> {
-        let slot = keys.first()?.own_slot();
-        let has_body = match &body {
-            TransactionBody::Steps(steps) => steps.len() == keys.len(),
-            TransactionBody::Program(_) => true,
-        };
-        let is_valid = has_body
-            && keys.len() <= Self::KEYS_MAX
-            && keys.iter().all(|key| key.own_slot() == slot)
-            && keys.iter().insert_all::<BTreeSet<_>>().len() == keys.len();
-        is_valid.then_some(Self { keys, body })
+        let fits = (1..=Self::KEYS_MAX).contains(&keys.len());
+        Some(Self { keys, body, ranges: None }).filter(|it| fits && it.is_valid())
+    }
+
+    /// The same with steps on ranges. It can have as many keys as a snapshot, or none.
+    pub(crate) fn with_ranges(
+        keys: Vec<RegisterKey>,
+        steps: Vec<TransactionStep>,
+        ranges: Ranges,
+    ) -> Option<Self> {
+        let fits = keys.len() <= Snapshot::RECORDS_MAX
+            && ranges.steps.len() <= Ranges::STEPS_MAX
+            && (ranges.steps.is_empty() || ranges.group.tag().is_some());
+        let (body, ranges) = (TransactionBody::Steps(steps), Some(Box::new(ranges)));
+        Some(Self { keys, body, ranges }).filter(|it| fits && it.is_valid())
+    }
+
+    /// The key of its request.
+    pub(crate) fn key(&self) -> &RegisterKey {
+        self.ranges.as_ref().map_or_else(|| &self.keys[0], |ranges| &ranges.group)
+    }
+
+    pub(crate) fn ranges(&self) -> Option<&Ranges> {
+        self.ranges.as_deref()
+    }
+
+    /// For seeded defects.
+    pub(crate) fn conditions_mut(&mut self) -> impl Iterator<Item = &mut Condition> {
+        let steps =
+            if let TransactionBody::Steps(it) = &mut self.body { &mut it[..] } else { &mut [] };
+        steps.iter_mut().filter_map(|step| step.condition.as_mut())
     }
 
     pub(crate) fn keys(&self) -> &[RegisterKey] {
@@ -77,7 +102,11 @@ impl Transaction {
 
     pub(crate) fn is_write(&self) -> bool {
         match &self.body {
-            TransactionBody::Steps(steps) => steps.iter().any(|step| step.write.is_some()),
+            TransactionBody::Steps(steps) => {
+                let mut ranges = self.ranges.iter().flat_map(|it| &it.steps);
+                steps.iter().any(|step| step.write.is_some())
+                    || ranges.any(|step| step.action == RangeAction::Delete)
+            }
             TransactionBody::Program(program) => program.writes,
         }
     }
@@ -98,11 +127,19 @@ impl Transaction {
         Ok(allowance.check(bytes)?)
     }
 
+    pub(super) fn evaluate_ranges(&self, workspace: &Workspace) -> RangeResults {
+        let (Some(ranges), TransactionBody::Steps(steps)) = (&self.ranges, &self.body) else {
+            return RangeResults::default();
+        };
+        let written = self.keys.iter().zip(steps).filter(|it| it.1.write.is_some()).map(|it| it.0);
+        ranges.evaluate(workspace.all(), &written.insert_all())
+    }
+
     /// What it does to each of its registers, which must not have expired. All changes get `version`.
     /// Returns `None` if a program needs more effort.
     pub(super) fn evaluate(
         &self,
-        states: &[State],
+        (states, ranges): (&[State], &mut RangeResults),
         version: Stamp,
         time: Time,
         interpreter: Interpreter,
@@ -110,13 +147,20 @@ impl Transaction {
     ) -> Option<Output<Vec<Step>>> {
         match &self.body {
             TransactionBody::Steps(steps) => {
-                let (effects, results) = evaluate_steps(steps, states, version, time);
+                let (effects, results) = evaluate_steps(steps, states, ranges, version, time);
                 Some(Output::new(effects, results.encode()))
             }
             TransactionBody::Program(program) => {
                 program.run_on_keys(interpreter, &self.keys, states, time, effort)
             }
         }
+    }
+
+    fn is_valid(&self) -> bool {
+        let (keys, slot) = (&self.keys, self.key().own_slot());
+        !matches!(&self.body, TransactionBody::Steps(steps) if steps.len() != keys.len())
+            && keys.iter().all(|key| key.own_slot() == slot)
+            && keys.iter().insert_all::<BTreeSet<_>>().len() == keys.len()
     }
 }
 
@@ -177,15 +221,24 @@ impl StepResults {
 }
 
 /// A failed condition takes precedence over an error, because it may guard the step that has the error.
+/// After either, `ranges` deletes nothing.
 fn evaluate_steps(
     steps: &[TransactionStep],
     states: &[State],
+    ranges: &mut RangeResults,
     version: Stamp,
     time: Time,
 ) -> (Vec<Step>, StepResults) {
     let evaluated: Vec<_> =
         steps.iter().zip(states).map(|(step, state)| step.evaluate(state, time)).collect();
-    let has_failed = evaluated.contains(&Ok(Step::ConditionFailed));
+    let has_failed = evaluated.contains(&Ok(Step::ConditionFailed))
+        || ranges.answers.iter().any(|it| it.status == Status::ConditionFailed);
+    if has_failed || evaluated.iter().any(Result::is_err) {
+        ranges.deleted.clear();
+        for answer in ranges.answers.iter_mut().filter(|it| it.status == Status::Changed) {
+            *answer = Answer::with_output(Status::Unchanged, 0, Bytes::new());
+        }
+    }
     let mut effects = Vec::with_capacity(steps.len());
     for (index, result) in evaluated.into_iter().enumerate() {
         effects.push(match result {
@@ -205,7 +258,8 @@ fn evaluate_steps(
             if shows_value { answer } else { Answer { value: Bytes::new(), ..answer } }
         }
     };
-    let answers = steps.iter().zip(states).zip(&effects).map(answer).collect();
+    let answers = steps.iter().zip(states).zip(&effects).map(answer);
+    let answers = answers.chain(ranges.answers.iter().cloned()).collect();
     (effects, StepResults::Answers(answers))
 }
 
@@ -229,7 +283,8 @@ mod tests {
 
     /// The number of registers that change, and the results as a client decodes them.
     fn run(steps: &[TransactionStep], states: &[State]) -> (usize, StepResults) {
-        let (effects, results) = evaluate_steps(steps, states, Stamp(9), TIME);
+        let (effects, results) =
+            evaluate_steps(steps, states, &mut RangeResults::default(), Stamp(9), TIME);
         let changes = effects.iter().filter(|it| matches!(it, Step::Store(_))).count();
         (changes, StepResults::decode(results.encode()).unwrap())
     }

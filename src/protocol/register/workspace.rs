@@ -12,7 +12,7 @@ pub(crate) struct Workspace {
     changed: BTreeSet<RegisterKey>,
     /// The registers whose expiry a transaction has set as a TTL.
     new_ttls: BTreeSet<RegisterKey>,
-    /// The size of all values that were stored, including those that were replaced again.
+    /// The size of all keys and values that were stored, including those that were replaced again.
     stored_bytes: usize,
 }
 
@@ -36,6 +36,10 @@ impl Workspace {
         keys.iter().map(|key| self.states[key].clone()).collect()
     }
 
+    pub(super) fn all(&self) -> &BTreeMap<RegisterKey, State> {
+        &self.states
+    }
+
     pub(super) fn stored_bytes(&self) -> usize {
         self.stored_bytes
     }
@@ -49,7 +53,7 @@ impl Workspace {
                 self.new_ttls.remove(key);
             }
         }
-        self.stored_bytes += state.size();
+        self.stored_bytes += key.stored().bytes().len() + state.size();
         self.changed.insert(key.clone());
         self.states.insert(key.clone(), state);
     }

@@ -159,6 +159,8 @@ pub enum WorkerEffect {
     ScanReply(Ticket, Result<MergedPage, Failure>),
     /// Answer a partial scan with a page that fewer than R replicas contributed to.
     IncompletePage(Ticket, MergedPage),
+    /// Replaces `ScanReply` for a page of registers on which the replicas differ.
+    DivergentPage(Ticket, MergedPage),
     /// Answer a prefix probe with the partitions in which R replicas hold no record with the prefix.
     ProbeReply(Ticket, Vec<Partition>),
 

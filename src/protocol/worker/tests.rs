@@ -332,6 +332,7 @@ impl Cluster {
             | WorkerEffect::RegistersInUse => {}
             WorkerEffect::Event(event) => self.events.push((node, event)),
             WorkerEffect::ScanReply(_, page) => self.pages.push(page),
+            WorkerEffect::DivergentPage(_, page) => self.pages.push(Ok(page)),
             WorkerEffect::ProbeReply(_, empty) => self.probes.push(empty),
             WorkerEffect::Progress(progress) => self.progress[node] = progress,
             WorkerEffect::Reachable(peer, answers) => self.found.push((node, peer, answers)),

@@ -32,12 +32,35 @@ pub(super) enum Kind {
     Query,
 }
 
-/// A call can take effect only while this condition has this result.
+/// A call can take effect only while `holds` says whether all these registers pass their tests.
 #[derive(Clone, Debug)]
 pub(super) struct Guard {
-    pub(super) register: usize,
-    pub(super) condition: Condition,
+    pub(super) tests: Vec<(usize, Test)>,
     pub(super) holds: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Test {
+    Meets(Condition),
+    Within(i64, i64),
+    AbsentOr(Vec<u8>),
+}
+
+impl Guard {
+    fn allows(&self, states: &[State]) -> bool {
+        let passes = |(register, test): &(usize, Test)| {
+            let state = &states[*register];
+            match test {
+                Test::Meets(condition) => state.meets(condition),
+                Test::Within(least, most) => state.is_within(*least, *most),
+                Test::AbsentOr(value) => {
+                    state.meets(&Condition::Exists(false))
+                        || state.meets(&Condition::Value(value.clone()))
+                }
+            }
+        };
+        self.tests.iter().all(passes) == self.holds
+    }
 }
 
 /// The start of an order.
@@ -134,14 +157,14 @@ impl Position {
 impl Call {
     /// The states after it, if it can take effect now with its outputs.
     fn run(&self, before: &[State]) -> Option<Vec<State>> {
-        if self.guards.iter().any(|it| before[it.register].meets(&it.condition) != it.holds) {
+        if !self.guards.iter().all(|it| it.allows(before)) {
             return None;
         }
         let mut states = before.to_vec();
         for (register, step) in &self.steps {
             match states[*register].after(step) {
                 Some(state) => states[*register] = state,
-                None if self.is_answered => return None,
+                None if step.output.is_some() => return None,
                 None => {}
             }
         }
@@ -151,7 +174,10 @@ impl Call {
     /// Whether the unknown write takes effect before this call, or never.
     fn settles(&self, unknown: &Self) -> bool {
         let covers = |(register, step): &(usize, linearizability::Call)| {
-            *register == unknown.steps[0].0 && (self.kind != Kind::Query || shown_version(step) > 0)
+            // Like a query, the delete of a range can miss an unfinished create.
+            *register == unknown.steps[0].0
+                && step.output.is_some()
+                && (self.kind != Kind::Query || shown_version(step) > 0)
         };
         self.is_answered
             && self.begin > unknown.end
@@ -234,8 +260,10 @@ mod tests {
     fn two_transactions_cannot_each_find_the_register_of_the_other_absent() {
         for is_answered in [true, false] {
             let claim = |own: usize, other| {
-                let guard =
-                    Guard { register: other, condition: Condition::Exists(false), holds: true };
+                let guard = Guard {
+                    tests: vec![(other, Test::Meets(Condition::Exists(false)))],
+                    holds: true,
+                };
                 let write = call(Transaction, 1, 2, &[set(own, 7 + own as u64, None, is_answered)]);
                 Call { guards: vec![guard], ..write }
             };

@@ -61,7 +61,7 @@ impl Observed<'_> {
             ms.map(|ms| if self.guarantees.ttls { self.world.paced((ms - 1) * 1000) } else { 0 })
         };
         match write {
-            Write::Set { value, ttl_ms, .. } => {
+            Write::Set { value, ttl_ms, .. } | Write::Fill { value, ttl_ms, .. } => {
                 Change::Set { value: value.to_vec(), ttl: ttl(ttl_ms) }
             }
             Write::Delete => Change::Delete,
@@ -76,6 +76,7 @@ pub(super) fn condition_of(condition: &register::Condition) -> Condition {
         register::Condition::Exists(exists) => Condition::Exists(*exists),
         register::Condition::Version(version) => Condition::Version(*version),
         register::Condition::Value(value) => Condition::Value(value.to_vec()),
+        register::Condition::Within(..) => unreachable!("only a step has bounds"),
     }
 }
 

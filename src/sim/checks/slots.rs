@@ -1,12 +1,12 @@
 //! Splits the transactions, queries and other calls of one slot into steps on its registers, and judges them.
 
-use super::atomicity::{self, Call, Guard, Kind};
+use super::atomicity::{self, Call, Guard, Kind, Test};
 use super::observed::{Observed, condition_of, output};
-use crate::collections::SmallSet;
+use crate::collections::{SmallMap, SmallSet};
 use crate::linearizability::{self, Change, Condition, Input, Output, Verdict};
 use crate::protocol::register::{
-    Answer, Operation, Query, QueryPage, RegisterKey, Status, StepResults, TransactionBody,
-    TransactionStep, Write,
+    self, Answer, Form, Operation, Query, QueryPage, RangeAction, Ranges, RegisterKey, Status,
+    StepResults, Transaction, TransactionBody, TransactionStep, Write,
 };
 use crate::protocol::scan::Direction;
 use crate::sim::model::history::RegisterCall;
@@ -30,10 +30,15 @@ pub(super) fn judge(observed: Observed<'_>, numbers: &[usize]) -> Verdict {
     let keys: Vec<_> = keys.into_iter().collect();
     let mut indexes = Vec::new();
     let mut calls = Vec::new();
+    let mut pages = SmallMap::<u64, Call>::new();
     for (index, record) in records.enumerate() {
         match split(observed, &keys, record) {
             Ok(None) => {}
             Ok(Some(call)) => {
+                if let Some(joined) = join(&mut pages, record, &call) {
+                    indexes.push(index);
+                    calls.push(joined);
+                }
                 indexes.push(index);
                 calls.push(call);
             }
@@ -44,6 +49,27 @@ pub(super) fn judge(observed: Observed<'_>, numbers: &[usize]) -> Verdict {
         Verdict::Violated(at) => Verdict::Violated(indexes[at]),
         verdict => verdict,
     }
+}
+
+/// Pages with the same group version must show one instant. Returns this page joined with the earlier ones.
+/// Readers notice an expiry themselves, so a page with a TTL ends the series.
+fn join(pages: &mut SmallMap<u64, Call>, record: &RegisterCall, call: &Call) -> Option<Call> {
+    let (Operation::Query(_), Some((_, Some(Ok(answer))))) =
+        (&record.request.operation, &record.end)
+    else {
+        return None;
+    };
+    let page = QueryPage::decode(answer.value.clone()).ok()?;
+    let version = page.instant.map(|it| it.group_version).filter(|it| *it != 0)?;
+    let joined = pages.remove(&version).filter(|it| it.end < call.begin).map(|earlier| Call {
+        begin: earlier.begin,
+        steps: [earlier.steps, call.steps.clone()].concat(),
+        ..call.clone()
+    });
+    if page.items.iter().all(|item| item.ttl_ms.is_none()) {
+        pages.insert(version, call.clone());
+    }
+    joined
 }
 
 fn named_keys(record: &RegisterCall) -> &[RegisterKey] {
@@ -71,7 +97,7 @@ fn split(
     let mut splitter = Splitter { observed, keys, call };
     match &record.request.operation {
         Operation::Transact(transaction) => match transaction.body() {
-            TransactionBody::Steps(steps) => splitter.steps(transaction.keys(), steps, answer)?,
+            TransactionBody::Steps(steps) => splitter.steps(transaction, steps, answer)?,
             TransactionBody::Program(it) => {
                 splitter.program(transaction.keys(), it.writes, answer)?;
             }
@@ -92,13 +118,15 @@ fn split(
 impl Splitter<'_> {
     fn steps(
         &mut self,
-        keys: &[RegisterKey],
+        transaction: &Transaction,
         steps: &[TransactionStep],
         answer: Option<&Answer>,
     ) -> Result<(), Malformed> {
+        let keys = transaction.keys();
+        let count = steps.len() + transaction.ranges().map_or(0, |it| it.steps.len());
         let answers = match answer.map(|it| StepResults::decode(it.value.clone())) {
             None => Vec::new(),
-            Some(Ok(StepResults::Answers(answers))) if answers.len() == steps.len() => answers,
+            Some(Ok(StepResults::Answers(answers))) if answers.len() == count => answers,
             // Simulated clients store only integers, so no step is rejected.
             Some(_) => return Err(Malformed),
         };
@@ -109,18 +137,75 @@ impl Splitter<'_> {
         let has_failed = answers.iter().any(|it| it.status == Status::ConditionFailed);
         for (index, (key, step)) in keys.iter().zip(steps).enumerate() {
             let answer = answers.get(index);
-            if let Some(condition) = guard_of(step) {
+            if let Some(test) = guard_of(step) {
                 let holds = answer.is_none_or(|it| it.status != Status::ConditionFailed);
-                self.call.guards.push(Guard { register: self.number(key), condition, holds });
+                self.call.guards.push(Guard { tests: vec![(self.number(key), test)], holds });
             }
             let input = match &step.write {
-                Some(write) if !has_failed => Input::Write(self.observed.change(write), None),
+                Some(write) if !has_failed => {
+                    let is_fill = matches!(write, Write::Fill { .. });
+                    Input::Write(
+                        self.observed.change(write),
+                        is_fill.then_some(Condition::Exists(false)),
+                    )
+                }
                 Some(_) | None => Input::Read,
             };
             let output = answer.map(|answer| output(&input, answer));
             self.push(key, input, output);
         }
+        if let Some(ranges) = transaction.ranges() {
+            let written: Vec<_> =
+                keys.iter().zip(steps).filter(|it| it.1.write.is_some()).map(|it| it.0).collect();
+            self.ranges(
+                ranges,
+                &written,
+                answers.get(steps.len()..).unwrap_or_default(),
+                has_failed,
+            );
+        }
         Ok(())
+    }
+
+    /// A range stands for the registers in it that any call names.
+    fn ranges(
+        &mut self,
+        ranges: &Ranges,
+        written: &[&RegisterKey],
+        answers: &[Answer],
+        has_failed: bool,
+    ) {
+        for (index, step) in ranges.steps.iter().enumerate() {
+            let range = ranges.keys_of(step);
+            let inside =
+                self.keys.iter().copied().filter(|key| range.contains(key.stored().bytes()));
+            let others = inside.clone().filter(|key| !written.contains(key));
+            let version = |key: &RegisterKey, version| {
+                (self.number(key), Test::Meets(Condition::Version(version)))
+            };
+            let tests = match step.action {
+                RangeAction::Require(digest) => {
+                    let items = self
+                        .observed
+                        .world
+                        .history
+                        .digests
+                        .get(&digest)
+                        .cloned()
+                        .unwrap_or_default();
+                    inside.map(|key| version(key, items.get(key).copied().unwrap_or(0))).collect()
+                }
+                RangeAction::RequireNoOthers => others.map(|key| version(key, 0)).collect(),
+                RangeAction::Delete => {
+                    let deleted = others.filter(|_| !has_failed);
+                    deleted
+                        .for_each(|key| self.push(key, Input::Write(Change::Delete, None), None));
+                    continue;
+                }
+            };
+            let holds = answers.get(index).is_none_or(|it| it.status != Status::ConditionFailed);
+            self.call.guards.push(Guard { tests, holds });
+        }
     }
 
     /// The program shows all its registers, and then adds one to each if it `writes`.
@@ -151,7 +236,7 @@ impl Splitter<'_> {
         answer: &Answer,
     ) -> Result<(), Malformed> {
         let page = QueryPage::decode(answer.value.clone()).map_err(|_| Malformed)?;
-        let prefix = &prefix.stored().bytes()[..];
+        let prefix = if query.form == Form::Stored { &[] } else { &prefix.stored().bytes()[..] };
         let mut keys = self.keys.to_vec();
         if query.direction == Direction::Backward {
             keys.reverse();
@@ -186,9 +271,11 @@ impl Splitter<'_> {
 }
 
 /// An Expire fails if its register does not exist. Simulated clients give it no other condition.
-fn guard_of(step: &TransactionStep) -> Option<Condition> {
-    match step.write {
-        Some(Write::Expire { .. }) => Some(Condition::Exists(true)),
-        _ => step.condition.as_ref().map(condition_of),
-    }
+fn guard_of(step: &TransactionStep) -> Option<Test> {
+    Some(match (&step.write, &step.condition) {
+        (Some(Write::Expire { .. }), _) => Test::Meets(Condition::Exists(true)),
+        (Some(Write::Fill { value, .. }), _) => Test::AbsentOr(value.to_vec()),
+        (_, Some(register::Condition::Within(least, most))) => Test::Within(*least, *most),
+        (_, condition) => Test::Meets(condition_of(condition.as_ref()?)),
+    })
 }

@@ -107,6 +107,8 @@ pub(crate) struct History {
     /// The pages that workloads have not taken yet, by turn.
     pub(crate) pages: SmallMap<usize, MergedPage>,
     pub(crate) registers: Vec<RegisterCall>,
+    /// The items and versions behind each digest that a transaction has required.
+    pub(crate) digests: SmallMap<u128, SmallMap<crate::protocol::register::RegisterKey, u64>>,
     pub(crate) pipelines: Vec<Pipeline>,
     /// How many requests the clients of all workloads have wanted to send.
     pub(crate) wanted: usize,

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::script::{A, B, C, Kind, Script};
 use crate::protocol::register::{
-    Operation, Query, QueryPage, RegisterKey, RegisterResult, Request, StepResults, Transaction,
-    TransactionBody, TransactionStep, Write,
+    Form, Operation, Query, QueryPage, RegisterKey, RegisterResult, Request, StepResults,
+    Transaction, TransactionBody, TransactionStep, Write,
 };
 use crate::protocol::scan::Direction;
 use crate::sim::model::node::held_at;
@@ -15,7 +15,14 @@ const ADD: Write = Write::Increment { delta: 1, ttl_ms: None };
 
 /// A query of the whole group.
 pub(super) fn everything(direction: Direction) -> Query {
-    Query { start: Bytes::new(), end: None, direction, limit: 1_000, keys_only: false }
+    Query {
+        start: Bytes::new(),
+        end: None,
+        direction,
+        limit: 1_000,
+        keys_only: false,
+        form: Form::Basic,
+    }
 }
 
 pub(super) fn store(value: impl Into<Bytes>, ttl_ms: Option<u64>) -> Write {

@@ -23,6 +23,7 @@ mod scenarios;
 pub(super) mod schedules;
 mod script;
 mod slews;
+mod snapshots;
 mod tests;
 mod transactions;
 pub(super) mod turns;

@@ -231,9 +231,9 @@ fn a_transaction_takes_the_most_keys_and_bytes_and_no_more() {
     assert_eq!(fill(&mut s, size + 1), Err(RegisterError::TooLarge));
     assert_eq!(s.page(B, &everything(Direction::Forward)).items, []);
     assert_eq!(fill(&mut s, size).unwrap().status, Status::Changed);
-    // A page holds about 1 MiB, so just under a quarter of them.
+    // A page holds 1 MiB, so a quarter of them.
     let (found, pages) = read_pages(&mut s, everything(Direction::Forward));
-    assert_eq!((found.len(), pages), (all.len(), 5));
+    assert_eq!((found.len(), pages), (all.len(), 4));
     // The present values count too, even if the transaction only deletes them.
     s.call(B, |s| s.on("000", Operation::Write(store(vec![7; size + 1], None), None))).unwrap();
     assert_eq!(s.call(B, |s| s.each(&all, Some(Write::Delete))), Err(RegisterError::TooLarge));

@@ -8,12 +8,12 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt, SeedableRng};
 
 use super::pipelines;
-use crate::collections::InsertAll as _;
+use crate::collections::{InsertAll as _, SmallMap};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::feature::Capability;
 use crate::protocol::register::{
-    Condition, Operation, Query, RegisterKey, Request, StepResults, Transaction, TransactionBody,
-    TransactionStep, Write,
+    Condition, Form, Operation, Query, RangeAction, RangeStep, Ranges, RegisterKey, Request,
+    SortRange, StepResults, Transaction, TransactionBody, TransactionStep, Write, digest,
 };
 use crate::protocol::scan::Direction;
 use crate::sim::faults::inject::Fault;
@@ -98,7 +98,8 @@ impl Transactions {
             self.unread.remove(&self.prefix);
         }
         for key in self.unread.clone() {
-            let operation = if key == self.prefix { self.query() } else { Operation::Get };
+            let operation =
+                if key == self.prefix { self.query(Form::Basic) } else { Operation::Get };
             let node = self.rng.random_range(0..world.config.nodes);
             world.call_register(node, Request::new(key, operation), SECOND);
         }
@@ -115,6 +116,7 @@ impl Transactions {
                     transaction.keys().iter().zip(all).for_each(|it| self.note(it.0, it.1.version));
                 }
             }
+            Operation::Query(_) => {}
             _ => self.note(&call.request.key, answer.version),
         }
         if call.begin >= self.span.heal {
@@ -129,9 +131,14 @@ impl Transactions {
     fn call(&mut self, world: &mut World) {
         // Each value is a unique integer, and long enough to be freed.
         let value = Bytes::from(format!("2{:012}000", world.history.registers.len()));
-        let mut request = match self.rng.random_range(0..10) {
+        let kinds = if world.may_lack(Capability::GroupSnapshots) { 10 } else { 17 };
+        let mut request = match self.rng.random_range(0..kinds) {
+            10..12 => Request::new(self.prefix.clone(), self.query(Form::Snapshot)),
+            12 => self.backup(),
+            13 => self.restore(&value),
+            14.. => self.with_range(world, &value),
             0..6 => self.transaction(&value),
-            6 => Request::new(self.prefix.clone(), self.query()),
+            6 => Request::new(self.prefix.clone(), self.query(Form::Basic)),
             _ => self.single(&value),
         };
         if self.rng.random_ratio(1, 8) {
@@ -155,6 +162,74 @@ impl Transactions {
         };
         let keys = chosen.into_iter().map(|it| it.0).collect();
         Request::transact(Transaction::new(keys, body).expect("the keys share a tag"))
+    }
+
+    /// A transaction with bounds on its counters, or with a step on a range.
+    fn with_range(&mut self, world: &mut World, value: &Bytes) -> Request {
+        let (key, version) = self.seen.choose(&mut self.rng).expect("there are some").clone();
+        let mut step = self.step(version, value);
+        let range = SortRange { start: SORTS[self.rng.random_range(0..3)].into(), end: None };
+        let (prefix, keys) =
+            (self.prefix.stored().bytes(), range.stored(self.prefix.stored().bytes()));
+        let action = match self.rng.random_range(0..5) {
+            0 => Some(RangeAction::Require(0)),
+            1 => Some(RangeAction::Delete),
+            2 => {
+                let items =
+                    self.seen.iter().filter(|it| it.1 != 0 && keys.contains(it.0.stored().bytes()));
+                let items: SmallMap<_, _> = items.cloned().collect();
+                let digest = digest(
+                    items.iter().map(|(key, it)| (&key.stored().bytes()[prefix.len()..], *it)),
+                );
+                world.history.digests.insert(digest, items);
+                Some(RangeAction::Require(digest))
+            }
+            bound => {
+                let within = if bound == 3 {
+                    Condition::Within(1, i64::MAX)
+                } else {
+                    Condition::Within(i64::MIN, 1)
+                };
+                step = TransactionStep {
+                    condition: Some(within),
+                    write: Some(Write::Increment { delta: 1, ttl_ms: None }),
+                };
+                None
+            }
+        };
+        let steps = action.map(|action| RangeStep { range, action }).into_iter().collect();
+        let ranges = Ranges { group: self.prefix.clone(), steps };
+        Request::transact(
+            Transaction::with_ranges(vec![key], vec![step], ranges).expect("the keys share a tag"),
+        )
+    }
+
+    /// The snapshot that a scan takes of the group.
+    fn backup(&self) -> Request {
+        let keys = SortRange::default().stored(self.prefix.stored().bytes());
+        let (start, end, direction) = (keys.start, Some(keys.end), Direction::Forward);
+        let query =
+            Query { start, end, direction, limit: u32::MAX, keys_only: false, form: Form::Stored };
+        Request::new(self.prefix.clone(), Operation::Query(Box::new(query)))
+    }
+
+    /// Replaces the group by two items, or adds them if it has nothing else.
+    fn restore(&mut self, value: &Bytes) -> Request {
+        let (kind, value, ttl_ms) = (0, value.clone(), None);
+        let (write, action) = if self.rng.random() {
+            (Write::Fill { kind, value, ttl_ms }, RangeAction::RequireNoOthers)
+        } else {
+            (Write::Set { kind, value, ttl_ms, keep_ttl: false }, RangeAction::Delete)
+        };
+        let keys = self.seen[..2].iter().map(|it| it.0.clone()).collect();
+        let steps = vec![TransactionStep { condition: None, write: Some(write) }; 2];
+        let ranges = Ranges {
+            group: self.prefix.clone(),
+            steps: vec![RangeStep { range: SortRange::default(), action }],
+        };
+        Request::transact(
+            Transaction::with_ranges(keys, steps, ranges).expect("the keys share a tag"),
+        )
     }
 
     fn single(&mut self, value: &Bytes) -> Request {
@@ -183,14 +258,15 @@ impl Transactions {
         TransactionStep { condition, write }
     }
 
-    fn query(&mut self) -> Operation {
+    fn query(&mut self, form: Form) -> Operation {
         let rng = &mut self.rng;
         Operation::Query(Box::new(Query {
             start: if rng.random_ratio(1, 4) { SORTS[1].into() } else { Bytes::new() },
             end: rng.random_ratio(1, 4).then(|| SORTS[2].into()),
             direction: if rng.random() { Direction::Forward } else { Direction::Backward },
-            limit: rng.random_range(1..=6),
+            limit: rng.random_range(1..=if form == Form::Basic { 6 } else { 2 }),
             keys_only: false,
+            form,
         }))
     }
 }

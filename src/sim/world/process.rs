@@ -317,7 +317,8 @@ impl World {
             WorkerEffect::Publish(publication) => self.publish(at, worker, publication),
             WorkerEffect::Run(id, job) => self.begin_job(at, id, job),
             WorkerEffect::Oversized(..) => unreachable!("ordinary keys have no allowance here"),
-            WorkerEffect::IncompletePage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),
+            WorkerEffect::IncompletePage(ticket, page)
+            | WorkerEffect::DivergentPage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),
             WorkerEffect::Read { token, space, key } => {
                 self.begin_read(at, worker, token, space, key);
             }

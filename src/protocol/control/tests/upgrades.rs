@@ -11,7 +11,7 @@ use crate::protocol::control::{Order, OrderId};
 /// Long enough for any step that can be taken.
 const SETTLE_MS: u64 = 15_000;
 /// The highest feature level of this build.
-const NEWEST: u16 = 6;
+const NEWEST: u16 = 7;
 
 fn cluster_of(seed: u64, builds: &[Build]) -> World {
     let mut world = World::cluster(seed, builds.len());
@@ -233,7 +233,7 @@ fn an_old_build_that_joins_afterwards_is_refused_and_both_sides_log_why() {
     assert!(world.control(joiner).not_ready().is_some());
     assert!(world.nodes[joiner].view.is_none());
     for index in [joiner, 0] {
-        assert!(world.has_logged(index, "requires feature level 6"), "node {index}");
+        assert!(world.has_logged(index, "requires feature level 7"), "node {index}");
     }
     assert_eq!(world.report(0).members.len(), 3);
     restart_as(&mut world, joiner, Build::Current);
@@ -248,7 +248,7 @@ fn an_old_build_that_replaces_a_disk_afterwards_is_refused() {
     restart_as(&mut world, 2, Build::First);
     world.run_ms(SETTLE_MS);
     assert!(world.control(2).not_ready().is_some());
-    assert!(world.has_logged(2, "requires feature level 6"), "{:?}", world.nodes[2].log);
+    assert!(world.has_logged(2, "requires feature level 7"), "{:?}", world.nodes[2].log);
     assert!(world.report(0).admissions.is_empty());
     restart_as(&mut world, 2, Build::Current);
     assert_reaches(&mut world, &[NEWEST; 3]);

@@ -40,6 +40,8 @@ pub struct PageScan {
     range: Option<RangeQuery>,
     /// The keys of the range's merged page on which the replicas differ.
     stale: Vec<Key>,
+    /// Whether the pages of the last merge differed.
+    is_divergent: bool,
     route: Arc<Route>,
     timer: RequestTimer,
     /// When the local page is late.
@@ -94,6 +96,7 @@ impl PageScan {
             query,
             range,
             stale: vec![],
+            is_divergent: false,
             route,
             candidates,
             outstanding: vec![],
@@ -264,7 +267,9 @@ impl PageScan {
         let end =
             common_end(&self.pages, if is_range && env.has(defect) { opposite } else { direction });
         self.stale.clear();
+        self.is_divergent = false;
         let note = |key: &Key| {
+            self.is_divergent = true;
             if is_range && self.stale.len() < REPAIRS_MAX {
                 self.stale.push(key.clone());
             }
@@ -368,7 +373,12 @@ impl PageScan {
 
     fn reply(&self, result: Result<MergedPage, Failure>, env: &mut Env) -> Status {
         self.timer.cancel(env);
-        env.emit(WorkerEffect::ScanReply(self.ticket, result));
+        env.emit(match result {
+            Ok(page) if self.is_divergent && self.route.partition.holds_registers() => {
+                WorkerEffect::DivergentPage(self.ticket, page)
+            }
+            result => WorkerEffect::ScanReply(self.ticket, result),
+        });
         Status::Done
     }
 }

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::disks::Disks;
-use super::duty::{Conditions, Duty, Load};
+use super::duty::{Conditions, Done, Duty, Load};
 use super::round::{Round, Tally};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::expiry::{ClockBase, TOLERANCE_MS};
@@ -25,7 +25,7 @@ use crate::protocol::message::{Grant, Question, Vote};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
     Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterError, RegisterKey,
-    RegisterResult, State, Time,
+    RegisterResult, State, Status, Time,
 };
 pub(super) use crate::protocol::register::{Queued, Stamps};
 use crate::protocol::worker::continuation::OpId;
@@ -60,8 +60,7 @@ pub struct Batch {
 
 #[derive(Debug)]
 pub struct RunningDuty {
-    /// The state that a load has found. It is final once the batch is won.
-    pub loaded: Option<State>,
+    pub done: Done,
     load: Option<Load>,
     min_zones: MinZones,
 }
@@ -153,7 +152,7 @@ impl Batch {
         route: Arc<Route>,
         cx: &mut Context,
     ) -> Self {
-        let running = |load| Some(Box::new(RunningDuty { loaded: None, load, min_zones }));
+        let running = |load| Some(Box::new(RunningDuty { done: Done::Stored, load, min_zones }));
         match duty {
             Duty::Load(load) => {
                 let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
@@ -193,7 +192,17 @@ impl Batch {
     pub fn proves_contact(&self) -> bool {
         // A batch that has started nothing may not have asked any peer.
         self.results.iter().any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))))
-            || self.duty.is_some() && self.round.is_open()
+            || self.round.is_open()
+                && self.duty.as_ref().is_some_and(|it| !matches!(it.done, Done::Oversized(_)))
+    }
+
+    /// Whether it has changed its register for a client. An expiry does not count.
+    pub fn has_written(&self) -> bool {
+        self.duty.as_ref().is_some_and(|it| matches!(it.done, Done::Stored))
+            || self
+                .results
+                .iter()
+                .any(|it| it.2.as_ref().is_ok_and(|it| it.status == Status::Changed))
     }
 
     pub fn awaits_job(&self) -> bool {
@@ -307,7 +316,7 @@ impl Batch {
             state.stamp = term.stamps.next();
         }
         self.version = Some(state.version());
-        let state = duty.loaded.insert(state);
+        duty.done = Done::Loaded(state.clone());
         if is_final {
             return Tally::Won;
         }
@@ -328,6 +337,12 @@ impl Batch {
     fn refuse_oversized(&mut self) -> bool {
         let own = self.round.own_grant().and_then(|own| own.state.as_ref());
         let bytes = own.map_or(0, |own| own.stored().len());
+        if let Some(duty) = &mut self.duty
+            && duty.load.as_ref().is_some_and(|load| bytes > load.bytes_max)
+        {
+            duty.done = Done::Oversized(bytes);
+            return true;
+        }
         if self.requests.is_empty() || self.requests.iter().any(|it| it.1.admit(bytes).is_ok()) {
             return false;
         }

@@ -22,6 +22,17 @@ pub struct Load {
     pub writes: bool,
     /// In a replay, the journal's entry. It is one more candidate for the base.
     pub entry: Option<State>,
+    /// The largest local record that it may load.
+    pub bytes_max: usize,
+}
+
+/// How a duty has ended. A loaded state is final once its batch is won.
+#[derive(Debug)]
+pub enum Done {
+    Stored,
+    Loaded(State),
+    /// The load has found a record of this size, and has not kept it.
+    Oversized(usize),
 }
 
 /// What all duties of a turn share.

@@ -1,34 +1,50 @@
-//! The first stage of a turn: it lists the ranges of queries, and loads the registers of all requests.
+//! The first stage of a turn: it lists the ranges of its requests, and loads their registers.
 //!
-//! Registers are loaded in waves, so that a request whose values are too large is found early. All loaded
-//! states are final, and none has expired when the stage ends.
+//! Registers are loaded in waves, each within what the request's allowance has left. A load that finds a larger
+//! record only reports its size. All loaded states are final, and none has expired when the stage ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::batch::{Queued, Requests, time};
-use super::round::{Round, Tally};
+use super::batch::{Queued, Requests, Stamps, time};
+use super::group_versions::GroupVersions;
+use super::lister::{Asking, Lister};
+use super::round::Round;
 use super::shared::{Finished, Lost, Results};
+use crate::collections::{InsertAll as _, SmallMap};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::message::{CallId, Question};
+use crate::protocol::message::CallId;
 use crate::protocol::register::{
-    Answer, Ballot, Listing, Operation, Query, Refusal, RegisterError, RegisterKey, RegisterResult,
-    State, Status, Transaction,
+    Answer, Ballot, Condition, Form, Operation, PageInstant, Query, RangeAction, Refusal,
+    RegisterError, RegisterKey, RegisterResult, Snapshot, State, Status, Transaction,
 };
-use crate::protocol::scan::RangeScan;
+use crate::protocol::scan::{Direction, RangeScan};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{Partition, Wall};
+use crate::types::Mono;
 
 /// The registers that a wave loads for each request.
-const WAVE_KEYS: usize = 32;
+const WAVE_KEYS: usize = 512;
 /// A query loads no more than its limit at a time, but enough to get past tombstones.
 const WAVE_KEYS_MIN: usize = 4;
+/// After this many replica timeouts, a query settles for what it has loaded, because writers wait.
+const HOLD_TIMEOUTS: u64 = 2;
+/// A record of this size is loaded without regard to allowances.
+const SMALL_BYTES: usize = 256;
+/// A query that outgrows its allowance asks for this many times what it has loaded.
+const GROWTH: usize = 4;
+
+/// The registers to load, each with the size of the largest record that is wanted.
+pub type Wave = BTreeMap<RegisterKey, usize>;
 
 #[derive(Debug, Default)]
 pub struct Loading {
     pub transactions: Requests,
     pub states: BTreeMap<RegisterKey, State>,
+    /// The sizes of the records that were too large for their loads.
+    pub sizes: SmallMap<RegisterKey, usize>,
+    /// One for each range of a transaction.
+    ranges: Vec<(OpId, Lister)>,
     readers: Vec<Reader>,
 }
 
@@ -36,45 +52,42 @@ pub struct Loading {
 #[derive(Debug)]
 struct Reader {
     op: OpId,
-    prefix: RegisterKey,
+    key: RegisterKey,
     request: Queued,
-    scan: RangeScan,
-    range: Range,
+    lister: Lister,
+    hurry_at: Mono,
 }
 
-#[derive(Debug)]
-enum Range {
-    Asked(Box<Round>),
-    Listed(Listing),
+/// Chooses the loads of one wave.
+struct Planner<'a> {
+    states: &'a BTreeMap<RegisterKey, State>,
+    sizes: &'a SmallMap<RegisterKey, usize>,
+    ballot: Ballot,
+    route: &'a Arc<Route>,
+    wave: Wave,
 }
 
 impl Loading {
-    /// Starts to list the range of a query.
-    pub fn add_query(
-        &mut self,
-        op: OpId,
-        prefix: RegisterKey,
-        request: Queued,
-        ballot: Ballot,
-        route: &Arc<Route>,
-        cx: &mut Context,
-    ) {
-        let scan = query_of(&request).scan(&prefix);
-        let range = if scan.keys.is_empty() {
-            Range::Listed(Listing { keys: Vec::new(), is_complete: true })
-        } else {
-            let question = Question::List(Box::new(scan.clone()));
-            Range::Asked(Round::start(ballot, question, route.clone(), request.trace, cx).into())
+    pub fn add(&mut self, op: OpId, key: RegisterKey, mut request: Queued, env: &Env) {
+        let Operation::Transact(transaction) = &mut request.operation else {
+            let lister = Lister::new(query_of(&request).scan(&key));
+            let hold = HOLD_TIMEOUTS * env.config.tuning.replica_timeout;
+            let hurry_at = env.now.mono.after_micros(hold);
+            return self.readers.push(Reader { op, key, request, lister, hurry_at });
         };
-        self.readers.push(Reader { op, prefix, request, scan, range });
+        if transaction.ranges().is_some() {
+            seed_defects(transaction, env);
+            self.ranges.extend(listers(transaction, env).into_iter().map(|it| (op, it)));
+        }
+        self.transactions.push_back((op, request));
     }
 
     pub fn writes(&self) -> bool {
         self.transactions.iter().any(|(_, request)| request.operation.is_write())
     }
 
-    pub fn is_listing(&self) -> bool {
-        self.readers.iter().any(|reader| matches!(reader.range, Range::Asked(_)))
+    pub fn is_listing(&mut self) -> bool {
+        self.rounds().next().is_some()
     }
 
     pub fn round(&mut self, call: CallId) -> Option<&mut Round> {
@@ -89,65 +102,45 @@ impl Loading {
 
     /// Takes the listings that a quorum has sent.
     pub fn tally(&mut self, cx: &mut Context) -> Result<(), Lost> {
-        for reader in &mut self.readers {
-            let Range::Asked(round) = &reader.range else { continue };
-            match round.tally(cx) {
-                Tally::Pending => {}
-                Tally::Lost => return Err(Lost),
-                Tally::Won => {
-                    round.cancel(&mut cx.env);
-                    let is_local = cx.env.has(SeededDefect::QueryListsLocally);
-                    let grants =
-                        round.grants().filter(|it| !is_local || it.0 == round.route().view.me);
-                    let listings: Vec<_> =
-                        grants.filter_map(|it| it.1.listing.as_deref()).collect();
-                    reader.range = Range::Listed(Listing::merge(&listings, &reader.scan));
-                }
-            }
-        }
-        Ok(())
+        self.listers().try_for_each(|lister| lister.tally(cx))
     }
 
-    /// The registers to load next. It refuses the transactions whose values have turned out too large.
+    /// Starts the next listings, and returns the registers to load. It refuses the requests that have turned
+    /// out too large.
     pub fn next_wave(
         &mut self,
-        partition: Partition,
+        ballot: Ballot,
+        route: &Arc<Route>,
         results: &mut Results,
-        cx: &Context,
-    ) -> BTreeSet<RegisterKey> {
+        cx: &mut Context,
+    ) -> Wave {
         // Registers with the same expiry must expire together, although their loads end at different times.
         let now = time(&cx.env).earliest;
         self.states.retain(|_, state| state.expiry().is_none_or(|expiry| expiry > now));
-        let states = &self.states;
-        let mut wave = BTreeSet::new();
-        let mut want = |keys: &[RegisterKey], count: usize| {
-            wave.extend(keys.iter().filter(|key| !states.contains_key(key)).take(count).cloned());
+        let Self { transactions, states, sizes, ranges, readers } = self;
+        let mut planner = Planner { states, sizes, ballot, route, wave: Wave::new() };
+        let mut keeps = |op: OpId, planned: Result<(), RegisterError>| {
+            planned.map_err(|error| results.push_back((op, Err(error)))).is_ok()
         };
-        self.transactions.retain(|(op, request)| {
-            let size_hint = |key: &RegisterKey| cx.store.cache.size_hint(partition, key.stored());
-            let admitted = admit(request, states, size_hint);
-            match admitted {
-                Ok(()) => want(keys_of(request), WAVE_KEYS),
-                Err(error) => results.push_back((*op, Err(error))),
-            }
-            admitted.is_ok()
+        transactions.retain(|(op, request)| {
+            let own = ranges.iter_mut().filter(|it| it.0 == *op).map(|it| &mut it.1).collect();
+            keeps(*op, planner.plan_transaction(request, own, cx))
         });
-        for Reader { prefix, request, scan, range, .. } in &mut self.readers {
-            let Range::Listed(listing) = range else { continue };
-            // Two quorums can list different unfinished creates. All pages must show the same ones.
-            listing.include(states.keys(), scan);
-            let query = query_of(request);
-            if let Err(rest) = query.page(prefix, listing, states, Wall(0)) {
-                want(rest, (query.limit as usize).clamp(WAVE_KEYS_MIN, WAVE_KEYS));
-            }
-        }
-        wave
+        // A reader leaves only between its rounds.
+        readers
+            .retain_mut(|it| it.lister.round.is_some() || keeps(it.op, planner.plan_query(it, cx)));
+        planner.wave
     }
 
     /// Answers the queries, once no wave is left. The caller must confirm the ballot.
-    pub fn take_pages(&mut self, env: &Env) -> Vec<Finished> {
+    pub fn take_pages(
+        &mut self,
+        versions: &mut GroupVersions,
+        stamps: &mut Stamps,
+        env: &Env,
+    ) -> Vec<Finished> {
         let finish = |reader: Reader| {
-            let result = reader.result(&self.states, env);
+            let result = reader.result(&self.states, versions, stamps, env);
             (reader.op, reader.request, result)
         };
         std::mem::take(&mut self.readers).into_iter().map(finish).collect()
@@ -160,21 +153,122 @@ impl Loading {
         transactions.chain(self.readers.iter().map(|reader| reader.op)).collect()
     }
 
+    fn listers(&mut self) -> impl Iterator<Item = &mut Lister> {
+        let of_queries = self.readers.iter_mut().map(|reader| &mut reader.lister);
+        of_queries.chain(self.ranges.iter_mut().map(|it| &mut it.1))
+    }
+
     fn rounds(&mut self) -> impl Iterator<Item = &mut Round> {
-        self.readers.iter_mut().filter_map(|reader| match &mut reader.range {
-            Range::Asked(round) => Some(&mut **round),
-            Range::Listed(_) => None,
-        })
+        self.listers().filter_map(|lister| lister.round.as_deref_mut())
+    }
+}
+
+impl Planner<'_> {
+    fn plan_transaction(
+        &mut self,
+        request: &Queued,
+        mut listers: Vec<&mut Lister>,
+        cx: &mut Context,
+    ) -> Result<(), RegisterError> {
+        let mut keys: Vec<&RegisterKey> = keys_of(request).iter().collect();
+        let listed = listers.iter().flat_map(|it| &it.listing.keys);
+        let listed: std::collections::BTreeSet<&RegisterKey> = listed.insert_all();
+        let names: usize = listed.iter().map(|key| key.stored().bytes().len()).sum();
+        if listed.len() > Snapshot::RECORDS_MAX || names > Snapshot::BYTES_MAX {
+            return Err(RegisterError::TooLarge);
+        } else if !listed.is_empty() {
+            keys.retain(|key| !listed.contains(key));
+            keys.extend(listed);
+        }
+        let loaded: usize =
+            keys.iter().filter_map(|key| self.states.get(*key)).map(State::size).sum();
+        Transaction::admit(loaded, request.allowance)?;
+        keys.retain(|key| !self.states.contains_key(*key));
+        let expected: usize = keys.iter().map(|key| self.size_of(key, cx)).sum();
+        request.allowance.check((names + loaded + expected).min(Transaction::BYTES_MAX))?;
+        let room = request.allowance.bytes().min(Transaction::BYTES_MAX) - loaded;
+        if !keys.is_empty() {
+            self.want(&keys[..keys.len().min(WAVE_KEYS)], room, cx);
+            return Ok(());
+        }
+        let share = room / listers.len().max(1);
+        listers.iter_mut().for_each(|it| it.extend(share, self.asking(request), cx));
+        Ok(())
+    }
+
+    fn plan_query(&mut self, reader: &mut Reader, cx: &mut Context) -> Result<(), RegisterError> {
+        let Reader { request, lister, hurry_at, .. } = reader;
+        let query = query_of(request);
+        lister.include(self.states);
+        let covered = query.coverage(&lister.listing, self.states);
+        if covered.is_finished || covered.records > 0 && cx.env.now.mono >= *hurry_at {
+            return Ok(());
+        }
+        let rest = lister.listing.keys[covered.records..].iter();
+        let count = (query.limit as usize).max(covered.records).clamp(WAVE_KEYS_MIN, WAVE_KEYS);
+        let keys: Vec<_> = rest.filter(|key| !self.states.contains_key(*key)).take(count).collect();
+        let needed = covered.bytes + keys.first().map_or(0, |key| self.size_of(key, cx));
+        if request.allowance.check(needed).is_err() {
+            request.allowance.check((GROWTH * needed).min(query.form.bytes_max()).max(needed))?;
+        }
+        let room =
+            request.allowance.bytes().min(query.form.bytes_max()).saturating_sub(covered.bytes);
+        if keys.is_empty() {
+            lister.extend(room, self.asking(request), cx);
+        } else {
+            self.want(&keys, room, cx);
+        }
+        Ok(())
+    }
+
+    /// Adds the first of the keys, and as many more as fit `room`. Those of unknown size get equal shares.
+    fn want(&mut self, keys: &[&RegisterKey], room: usize, cx: &Context) {
+        let share = (room / keys.len()).max(SMALL_BYTES);
+        let mut known = 0;
+        for &key in keys {
+            let size = self.size_of(key, cx);
+            // The record may have grown since its size was learned.
+            let wanted = self.wave.entry(key.clone()).or_default();
+            *wanted = (*wanted).max(share).max(2 * size);
+            known += size;
+            if known > room {
+                return;
+            }
+        }
+    }
+
+    /// Zero unless it is known to be large.
+    fn size_of(&self, key: &RegisterKey, cx: &Context) -> usize {
+        let hint = cx.store.cache.size_hint(self.route.partition, key.stored());
+        self.sizes.get(key).copied().unwrap_or(hint)
+    }
+
+    fn asking(&self, request: &Queued) -> Asking<'_> {
+        Asking { ballot: self.ballot, route: self.route, trace: request.trace }
     }
 }
 
 impl Reader {
-    fn result(&self, states: &BTreeMap<RegisterKey, State>, env: &Env) -> RegisterResult {
-        let Range::Listed(listing) = &self.range else { unreachable!("all ranges are listed") };
-        let page = query_of(&self.request).page(&self.prefix, listing, states, time(env).latest);
-        let page = page.expect("all waves are loaded");
+    fn result(
+        &self,
+        states: &BTreeMap<RegisterKey, State>,
+        versions: &mut GroupVersions,
+        stamps: &mut Stamps,
+        env: &Env,
+    ) -> RegisterResult {
+        let (query, listing, time) =
+            (query_of(&self.request), &self.lister.listing, time(env).latest);
+        let mut page = query.page(&self.key, listing, states, time);
         if env.expiry_clock().is_unknown() && page.items.iter().any(|item| item.ttl_ms.is_some()) {
             return Err(RegisterError::NotStarted(Refusal::UncertainClock));
+        }
+        if query.form != Form::Basic {
+            if page.last.is_some() {
+                versions.watch(&self.key, stamps);
+            }
+            let is_hurried = !query.coverage(listing, states).is_finished;
+            page.instant =
+                Some(PageInstant { group_version: versions.of(&self.key), time, is_hurried });
         }
         let output = page.encode();
         self.request.allowance.check(output.len())?;
@@ -182,22 +276,47 @@ impl Reader {
     }
 }
 
-/// The keys of a transaction. A query has none.
+/// The keys that a transaction names. A query has none.
 pub fn keys_of(request: &Queued) -> &[RegisterKey] {
     if let Operation::Transact(transaction) = &request.operation { transaction.keys() } else { &[] }
 }
 
-/// Refuses a transaction whose loaded values are too large, or whose allowance the others are known to exceed.
-fn admit(
-    request: &Queued,
-    states: &BTreeMap<RegisterKey, State>,
-    size_hint: impl Fn(&RegisterKey) -> usize,
-) -> Result<(), RegisterError> {
-    let keys = keys_of(request);
-    let loaded: usize = keys.iter().filter_map(|key| states.get(key)).map(State::size).sum();
-    let expected: usize = keys.iter().filter(|key| !states.contains_key(key)).map(size_hint).sum();
-    Transaction::admit(loaded, request.allowance)?;
-    Ok(request.allowance.check((loaded + expected).min(Transaction::BYTES_MAX))?)
+/// The key of a transaction's request.
+pub fn key_of(request: &Queued) -> &RegisterKey {
+    let Operation::Transact(it) = &request.operation else { unreachable!("it is a transaction") };
+    it.key()
+}
+
+fn listers(transaction: &Transaction, env: &Env) -> Vec<Lister> {
+    let Some(ranges) = transaction.ranges() else { return Vec::new() };
+    let is_skipped = |action| {
+        env.has(match action {
+            RangeAction::Require(0) => SeededDefect::EmptyRangeNotListed,
+            RangeAction::Require(_) => SeededDefect::UnchangedRangeNotListed,
+            RangeAction::RequireNoOthers | RangeAction::Delete => {
+                SeededDefect::DeletedRangeNotListed
+            }
+        })
+    };
+    // One record more than a snapshot holds shows that the range is too large.
+    let count_max = u32::try_from(Snapshot::RECORDS_MAX + 1).unwrap_or(u32::MAX);
+    let lister = |step| {
+        let (keys, direction) = (ranges.keys_of(step), Direction::Forward);
+        Lister::new(RangeScan { keys, direction, count_max, bytes_max: u32::MAX })
+    };
+    ranges.steps.iter().filter(|step| !is_skipped(step.action)).map(lister).collect()
+}
+
+fn seed_defects(transaction: &mut Transaction, env: &Env) {
+    for condition in transaction.conditions_mut() {
+        match condition {
+            Condition::Within(least, _) if env.has(SeededDefect::AtLeastIgnored) => {
+                *least = i64::MIN
+            }
+            Condition::Within(_, most) if env.has(SeededDefect::AtMostIgnored) => *most = i64::MAX,
+            _ => {}
+        }
+    }
 }
 
 fn query_of(request: &Queued) -> &Query {

@@ -94,7 +94,7 @@ impl Router {
             None => Err(Refusal::NotBootstrapped),
             Some(_) if !cx.env.supports(Capability::Registers) => Err(Refusal::UpgradeRequired),
             Some(_)
-                if request.operation.needs_turn() && !cx.env.supports(Capability::Transactions) =>
+                if request.operation.turn_capability().is_some_and(|it| !cx.env.supports(it)) =>
             {
                 Err(Refusal::UpgradeRequired)
             }

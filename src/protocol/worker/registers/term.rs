@@ -14,7 +14,7 @@ use super::batch::{Batch, Proposing, Queued, Stamps};
 use super::contact::Contact;
 use super::electors::Electors;
 use super::line::{EmptyPlace, Entered};
-use super::loading::keys_of;
+use super::loading::key_of;
 use super::places::Places;
 use super::queue::{KeyQueue, report};
 use super::reads::{Check, read_cached};
@@ -418,7 +418,7 @@ impl Term {
                 self.confirm(op, &request, result, shared, cx);
             }
             for finished in progress.finished {
-                let key = keys_of(&finished.1)[0].clone();
+                let key = key_of(&finished.1).clone();
                 self.publishing +=
                     report(&key, self.route.partition, finished, shared.results, &mut cx.env);
             }
@@ -599,8 +599,13 @@ impl Term {
                 if batch.proves_contact() {
                     self.contact.on_win(&self.route, cx);
                 }
-                if let Some((duty, turns)) = batch.duty.take().zip(self.turns.as_mut()) {
-                    turns.on_duty_done(&key, duty.loaded, batch.gc_round);
+                if let Some(turns) = &mut self.turns {
+                    if batch.has_written() && !cx.env.has(SeededDefect::GroupVersionStays) {
+                        turns.versions.on_write(&key);
+                    }
+                    if let Some(duty) = batch.duty.take() {
+                        turns.on_duty_done(&key, duty.done, batch.gc_round);
+                    }
                 }
                 self.publishing +=
                     queue.finish(&key, self.phase != Phase::Yielding, shared, &mut cx.env);

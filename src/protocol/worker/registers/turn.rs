@@ -13,12 +13,12 @@
 //! - The journal is cleared after all its entries are applied, and before its slots open. Otherwise a
 //!   replay could revive a register that was deleted and collected since.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::batch::{Proposing, Requests, Stamps, begin_evaluation, time};
 use super::duty::{Conditions, Duties, Duty, Load};
-use super::loading::{Loading, keys_of};
+use super::group_versions::GroupVersions;
+use super::loading::{Loading, Wave, keys_of};
 use super::reads::cached_state;
 use super::shared::{Finished, Lost, Results, ended};
 use crate::protocol::defect::SeededDefect;
@@ -34,6 +34,9 @@ use crate::protocol::worker::services::{Context, Env, Route, zones};
 use crate::protocol::zones::MinZones;
 use crate::types::{Mono, Now, RoundNumber};
 
+/// The entries of a journal that are applied at a time, so that a large one does not flood the replicas.
+const APPLIES_MAX: usize = 512;
+
 #[derive(Debug)]
 pub struct Turn {
     pub duties: Duties,
@@ -48,7 +51,8 @@ enum Stage {
     /// Scripts run outside the worker.
     Evaluating(Box<AwaitedJob>),
     Committing(Vec<(RegisterKey, Duty)>, Vec<Finished>),
-    Applying(Vec<Finished>),
+    /// With the duties of later waves.
+    Applying(Vec<(RegisterKey, Duty)>, Vec<Finished>),
     Clearing,
     Over,
 }
@@ -99,7 +103,9 @@ impl Turn {
         let record = if needs_room { journal.to_commit(stamp) } else { journal.to_record(stamp) };
         let mut duties = Duties::default();
         duties.add(RegisterKey::journal(), Duty::Store(record, None));
-        let replay = |(key, entry)| (key, Duty::Load(Load { writes: false, entry: Some(entry) }));
+        let replay = |(key, entry)| {
+            (key, Duty::Load(Load { writes: false, entry: Some(entry), bytes_max: usize::MAX }))
+        };
         let replays = journal.entries.into_iter().map(replay).collect();
         let conditions = Conditions { gc_round, min_zones: MinZones::One, trace: None };
         Self { duties, conditions, stage: Stage::Committing(replays, Vec::new()) }
@@ -139,6 +145,7 @@ impl Turn {
     pub fn advance(
         &mut self,
         around: &mut Surroundings<'_>,
+        versions: &mut GroupVersions,
         cx: &mut Context,
     ) -> Result<Option<Progress>, Lost> {
         if let Stage::Loading(loading) = &mut self.stage {
@@ -150,7 +157,8 @@ impl Turn {
         let mut progress = Progress::default();
         self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Loading(mut loading) => {
-                let wave = loading.next_wave(around.route.partition, around.results, cx);
+                let wave =
+                    loading.next_wave(around.term.stamps.ballot, around.route, around.results, cx);
                 if !wave.is_empty() {
                     self.load(wave, &mut loading, around, cx);
                     Stage::Loading(loading)
@@ -158,7 +166,8 @@ impl Turn {
                     self.stage = Stage::Loading(loading);
                     return Ok(None);
                 } else {
-                    progress.unconfirmed = loading.take_pages(&cx.env);
+                    progress.unconfirmed =
+                        loading.take_pages(versions, around.term.stamps, &cx.env);
                     self.evaluate(loading, &mut progress, around, cx)
                 }
             }
@@ -176,16 +185,19 @@ impl Turn {
                 Stage::Over
             }
             Stage::Committing(applies, mut finished) => {
-                applies.into_iter().for_each(|(key, duty)| self.duties.add(key, duty));
+                let rest = self.apply_wave(applies);
                 if cx.env.has(SeededDefect::ClearWithApply) {
                     self.store_empty_journal(&mut around.term);
                 }
                 if cx.env.has(SeededDefect::AnswerBeforeApply) {
                     progress.finished.append(&mut finished);
                 }
-                Stage::Applying(finished)
+                Stage::Applying(rest, finished)
             }
-            Stage::Applying(finished) => {
+            Stage::Applying(rest, finished) if !rest.is_empty() => {
+                Stage::Applying(self.apply_wave(rest), finished)
+            }
+            Stage::Applying(_, finished) => {
                 progress.finished = finished;
                 // A journal that survives a lost zone is only replayed again.
                 self.conditions.min_zones = MinZones::One;
@@ -216,17 +228,24 @@ impl Turn {
             Stage::Committing(_, finished) if env.has(SeededDefect::CommitCalledNotStarted) => {
                 results.extend(finished.iter().map(|(op, ..)| not_started(*op)));
             }
-            Stage::Committing(_, finished) | Stage::Applying(finished) => {
+            Stage::Committing(_, finished) | Stage::Applying(_, finished) => {
                 results.extend(finished.into_iter().map(|it| ended(it, refusal)));
             }
             Stage::Clearing | Stage::Over => {}
         }
     }
 
+    /// Returns the duties that are left for later.
+    fn apply_wave(&mut self, mut applies: Vec<(RegisterKey, Duty)>) -> Vec<(RegisterKey, Duty)> {
+        let wave = applies.drain(applies.len().saturating_sub(APPLIES_MAX)..);
+        wave.for_each(|(key, duty)| self.duties.add(key, duty));
+        applies
+    }
+
     /// Takes the states that are cached and final, and reads the others behind their running batches.
     fn load(
         &mut self,
-        wave: BTreeSet<RegisterKey>,
+        wave: Wave,
         loading: &mut Loading,
         around: &Surroundings<'_>,
         cx: &mut Context,
@@ -236,13 +255,13 @@ impl Turn {
         let needs_zones =
             self.conditions.min_zones == MinZones::Two && zones::one_has_majority(route);
         let may_use_cache = !needs_zones && (!writes || term.expects_success(route, cx));
-        for key in wave {
+        for (key, bytes_max) in wave {
             let cached = (may_use_cache && !is_running(&key)).then(|| {
                 cached_state(route.partition, &key, term.stamps.ballot, term.is_settled, cx)
             });
             match cached.flatten() {
                 Some(state) => _ = loading.states.insert(key, state),
-                None => self.duties.add(key, Duty::Load(Load { writes, entry: None })),
+                None => self.duties.add(key, Duty::Load(Load { writes, entry: None, bytes_max })),
             }
         }
     }

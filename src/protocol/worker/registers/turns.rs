@@ -7,20 +7,23 @@
 use std::collections::BTreeSet;
 
 use super::batch::{Queued, Stamps};
-use super::duty::{Conditions, Duty};
+use super::duty::{Conditions, Done, Duty};
+use super::group_versions::GroupVersions;
 use super::line;
-use super::loading::{Loading, keys_of};
+use super::loading::{Loading, key_of, keys_of};
 use super::shared::{Lost, Results};
 use super::turn::{Progress, Surroundings, Turn};
 use crate::collections::InsertAll as _;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::register::{Journal, Refusal, RegisterError, RegisterKey, State, Transaction};
+use crate::protocol::register::{
+    Form, Journal, Operation, Refusal, RegisterError, RegisterKey, Transaction,
+};
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env};
 use crate::protocol::zones::MinZones;
 use crate::types::{RoundNumber, TraceContext};
 
-/// The queries of one turn. Each holds a page in memory.
+/// The queries and the transactions with ranges of one turn. Each can hold a snapshot in memory.
 const QUERIES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -32,6 +35,7 @@ pub struct Turns {
     deferred: BTreeSet<RegisterKey>,
     /// Whether a quorum has a journal, or will have one before the running turn commits.
     has_journal: bool,
+    pub versions: GroupVersions,
 }
 
 #[derive(Debug)]
@@ -45,7 +49,7 @@ struct Waiting {
 #[derive(Debug)]
 enum Closed {
     Slots(BTreeSet<u32>),
-    /// Until a new proposer has stored and replayed the journal.
+    /// For the snapshot of a scan, and until a new proposer has stored and replayed the journal.
     Partition,
 }
 
@@ -118,17 +122,14 @@ impl Turns {
     }
 
     /// The batch of a duty has ended. A turn that was dropped has no successor, so this is the running one's.
-    pub fn on_duty_done(
-        &mut self,
-        key: &RegisterKey,
-        loaded: Option<State>,
-        gc_round: RoundNumber,
-    ) {
+    pub fn on_duty_done(&mut self, key: &RegisterKey, done: Done, gc_round: RoundNumber) {
         let Some(turn) = &mut self.running else { return };
         turn.duties.on_done();
         turn.conditions.gc_round = turn.conditions.gc_round.min(gc_round);
-        if let Some((loading, state)) = turn.loading().zip(loaded) {
-            loading.states.insert(key.clone(), state);
+        match (turn.loading(), done) {
+            (Some(loading), Done::Loaded(state)) => _ = loading.states.insert(key.clone(), state),
+            (Some(loading), Done::Oversized(bytes)) => _ = loading.sizes.insert(key.clone(), bytes),
+            (None, _) | (_, Done::Stored) => {}
         }
     }
 
@@ -153,7 +154,11 @@ impl Turns {
         if taken.is_empty() {
             return false;
         }
-        self.closed = Closed::Slots(taken.iter().map(|it| it.slot).insert_all());
+        self.closed = if taken.iter().any(Waiting::is_scan) {
+            Closed::Partition
+        } else {
+            Closed::Slots(taken.iter().map(|it| it.slot).insert_all())
+        };
         let needs_zones = taken.iter().any(|it| it.request.min_zones == MinZones::Two);
         let conditions = Conditions {
             gc_round: cx.gc.own_round(around.route.partition),
@@ -162,11 +167,7 @@ impl Turns {
         };
         let mut loading = Loading::default();
         for Waiting { op, key, request, .. } in taken {
-            if keys_of(&request).is_empty() {
-                loading.add_query(op, key, request, around.term.stamps.ballot, around.route, cx);
-            } else {
-                loading.transactions.push_back((op, request));
-            }
+            loading.add(op, key, request, &cx.env);
         }
         // A quorum could miss a first journal that has reached only a minority.
         let needs_marker = loading.writes() && !self.has_journal;
@@ -185,13 +186,15 @@ impl Turns {
         cx: &mut Context,
     ) -> Result<Option<Progress>, Lost> {
         let Some(turn) = &mut self.running else { return Ok(None) };
-        let Some(mut progress) = turn.advance(around, cx)? else { return Ok(None) };
+        let Some(mut progress) = turn.advance(around, &mut self.versions, cx)? else {
+            return Ok(None);
+        };
         if turn.is_over() {
             self.running = None;
             self.closed = Closed::default();
         }
         let left = progress.left.drain(..).map(|(op, request)| {
-            let key = keys_of(&request)[0].clone();
+            let key = key_of(&request).clone();
             Waiting { op, slot: key.own_slot(), key, request }
         });
         self.waiting.splice(..0, left);
@@ -218,21 +221,34 @@ impl Turns {
         let mut queries = 0;
         let mut is_first = true;
         let fits = |it: &mut Waiting| {
-            if reserved_slots.contains(&it.slot) {
+            if reserved_slots.contains(&it.slot) && !it.is_scan() {
                 return false;
             }
-            let own = keys_of(&it.request);
-            if own.is_empty() {
+            let Operation::Transact(transaction) = &it.request.operation else {
                 queries += 1;
                 return queries <= QUERIES_MAX;
-            } else if keys.len() <= Transaction::KEYS_MAX {
-                keys.extend(own.iter().cloned());
+            };
+            if transaction.ranges().is_some_and(|it| !it.steps.is_empty()) {
+                queries += 1;
+                if queries > QUERIES_MAX {
+                    return false;
+                }
+            }
+            if keys.len() <= Transaction::KEYS_MAX {
+                keys.extend(keys_of(&it.request).iter().cloned());
             }
             bytes += it.request.operation.value_bytes();
             std::mem::take(&mut is_first)
                 || keys.len() <= Transaction::KEYS_MAX && bytes <= Transaction::BYTES_MAX
         };
         self.waiting.extract_if(.., fits).collect()
+    }
+}
+
+impl Waiting {
+    /// A scan may see the middle of a pipeline's window, so it does not wait for places.
+    fn is_scan(&self) -> bool {
+        matches!(&self.request.operation, Operation::Query(query) if query.form == Form::Stored)
     }
 }
 

@@ -1,0 +1,178 @@
+//! Sorts the entries of a backup into what a restore writes together.
+//!
+//! The items of a register group follow each other. The other keys of a hash tag can be anywhere in their
+//! partition, so they are collected until it ends.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::entry::Entry;
+use super::reader::{self, BATCH_BYTES, BATCH_KEYS, Backup, Entries};
+use super::selection::Selection;
+use crate::item::printable;
+use crate::protocol::register::Snapshot;
+use crate::sync::lock;
+use crate::types::Partition;
+
+/// The units of a batch are written concurrently.
+const BATCH_UNITS: usize = 32;
+/// The tagged keys of a partition that are held in memory.
+const TAGGED_BYTES_MAX: usize = 64 << 20;
+
+pub(super) enum Work {
+    /// Entries that are independent of each other.
+    Single(Vec<Entry>),
+    Units(Vec<Unit>),
+}
+
+/// The selected items of a register group, or the other keys of a hash tag.
+pub(super) struct Unit {
+    pub(super) tag: Bytes,
+    pub(super) is_group: bool,
+    /// All of its entries, unless it has a `rest`.
+    pub(super) head: Vec<Entry>,
+    bytes: usize,
+    /// Where a group goes on that is too large to hold in memory.
+    rest: Option<Arc<Mutex<Entries>>>,
+}
+
+/// Holds each kind of work until it makes a batch.
+struct Sorter {
+    sender: mpsc::Sender<anyhow::Result<Work>>,
+    single: (Vec<Entry>, usize),
+    units: Vec<Unit>,
+    group: Option<Unit>,
+    tagged: (BTreeMap<Bytes, Unit>, usize),
+    partition: Option<Partition>,
+}
+
+impl Unit {
+    fn new(tag: Bytes, is_group: bool) -> Self {
+        Self { tag, is_group, head: Vec::new(), bytes: 0, rest: None }
+    }
+
+    pub(super) fn label(&self) -> String {
+        let noun = if self.is_group { "register group" } else { "hash tag" };
+        format!("{noun} `{}`", printable(&self.tag))
+    }
+
+    pub(super) fn fits_snapshot(&self) -> bool {
+        self.head.len() <= Snapshot::RECORDS_MAX && self.bytes <= Snapshot::BYTES_MAX
+    }
+
+    /// Reads all its entries, in order.
+    pub(super) fn batches(
+        &self,
+        selection: &Selection,
+    ) -> anyhow::Result<mpsc::Receiver<anyhow::Result<Vec<Entry>>>> {
+        let (tag, selection) = (self.tag.clone(), selection.clone());
+        let is_inside = move |it: &anyhow::Result<Entry>| {
+            it.as_ref().map_or(true, |it| it.register_item().is_some_and(|it| it.group == tag))
+        };
+        let rest = self.rest.as_ref().map(|it| lock(it).fork()).transpose()?;
+        let rest = rest.into_iter().flat_map(Entries::into_iter).take_while(is_inside);
+        let entries = self.head.clone().into_iter().map(Ok).chain(rest);
+        Ok(reader::batches(entries, move |it| selection.contains(it)))
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.bytes += entry.bytes();
+        self.head.push(entry);
+    }
+}
+
+/// Reads the wanted entries on a blocking thread, which ends with the receiver.
+pub(super) fn read(
+    backup: &Backup,
+    is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
+) -> mpsc::Receiver<anyhow::Result<Work>> {
+    let (sender, receiver) = mpsc::channel(2);
+    let (entries, partitions) = (backup.reader(), backup.manifest().source.partitions);
+    tokio::task::spawn_blocking(move || {
+        let (single, units, tagged) = Default::default();
+        let mut sorter = Sorter { sender, single, units, group: None, tagged, partition: None };
+        if let Err(error) = sorter.run(entries, partitions, is_wanted) {
+            _ = sorter.sender.blocking_send(Err(error));
+        }
+    });
+    receiver
+}
+
+impl Sorter {
+    fn run(
+        &mut self,
+        mut entries: Entries,
+        partitions: u16,
+        is_wanted: impl Fn(&Entry) -> bool,
+    ) -> anyhow::Result<()> {
+        while let Some(entry) = entries.read_next()?.filter(|_| !self.sender.is_closed()) {
+            if !is_wanted(&entry) {
+                continue;
+            }
+            let group = entry.register_item().map(|it| it.group);
+            if let Some(ended) = self.group.take_if(|it| Some(&it.tag) != group.as_ref()) {
+                self.add_unit(ended);
+            }
+            if let Some(group) = group {
+                let unit = self.group.get_or_insert_with(|| Unit::new(group, true));
+                if unit.rest.is_none() {
+                    unit.push(entry);
+                    if !unit.fits_snapshot() {
+                        unit.rest = Some(Arc::new(Mutex::new(entries.fork()?)));
+                    }
+                }
+            } else if let Some(tag) = entry.tag() {
+                let partition = Some(entry.partition(partitions));
+                if self.partition != partition || self.tagged.1 > TAGGED_BYTES_MAX {
+                    self.end_tags();
+                }
+                (self.partition, self.tagged.1) = (partition, self.tagged.1 + entry.bytes());
+                self.tagged
+                    .0
+                    .entry(tag.clone())
+                    .or_insert_with(|| Unit::new(tag, false))
+                    .push(entry);
+            } else {
+                self.add_single(entry);
+            }
+        }
+        self.group.take().into_iter().for_each(|unit| self.add_unit(unit));
+        self.end_tags();
+        for work in [
+            Work::Single(std::mem::take(&mut self.single.0)),
+            Work::Units(std::mem::take(&mut self.units)),
+        ] {
+            _ = self.sender.blocking_send(Ok(work));
+        }
+        Ok(())
+    }
+
+    fn end_tags(&mut self) {
+        for mut unit in std::mem::take(&mut self.tagged).0.into_values() {
+            match unit.head.len() {
+                1 => self.add_single(unit.head.remove(0)),
+                _ => self.add_unit(unit),
+            }
+        }
+    }
+
+    fn add_single(&mut self, entry: Entry) {
+        self.single.1 += entry.bytes();
+        self.single.0.push(entry);
+        if self.single.0.len() >= BATCH_KEYS || self.single.1 >= BATCH_BYTES {
+            _ = self.sender.blocking_send(Ok(Work::Single(std::mem::take(&mut self.single).0)));
+        }
+    }
+
+    fn add_unit(&mut self, unit: Unit) {
+        self.units.push(unit);
+        if self.units.len() >= BATCH_UNITS
+            || self.units.iter().map(|it| it.bytes).sum::<usize>() >= BATCH_BYTES
+        {
+            _ = self.sender.blocking_send(Ok(Work::Units(std::mem::take(&mut self.units))));
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The conditions of writes and steps.
+
+use bytes::Bytes;
+
+use crate::proto::{self, register_condition};
+
+/// What must be true of a register for a write to take effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition {
+    /// The register does not exist.
+    Absent,
+    /// The register exists.
+    Present,
+    /// The register has this version. Version 0 is the same as [`Condition::Absent`].
+    Version(u64),
+    /// The register has this value.
+    Value(Bytes),
+    /// The register is a counter of at least this. An absent one counts as 0, and any other value fails with
+    /// the reason `NOT_AN_INTEGER`. This condition and the next two need feature level 7.
+    AtLeast(i64),
+    /// The register is a counter of at most this.
+    AtMost(i64),
+    /// The register is a counter from the first number to the second, inclusive.
+    Between(i64, i64),
+}
+
+impl Condition {
+    /// Whether a write with this condition can take effect at most once. A register never has a version
+    /// twice, but it can be absent twice.
+    pub(super) fn holds_only_once(&self) -> bool {
+        matches!(self, Self::Version(1..))
+    }
+
+    /// The least and the most that a counter may be.
+    pub(super) fn bounds(&self) -> Option<(Option<i64>, Option<i64>)> {
+        match *self {
+            Self::AtLeast(least) => Some((Some(least), None)),
+            Self::AtMost(most) => Some((None, Some(most))),
+            Self::Between(least, most) => Some((Some(least), Some(most))),
+            Self::Absent | Self::Present | Self::Version(_) | Self::Value(_) => None,
+        }
+    }
+
+    /// Bounds do not fit this message. Nodes refuse what it makes of them.
+    pub(super) fn into_proto(self) -> proto::RegisterCondition {
+        let kind = match self {
+            Self::Absent => register_condition::Kind::Exists(false),
+            Self::Present => register_condition::Kind::Exists(true),
+            Self::Version(version) => register_condition::Kind::Version(version),
+            Self::Value(value) => register_condition::Kind::Value(value),
+            Self::AtLeast(_) | Self::AtMost(_) | Self::Between(..) => {
+                return proto::RegisterCondition { kind: None };
+            }
+        };
+        proto::RegisterCondition { kind: Some(kind) }
+    }
+}

@@ -1,0 +1,72 @@
+//! What a scan of registers says about the groups that it may not have shown at one instant.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tonic::Status;
+
+use crate::proto::{RegisterScanPage, RegisterScanResponse};
+use crate::register_item;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GroupReport {
+    pub(crate) changed: BTreeSet<Bytes>,
+    /// The partitions in which other keys with a hash tag may show half of a transaction.
+    pub(crate) split_partitions: u32,
+    /// Whether a node that makes no reports has shown an item.
+    pub(crate) is_unchecked: bool,
+}
+
+impl GroupReport {
+    /// Takes the report out of the page's token, if its node `makes_reports`.
+    pub(super) fn on_page(
+        &mut self,
+        page: &mut RegisterScanResponse,
+        makes_reports: bool,
+    ) -> Result<(), Status> {
+        if !makes_reports {
+            self.is_unchecked |=
+                page.entries.iter().any(|it| it.database == 0 && register_item::is_item(&it.key));
+            return Ok(());
+        }
+        let told = RegisterScanPage::decode(page.page_token.clone())
+            .map_err(|error| Status::internal(format!("malformed page token: {error}")))?;
+        page.page_token = told.page_token;
+        self.changed.extend(told.changed_groups);
+        self.split_partitions += told.split_partitions;
+        Ok(())
+    }
+}
+
+#[cfg(feature = "server")]
+impl GroupReport {
+    /// The names of the changed groups, for people.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.changed.iter().map(|it| crate::item::printable(it)).collect()
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let changed = (!self.changed.is_empty()).then(|| changed_groups_warning(&self.names()));
+        let split = (self.split_partitions > 0).then(|| {
+            "Redis keys with hash tags may show half of a transaction, because transactions ran in a \
+             partition that could not be read at one instant"
+                .to_owned()
+        });
+        let unchecked = self.is_unchecked.then(|| {
+            "register groups may show half of a transaction, because they were read at ONE or through \
+             a node of an older release"
+                .to_owned()
+        });
+        [changed, split, unchecked].into_iter().flatten().collect()
+    }
+}
+
+#[cfg(feature = "server")]
+pub(crate) fn changed_groups_warning(names: &[String]) -> String {
+    format!(
+        "{} could not be read at one instant, and may show half of a transaction: {}",
+        crate::text::count(names.len() as u64, "register group"),
+        crate::text::some_of(names, ", ")
+    )
+}

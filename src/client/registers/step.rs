@@ -1,0 +1,182 @@
+//! The steps of a transaction, and their outcomes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Register;
+use super::condition::Condition;
+use crate::client::error::Error;
+use crate::client::options::millis;
+use crate::proto::commit_step::{Bounded, Kind};
+use crate::proto::transact_step::{self, Action};
+use crate::proto::{CommitStep, SortRange, TransactResult, TransactStep};
+
+/// What a [transaction](super::Group::transact) does with one item. Each kind of step works like the method
+/// of [`Group`](super::Group) with the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "a step does nothing outside a transaction"]
+pub struct Step {
+    pub(super) sort: Bytes,
+    /// `None` for a get, and for a step on a range.
+    pub(super) operation: Option<Operation>,
+    pub(super) ttl: Option<Duration>,
+    pub(super) keep_ttl: bool,
+    pub(super) condition: Option<Condition>,
+    pub(super) on_range: Option<Box<OnRange>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum OnRange {
+    RequireEmpty(SortRange),
+    RequireUnchanged(Bytes),
+    Delete(SortRange),
+    /// Its query has a limit or a page token.
+    Invalid,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Set(Bytes),
+    Delete,
+    Increment(i64),
+    Expire,
+}
+
+/// The answer to a [transaction](super::Group::transact).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TransactionOutcome {
+    /// False if a condition did not hold. Nothing was changed then.
+    pub succeeded: bool,
+    /// One for each step, in their order.
+    pub steps: Vec<StepOutcome>,
+}
+
+/// The answer to a [`Step`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StepOutcome {
+    /// The item after the transaction. After a successful expire, its value is left empty. If the
+    /// transaction did not succeed, it is the current state, or `None` for a user without the read role.
+    pub register: Option<Register>,
+    /// Whether this step's condition did not hold, or there was no item to expire.
+    pub condition_failed: bool,
+    /// Whether a delete removed an item. It is always false for a user without the read role.
+    pub deleted: bool,
+    /// How many items a [`Step::delete_range`] removed. It is always 0 for a user without the read role.
+    pub deleted_items: u64,
+}
+
+impl Step {
+    /// Reads an item. With a condition, it checks an item without changing it.
+    pub fn get(sort: impl Into<Bytes>) -> Self {
+        Self::new(sort.into(), None)
+    }
+
+    /// Replaces an item's value and TTL.
+    pub fn set(sort: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        Self::new(sort.into(), Some(Operation::Set(value.into())))
+    }
+
+    /// Deletes an item, if it exists.
+    pub fn delete(sort: impl Into<Bytes>) -> Self {
+        Self::new(sort.into(), Some(Operation::Delete))
+    }
+
+    /// Adds to an item that holds a decimal `i64`. One that does not exist counts as 0.
+    pub fn increment(sort: impl Into<Bytes>, delta: i64) -> Self {
+        Self::new(sort.into(), Some(Operation::Increment(delta)))
+    }
+
+    /// Gives an item a new TTL. `None` makes it permanent. If the item does not exist, the
+    /// transaction does not succeed.
+    pub fn expire(sort: impl Into<Bytes>, ttl: Option<Duration>) -> Self {
+        Self { ttl, ..Self::new(sort.into(), Some(Operation::Expire)) }
+    }
+
+    /// Runs the whole transaction only if the condition holds. It replaces an earlier condition.
+    pub fn when(self, condition: Condition) -> Self {
+        Self { condition: Some(condition), ..self }
+    }
+
+    /// Makes the item expire. An increment, or a set with [`Step::keep_ttl`], does so only if it
+    /// creates the item. A get or a delete ignores it.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl: Some(ttl), ..self }
+    }
+
+    /// Makes a set keep the expiry of an existing item.
+    pub fn keep_ttl(self) -> Self {
+        Self { keep_ttl: true, ..self }
+    }
+
+    pub(super) fn on_range(on_range: OnRange) -> Self {
+        Self { on_range: Some(Box::new(on_range)), ..Self::new(Bytes::new(), None) }
+    }
+
+    /// Whether a node below feature level 7 can run it.
+    pub(super) fn is_basic(&self) -> bool {
+        self.on_range.is_none() && self.condition.as_ref().and_then(Condition::bounds).is_none()
+    }
+
+    pub(super) fn to_commit_step(&self) -> Result<CommitStep, Error> {
+        let kind = match (self.on_range.as_deref().cloned(), &self.condition) {
+            (Some(OnRange::Invalid), _) | (Some(_), Some(_)) => {
+                let why = "a step on a range has no limit, page token or condition";
+                return Err(Error::invalid(why.to_owned()));
+            }
+            (Some(OnRange::RequireEmpty(range)), None) => Kind::RequireEmpty(range),
+            (Some(OnRange::RequireUnchanged(version)), None) => Kind::RequireUnchanged(version),
+            (Some(OnRange::Delete(range)), None) => Kind::DeleteRange(range),
+            (None, condition) => match condition.as_ref().and_then(Condition::bounds) {
+                None => Kind::Item(self.to_proto()),
+                Some((at_least, at_most)) => {
+                    let step = Some(TransactStep { condition: None, ..self.to_proto() });
+                    Kind::Bounded(Bounded { step, at_least, at_most })
+                }
+            },
+        };
+        Ok(CommitStep { kind: Some(kind) })
+    }
+
+    pub(super) fn new(sort: Bytes, operation: Option<Operation>) -> Self {
+        Self { sort, operation, ttl: None, keep_ttl: false, condition: None, on_range: None }
+    }
+
+    pub(super) fn to_proto(&self) -> TransactStep {
+        let ttl_ms = self.ttl.map_or(0, millis);
+        let action = match self.operation.clone() {
+            None => Action::Get(transact_step::Get {}),
+            Some(Operation::Set(value)) => {
+                Action::Set(transact_step::Set { value, ttl_ms, keep_ttl: self.keep_ttl })
+            }
+            Some(Operation::Delete) => Action::Delete(transact_step::Delete {}),
+            Some(Operation::Increment(delta)) => {
+                Action::Increment(transact_step::Increment { delta, ttl_ms })
+            }
+            Some(Operation::Expire) => Action::Expire(transact_step::Expire { ttl_ms }),
+        };
+        let condition = self.condition.clone().map(Condition::into_proto);
+        TransactStep { sort: self.sort.clone(), condition, action: Some(action) }
+    }
+
+    pub(super) fn outcome(self, result: TransactResult, succeeded: bool) -> StepOutcome {
+        let TransactResult { state, condition_failed, deleted, deleted_items } = result;
+        let mut register = state.and_then(Register::of);
+        if let (true, Some(register), Some(Operation::Set(value))) =
+            (succeeded, &mut register, self.operation)
+        {
+            register.value = value;
+        }
+        StepOutcome { register, condition_failed, deleted, deleted_items }
+    }
+}
+
+impl StepOutcome {
+    /// The item's value as a number, if it is one. After an increment, this is the sum.
+    #[must_use]
+    pub fn integer(&self) -> Option<i64> {
+        self.register.as_ref()?.integer()
+    }
+}

@@ -1,0 +1,85 @@
+//! Snapshots, group versions, and transactions with ranges or bounds.
+
+use super::group::{everything, store};
+use super::script::{A, B, C, Script};
+use crate::protocol::allowance::Allowance;
+use crate::protocol::defect::SeededDefect;
+use crate::protocol::register::{
+    Form, Operation, Query, RangeAction, RangeStep, Ranges, Refusal, RegisterError, Request,
+    SortRange, Transaction, Write,
+};
+use crate::protocol::scan::Direction;
+use crate::protocol::step::Tuning;
+use crate::sim::Preset;
+use crate::sim::defects::assert_caught;
+
+fn snapshot(limit: u32) -> Query {
+    Query { limit, form: Form::Snapshot, ..everything(Direction::Forward) }
+}
+
+/// A cluster whose group has so many items of this size.
+fn filled(items: usize, bytes: usize) -> Script {
+    let mut s = Script::new(false, Tuning::default(), None);
+    let sorts: Vec<String> = (0..items).map(|number| format!("{number:04}")).collect();
+    for chunk in sorts.chunks(200) {
+        s.call(B, |s| s.each(chunk, Some(store(vec![b'1'; bytes], None)))).unwrap();
+    }
+    s
+}
+
+fn delete_from(s: &Script, start: &'static str) -> Request {
+    let range = SortRange { start: start.into(), end: Some("x".into()) };
+    let ranges =
+        Ranges { group: s.item(""), steps: vec![RangeStep { range, action: RangeAction::Delete }] };
+    Request::transact(Transaction::with_ranges(Vec::new(), Vec::new(), ranges).unwrap())
+}
+
+#[test]
+fn a_large_range_is_deleted_at_once_and_its_tombstones_do_not_end_a_page() {
+    let mut s = filled(1_200, 1);
+    s.call(A, |s| s.on("z", Operation::Write(store("1", None), None))).unwrap();
+    s.call(C, |s| delete_from(s, "0001")).unwrap();
+    let page = s.page(B, &snapshot(2));
+    assert_eq!(page.items.iter().map(|it| &it.sort[..]).collect::<Vec<_>>(), [&b"0000"[..], b"z"]);
+    assert_eq!(page.last, None);
+}
+
+#[test]
+fn a_group_keeps_its_version_until_it_is_written() {
+    let mut s = filled(3, 1);
+    let version = |s: &mut Script| s.page(B, &snapshot(1)).instant.unwrap().group_version;
+    let first = version(&mut s);
+    s.values(A, Script::get_both);
+    assert_eq!(version(&mut s), first);
+    s.call(A, |s| s.on("0002", Operation::Write(Write::Delete, None))).unwrap();
+    let second = version(&mut s);
+    s.values(A, Script::add_to_both);
+    assert!(first < second && second < version(&mut s));
+}
+
+#[test]
+fn a_request_is_refused_before_it_has_loaded_more_than_its_allowance() {
+    let mut s = filled(200, 10_000);
+    let limited = |request| Request { allowance: Allowance(50_000), ..request };
+    let result = s.call(A, |s| limited(s.query(snapshot(u32::MAX))));
+    let Err(RegisterError::NotStarted(Refusal::Oversized(size))) = result else {
+        panic!("{result:?}")
+    };
+    assert!(size.bytes() < 400_000, "it has loaded all 2 MB: {size:?}");
+    assert_eq!(s.page(A, &snapshot(u32::MAX)).items.len(), 200);
+}
+
+#[test]
+#[ignore = "soak: it searches seeds for six defects"]
+fn a_defect_of_each_condition_and_of_joined_pages_is_caught() {
+    for (defect, recorded) in [
+        (SeededDefect::GroupVersionStays, 0),
+        (SeededDefect::AtLeastIgnored, 0),
+        (SeededDefect::AtMostIgnored, 0),
+        (SeededDefect::EmptyRangeNotListed, 0),
+        (SeededDefect::UnchangedRangeNotListed, 0),
+        (SeededDefect::DeletedRangeNotListed, 0),
+    ] {
+        assert_caught(0..200, recorded, Preset::Registers, defect, "no order explains");
+    }
+}
