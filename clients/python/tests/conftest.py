@@ -2,10 +2,10 @@
 
 import asyncio
 import contextlib
-import inspect
 import socket
 import threading
 import uuid
+from collections.abc import AsyncIterator
 
 import pytest
 from cluster import PATIENCE, Cluster
@@ -26,7 +26,9 @@ class Blocking:
 
         def call(*arguments, **options):
             result = getattr(self._client, name)(*arguments, **options)
-            return self._iterate(result) if inspect.isasyncgen(result) else self._wait(result)
+            if isinstance(result, AsyncIterator):
+                return BlockingIterator(result, self._loop)
+            return self._wait(result)
 
         return call
 
@@ -54,9 +56,15 @@ class Blocking:
 
         return asyncio.run_coroutine_threadsafe(wait(), self._loop).result()
 
-    def _iterate(self, iterator):
-        while (item := self._wait(anext(iterator, None))) is not None:
-            yield item
+
+class BlockingIterator(Blocking):
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        if (item := self._wait(anext(self._client, None))) is None:
+            raise StopIteration
+        return item
 
 
 @pytest.fixture(scope="session")

@@ -111,14 +111,12 @@ def test_a_query_takes_bounds_a_direction_and_a_limit(client, group, key):
     assert first.linearizable
 
 
-def test_a_page_is_filled_from_several_responses_and_says_so(group):
-    names = [f"{number:03}" for number in range(300)]
-    for some in names[:256], names[256:]:
-        group.transact(*(Set(name, "") for name in some))
-    page = group.page(limit=290)
-    assert (sorts(page.items), page.linearizable) == ("".join(names[:290]), False)
-    group.transact(*map(Delete, names[:256]))
-    assert sorts(group.query()) == "".join(names[256:])
+def test_a_page_is_filled_from_several_responses(group):
+    for sort in "abcdef":
+        group.set(sort, bytes(MIB))
+    page = group.page(limit=5)
+    assert (sorts(page.items), page.linearizable, page.range_version) == ("abcde", True, None)
+    assert sorts(group.query(page_token=page.page_token)) == "f"
 
 
 def test_an_item_is_the_register_with_the_built_name(client, group, key):

@@ -5,13 +5,14 @@ generators that yield the requests and pauses of `_steps` and receive the replie
 """
 
 from ._async import AsyncClient, AsyncGroup
-from ._async_registers import AsyncLock, AsyncRegisterGroup, AsyncRegisters
+from ._async_registers import AsyncLock, AsyncRegisterGroup, AsyncRegisterQuery, AsyncRegisters
 from ._credentials import Credentials
 from ._errors import (
     AccessDeniedError,
     BatchError,
     ClientClosedError,
     CoterieError,
+    GroupChangedWarning,
     InvalidRequestError,
     LockLostError,
     LockTimeoutError,
@@ -20,7 +21,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._sync import Client, Group
-from ._sync_registers import Lock, RegisterGroup, Registers
+from ._sync_registers import Lock, RegisterGroup, RegisterQuery, Registers
 from ._types import (
     DELETE,
     KEEP,
@@ -51,6 +52,7 @@ __all__ = [
     "AsyncGroup",
     "AsyncLock",
     "AsyncRegisterGroup",
+    "AsyncRegisterQuery",
     "AsyncRegisters",
     "BatchError",
     "Client",
@@ -61,6 +63,7 @@ __all__ = [
     "Delete",
     "Entry",
     "Group",
+    "GroupChangedWarning",
     "InvalidRequestError",
     "Item",
     "Lock",
@@ -78,6 +81,7 @@ __all__ = [
     "RegisterGroup",
     "RegisterItem",
     "RegisterPage",
+    "RegisterQuery",
     "Registers",
     "Sibling",
     "StepOutcome",

@@ -29,8 +29,7 @@ class Settings:
     timeout: float = 5.0
 
     def override(self, options: Options) -> "Settings":
-        if unknown := sorted(options.keys() - Options.__optional_keys__):
-            raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
+        refuse_unknown(options, Options.__optional_keys__)
         level = options.get("consistency", self.consistency)
         return replace(
             self,
@@ -85,6 +84,11 @@ def data(name: str, given: object) -> bytes:
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
     raise TypeError(f"{name} must be str or bytes, not {type(given).__name__}")
+
+
+def refuse_unknown(options: Mapping[str, object], known: frozenset[str]) -> None:
+    if unknown := sorted(options.keys() - known):
+        raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
 
 
 def group_name(given: Data) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import closing
 from typing import TypeVar
 
@@ -27,7 +27,7 @@ class AsyncDriver(Operations[grpc.aio.Channel, asyncio.Semaphore]):
 
     async def _pages(
         self, page: Callable[[Stream, bytes], Steps[methods.Page[R]]]
-    ) -> AsyncIterator[R]:
+    ) -> AsyncGenerator[R, None]:
         token = b""
         with closing(Stream()) as stream:
             while True:

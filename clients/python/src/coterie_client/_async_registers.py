@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ._async_driver import AsyncDriver
 from ._lock import Holder
-from ._register_groups import RegisterGroupOperations
+from ._register_groups import Cursor, RegisterGroupOperations
 from ._registers import RegisterOperations
 from ._types import (
     Change,
+    ChangeItems,
     Data,
     Duration,
     Outcome,
@@ -23,6 +24,7 @@ from ._types import (
     RegisterOptions,
     RegisterPage,
     RegisterQueryOptions,
+    RegisterRangeOptions,
     TransactionOutcome,
 )
 from .transaction import Step
@@ -165,6 +167,31 @@ class AsyncRegisters(AsyncRegisterCalls):
         )
 
 
+class AsyncRegisterQuery(AsyncGenerator[RegisterItem, None]):
+    """An asynchronous generator of the items of `AsyncRegisterGroup.query`."""
+
+    def __init__(self, client: AsyncDriver, cursor: Cursor) -> None:
+        self._cursor = cursor
+        self._items = client._pages(lambda *_: cursor.advance())
+
+    @property
+    def range_version(self) -> bytes | None:
+        """For `RequireUnchanged`. See `RegisterQuery.range_version`."""
+        return self._cursor.range_version
+
+    async def __anext__(self) -> RegisterItem:
+        return await anext(self._items)
+
+    async def asend(self, value: None) -> RegisterItem:
+        return await self._items.asend(value)
+
+    async def athrow(self, *exception: Any) -> RegisterItem:
+        return await self._items.athrow(*exception)
+
+    async def aclose(self) -> None:
+        await self._items.aclose()
+
+
 class AsyncRegisterGroup(AsyncRegisterCalls):
     """The calls of `RegisterGroup` for asyncio. A cancelled transaction may still be applied."""
 
@@ -186,12 +213,26 @@ class AsyncRegisterGroup(AsyncRegisterCalls):
         """Runs all steps at one instant, or none of them. See `RegisterGroup.transact`."""
         return await self._client._run(self._operations.transact(steps, timeout))
 
+    async def update_items(
+        self,
+        sorts: Iterable[Data],
+        fn: ChangeItems,
+        *,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> list[Register | None]:
+        """Changes several items with a plain function. See `RegisterGroup.update_items`."""
+        return await self._client._run(self._operations.update_items(sorts, fn, ttl, timeout))
+
+    async def delete_range(self, **options: Unpack[RegisterRangeOptions]) -> int:
+        """Deletes a range, or the whole group, atomically. See `RegisterGroup.delete_range`."""
+        return await self._client._run(self._operations.delete_range(options))
+
     def query(
         self, *, limit: int | None = None, **options: Unpack[RegisterQueryOptions]
-    ) -> AsyncIterator[RegisterItem]:
+    ) -> AsyncRegisterQuery:
         """Yields at most `limit` items in order. See `RegisterGroup.query`."""
-        cursor = self._operations.query(limit, options)
-        return self._client._pages(lambda *_: cursor.advance())
+        return AsyncRegisterQuery(self._client, self._operations.query(limit, options))
 
     async def page(self, *, limit: int, **options: Unpack[RegisterQueryOptions]) -> RegisterPage:
         """Returns the first `limit` items of `query`, and a token for the next page."""

@@ -12,7 +12,7 @@ class CoterieError(Exception):
     Attributes:
         outcome_known: False if the write may have been applied, or may still be applied.
         reason: The node's name for the failure, such as "QUORUM_NOT_REACHED". It is empty if no
-            node answered.
+            node answered. The client itself can report "CONTENDED" and "GROUP_CHANGED".
         code: The gRPC status code, or None if nothing was attempted.
         address: The address that reported the failure or did not answer.
         attempts: How many attempts the client made.
@@ -65,6 +65,10 @@ class LockTimeoutError(CoterieError):
 
 class LockLostError(CoterieError):
     """The lock was lost before its block ended, so another holder may have had it meanwhile."""
+
+
+class GroupChangedWarning(UserWarning):
+    """A query or a count of a register group may show a state that the group never had."""
 
 
 class BatchError(CoterieError):

@@ -110,6 +110,13 @@ NO_REGISTER_GROUPS = Failure(
     "UPGRADE_REQUIRED",
     outcome_known=True,
 )
+NO_COMMIT = Failure(
+    StatusCode.FAILED_PRECONDITION,
+    "this node has no bounds on counters or steps on ranges, and needs an upgrade; "
+    "they work once all are upgraded",
+    "UPGRADE_REQUIRED",
+    outcome_known=True,
+)
 # Transient, because another node may have been upgraded already.
 NO_GROUPS = Failure(
     StatusCode.UNAVAILABLE,

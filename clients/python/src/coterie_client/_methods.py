@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from . import _proto as proto
 from ._arguments import Settings, Write
-from ._failure import Failure
+from ._failure import NO_COMMIT, Failure
 from ._retry import Method
 from ._steps import Send, Stream
 from ._types import Entry, Item, Record, RegisterEntry, Sibling, Written
@@ -95,6 +95,14 @@ QUERY: Method[proto.QueryRequest, proto.QueryResponse] = Method(
 )
 COUNT: Method[proto.CountRequest, proto.CountResponse] = Method(
     "Count", proto.CountResponse, itemgetter(0), attrgetter("responses"), service="Lookups"
+)
+COMMIT: Method[proto.CommitRequest, proto.TransactResponse] = Method(
+    "Commit",
+    proto.TransactResponse,
+    itemgetter(0),
+    attrgetter("responses"),
+    service="RegisterGroups",
+    missing=NO_COMMIT,
 )
 
 

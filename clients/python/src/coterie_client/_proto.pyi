@@ -424,6 +424,16 @@ class RegisterScanResponse(_message.Message):
     partitions_total: int
     def __init__(self, entries: _Optional[_Iterable[_Union[RegisterEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ...) -> None: ...
 
+class RegisterScanPage(_message.Message):
+    __slots__ = ("page_token", "changed_groups", "split_partitions")
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    SPLIT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    page_token: bytes
+    changed_groups: _containers.RepeatedScalarFieldContainer[bytes]
+    split_partitions: int
+    def __init__(self, page_token: _Optional[bytes] = ..., changed_groups: _Optional[_Iterable[bytes]] = ..., split_partitions: _Optional[int] = ...) -> None: ...
+
 class RegisterEntry(_message.Message):
     __slots__ = ("key", "value", "version", "expires_ms", "type", "database")
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -641,12 +651,14 @@ class CountRequest(_message.Message):
     def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[Consistency, str]] = ...) -> None: ...
 
 class CountResponse(_message.Message):
-    __slots__ = ("count", "page_token")
+    __slots__ = ("count", "page_token", "is_same_instant")
     COUNT_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    IS_SAME_INSTANT_FIELD_NUMBER: _ClassVar[int]
     count: int
     page_token: bytes
-    def __init__(self, count: _Optional[int] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+    is_same_instant: bool
+    def __init__(self, count: _Optional[int] = ..., page_token: _Optional[bytes] = ..., is_same_instant: _Optional[bool] = ...) -> None: ...
 
 class FindRequest(_message.Message):
     __slots__ = ("name", "sort")
@@ -738,6 +750,37 @@ class TransactStep(_message.Message):
     expire: TransactStep.Expire
     def __init__(self, sort: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., get: _Optional[_Union[TransactStep.Get, _Mapping]] = ..., set: _Optional[_Union[TransactStep.Set, _Mapping]] = ..., delete: _Optional[_Union[TransactStep.Delete, _Mapping]] = ..., increment: _Optional[_Union[TransactStep.Increment, _Mapping]] = ..., expire: _Optional[_Union[TransactStep.Expire, _Mapping]] = ...) -> None: ...
 
+class CommitRequest(_message.Message):
+    __slots__ = ("group", "steps")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    group: bytes
+    steps: _containers.RepeatedCompositeFieldContainer[CommitStep]
+    def __init__(self, group: _Optional[bytes] = ..., steps: _Optional[_Iterable[_Union[CommitStep, _Mapping]]] = ...) -> None: ...
+
+class CommitStep(_message.Message):
+    __slots__ = ("item", "bounded", "require_empty", "require_unchanged", "delete_range")
+    class Bounded(_message.Message):
+        __slots__ = ("step", "at_least", "at_most")
+        STEP_FIELD_NUMBER: _ClassVar[int]
+        AT_LEAST_FIELD_NUMBER: _ClassVar[int]
+        AT_MOST_FIELD_NUMBER: _ClassVar[int]
+        step: TransactStep
+        at_least: int
+        at_most: int
+        def __init__(self, step: _Optional[_Union[TransactStep, _Mapping]] = ..., at_least: _Optional[int] = ..., at_most: _Optional[int] = ...) -> None: ...
+    ITEM_FIELD_NUMBER: _ClassVar[int]
+    BOUNDED_FIELD_NUMBER: _ClassVar[int]
+    REQUIRE_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    REQUIRE_UNCHANGED_FIELD_NUMBER: _ClassVar[int]
+    DELETE_RANGE_FIELD_NUMBER: _ClassVar[int]
+    item: TransactStep
+    bounded: CommitStep.Bounded
+    require_empty: SortRange
+    require_unchanged: bytes
+    delete_range: SortRange
+    def __init__(self, item: _Optional[_Union[TransactStep, _Mapping]] = ..., bounded: _Optional[_Union[CommitStep.Bounded, _Mapping]] = ..., require_empty: _Optional[_Union[SortRange, _Mapping]] = ..., require_unchanged: _Optional[bytes] = ..., delete_range: _Optional[_Union[SortRange, _Mapping]] = ...) -> None: ...
+
 class TransactResponse(_message.Message):
     __slots__ = ("succeeded", "results")
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
@@ -747,38 +790,68 @@ class TransactResponse(_message.Message):
     def __init__(self, succeeded: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[TransactResult, _Mapping]]] = ...) -> None: ...
 
 class TransactResult(_message.Message):
-    __slots__ = ("state", "condition_failed", "deleted")
+    __slots__ = ("state", "condition_failed", "deleted", "deleted_items")
     STATE_FIELD_NUMBER: _ClassVar[int]
     CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_ITEMS_FIELD_NUMBER: _ClassVar[int]
     state: RegisterState
     condition_failed: bool
     deleted: bool
-    def __init__(self, state: _Optional[_Union[RegisterState, _Mapping]] = ..., condition_failed: _Optional[bool] = ..., deleted: _Optional[bool] = ...) -> None: ...
+    deleted_items: int
+    def __init__(self, state: _Optional[_Union[RegisterState, _Mapping]] = ..., condition_failed: _Optional[bool] = ..., deleted: _Optional[bool] = ..., deleted_items: _Optional[int] = ...) -> None: ...
+
+class RegisterGroupLoadRequest(_message.Message):
+    __slots__ = ("registers", "group", "sort_prefixes", "missing_only")
+    REGISTERS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    SORT_PREFIXES_FIELD_NUMBER: _ClassVar[int]
+    MISSING_ONLY_FIELD_NUMBER: _ClassVar[int]
+    registers: _containers.RepeatedCompositeFieldContainer[RegisterLoadRequest]
+    group: bytes
+    sort_prefixes: _containers.RepeatedScalarFieldContainer[bytes]
+    missing_only: bool
+    def __init__(self, registers: _Optional[_Iterable[_Union[RegisterLoadRequest, _Mapping]]] = ..., group: _Optional[bytes] = ..., sort_prefixes: _Optional[_Iterable[bytes]] = ..., missing_only: _Optional[bool] = ...) -> None: ...
+
+class RegisterGroupLoadResponse(_message.Message):
+    __slots__ = ("succeeded", "written", "deleted")
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    succeeded: bool
+    written: int
+    deleted: int
+    def __init__(self, succeeded: _Optional[bool] = ..., written: _Optional[int] = ..., deleted: _Optional[int] = ...) -> None: ...
 
 class RegisterQueryRequest(_message.Message):
-    __slots__ = ("group", "range", "reverse", "limit", "page_token", "keys_only")
+    __slots__ = ("group", "range", "reverse", "limit", "page_token", "keys_only", "large_page")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGE_FIELD_NUMBER: _ClassVar[int]
     REVERSE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    LARGE_PAGE_FIELD_NUMBER: _ClassVar[int]
     group: bytes
     range: SortRange
     reverse: bool
     limit: int
     page_token: bytes
     keys_only: bool
-    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ...) -> None: ...
+    large_page: bool
+    def __init__(self, group: _Optional[bytes] = ..., range: _Optional[_Union[SortRange, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., large_page: _Optional[bool] = ...) -> None: ...
 
 class RegisterQueryResponse(_message.Message):
-    __slots__ = ("items", "page_token")
+    __slots__ = ("items", "page_token", "is_same_instant", "range_version")
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    IS_SAME_INSTANT_FIELD_NUMBER: _ClassVar[int]
+    RANGE_VERSION_FIELD_NUMBER: _ClassVar[int]
     items: _containers.RepeatedCompositeFieldContainer[RegisterItem]
     page_token: bytes
-    def __init__(self, items: _Optional[_Iterable[_Union[RegisterItem, _Mapping]]] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+    is_same_instant: bool
+    range_version: bytes
+    def __init__(self, items: _Optional[_Iterable[_Union[RegisterItem, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., is_same_instant: _Optional[bool] = ..., range_version: _Optional[bytes] = ...) -> None: ...
 
 class RegisterItem(_message.Message):
     __slots__ = ("sort", "value", "version", "ttl_ms", "type")

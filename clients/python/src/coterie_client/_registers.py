@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -12,11 +12,11 @@ from google.protobuf.message import Message
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
-from ._errors import UnavailableError
+from ._errors import RefusedError, UnavailableError
 from ._operations import Operations
 from ._register_names import KEY_BYTES_MAX
 from ._retry import Call, Method, Resend, conflict_pauses
-from ._steps import R, Steps, Stream
+from ._steps import Pause, R, Steps, Stream
 from ._types import (
     DELETE,
     KEEP,
@@ -166,11 +166,7 @@ class RegisterOperations:
                 outcome = yield from self.set(key, value, ttl, guard, keep_ttl=True)
             if outcome:
                 return outcome.register
-            if (pause := next(pauses, None)) is None:
-                error = UnavailableError("CONTENDED: other writes kept changing the register first")
-                error.reason = "CONTENDED"
-                raise error
-            yield pause
+            yield next_pause(pauses, "the register")
 
     def scan_page(
         self,
@@ -188,9 +184,11 @@ class RegisterOperations:
         return call.page(methods.scan_registers(request, stream), request, stream)
 
     def _write(self, name: str, request: WriteRequest, options: RegisterOptions) -> Steps[Outcome]:
+        call = self.call(self.timeout(options.get("timeout")))
+        if bounds := counter_bounds(options):
+            return (yield from _write_bounded(call, name, request, bounds))
         # A register never has a version twice, but it can be absent twice.
         resend = Resend.GUARDED if request.condition.version else Resend.IF_NOT_APPLIED
-        call = self.call(self.timeout(options.get("timeout")))
         outcome = yield from write(call, name, request, resend)
         if call.doubt and not outcome:
             raise call.doubt  # The earlier attempt may be what has changed the version.
@@ -203,6 +201,38 @@ def write(call: Call, name: str, request: WriteRequest, resend: Resend) -> Steps
     if response.succeeded and isinstance(request, proto.RegisterSetRequest):
         response.state.value = request.value
     return Outcome(response.succeeded, register_of(response.state), response.deleted)
+
+
+def _write_bounded(
+    call: Call, name: str, request: WriteRequest, bounds: dict[str, int]
+) -> Steps[Outcome]:
+    """Only Commit has bounds on counters. Its actions have the names and fields of the calls."""
+    fields = {it.name: value for it, value in request.ListFields() if it.name != "key"}
+    action = {name.lower(): getattr(proto.TransactStep, name)(**fields)}
+    bounded = proto.CommitStep.Bounded(
+        step=proto.TransactStep(sort=request.key, **action), **bounds
+    )
+    commit = proto.CommitRequest(steps=[proto.CommitStep(bounded=bounded)])
+    try:
+        response = yield from call.one(
+            replace(methods.COMMIT, resend=Resend.IF_NOT_APPLIED), commit
+        )
+    except RefusedError as error:
+        error.step = None  # The caller has not made a transaction.
+        raise
+    (result,) = response.results
+    if response.succeeded and isinstance(request, proto.RegisterSetRequest):
+        result.state.value = request.value
+    return Outcome(response.succeeded, register_of(result.state), result.deleted)
+
+
+def next_pause(pauses: Iterator[Pause], subject: str) -> Pause:
+    """The pause before an update starts again. Raises an error if its time is used up."""
+    if (pause := next(pauses, None)) is None:
+        error = UnavailableError(f"CONTENDED: other writes kept changing {subject} first")
+        error.reason = "CONTENDED"
+        raise error
+    return pause
 
 
 def ttl_ms(ttl: Duration | None) -> int:
@@ -238,8 +268,7 @@ def time_left(milliseconds: int) -> timedelta | None:
 
 def condition_of(options: Conditions) -> proto.RegisterCondition | None:
     """None is refused as a version or value, because it would make the write unconditional."""
-    if unknown := sorted(options.keys() - RegisterOptions.__optional_keys__):
-        raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
+    arguments.refuse_unknown(options, RegisterOptions.__optional_keys__)
     given = []
     if options.get("if_absent"):
         given.append(proto.RegisterCondition(exists=False))
@@ -250,9 +279,18 @@ def condition_of(options: Conditions) -> proto.RegisterCondition | None:
         given.append(proto.RegisterCondition(version=version))
     if "if_value" in options:
         given.append(proto.RegisterCondition(value=arguments.data("if_value", options["if_value"])))
-    if len(given) > 1:
+    if len(given) + bool(counter_bounds(options)) > 1:
         raise ValueError("a write takes at most one condition")
     return given[0] if given else None
+
+
+def counter_bounds(options: Mapping[str, Any]) -> dict[str, int]:
+    """The fields of a bounded step. Together, they count as one condition."""
+    return {
+        name.removeprefix("if_"): _integer(name, options[name], -(2**63), 2**63 - 1)
+        for name in ("if_at_least", "if_at_most")
+        if name in options
+    }
 
 
 def _integer(name: str, given: int, lowest: int, highest: int) -> int:

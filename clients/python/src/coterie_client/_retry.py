@@ -75,6 +75,7 @@ class Method(Generic[T, R]):
     resend: Resend | None = None  # Set only for a write to a register.
     hold: float = 0.0  # For how long the node may hold its answer back.
     waits_for_quorum: bool = True
+    missing: Failure | None = None  # What UNIMPLEMENTED means, if it is newer than its service.
 
     def may_retry(self, failure: Failure) -> bool:
         if self.resend is None:
@@ -283,8 +284,8 @@ class Call:
         self._timeouts += time.monotonic() - started >= send.timeout * TIMED_OUT_SHARE
         results = method.results(send) if send.responses else []
         unimplemented = send.failure and send.failure.code is StatusCode.UNIMPLEMENTED
-        if unimplemented and method.service in MISSING_SERVICES:
-            return [MISSING_SERVICES[method.service]] * len(entries)
+        if unimplemented and (missing := method.missing or MISSING_SERVICES.get(method.service)):
+            return [missing] * len(entries)
         if len(results) != len(entries):
             incomplete = Failure(StatusCode.INTERNAL, "the response is incomplete")
             return [send.failure or incomplete] * len(entries)

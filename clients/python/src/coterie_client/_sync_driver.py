@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import CancelledError, Future
 from contextlib import closing
 from functools import partial
@@ -26,7 +26,9 @@ class Driver(Operations[grpc.Channel, threading.Semaphore]):
 
     _slots_type = threading.Semaphore
 
-    def _pages(self, page: Callable[[Stream, bytes], Steps[methods.Page[R]]]) -> Iterator[R]:
+    def _pages(
+        self, page: Callable[[Stream, bytes], Steps[methods.Page[R]]]
+    ) -> Generator[R, None, None]:
         token = b""
         with closing(Stream()) as stream:
             while True:

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ._lock import Holder
-from ._register_groups import RegisterGroupOperations
+from ._register_groups import Cursor, RegisterGroupOperations
 from ._registers import RegisterOperations
 from ._sync_driver import Driver
 from ._types import (
     Change,
+    ChangeItems,
     Data,
     Duration,
     Outcome,
@@ -23,6 +24,7 @@ from ._types import (
     RegisterOptions,
     RegisterPage,
     RegisterQueryOptions,
+    RegisterRangeOptions,
     TransactionOutcome,
 )
 from .transaction import Step
@@ -154,9 +156,10 @@ class RegisterCalls:
 class Registers(RegisterCalls):
     """A second key space, in which every operation on a key is linearizable.
 
-    A write takes one of the conditions `if_absent`, `if_present`, `if_version` and `if_value`. If
-    it does not hold, the Outcome is false and has the current state. A write is resent only if
-    that cannot apply it twice. Otherwise it raises OutcomeUnknownError.
+    A write takes one of the conditions `if_absent`, `if_present`, `if_version` and `if_value`, or
+    else the bounds `if_at_least` and `if_at_most` on a counter, where an absent register counts as
+    0. If the condition does not hold, the Outcome is false and has the current state. A write is
+    resent only if that cannot apply it twice. Otherwise it raises OutcomeUnknownError.
     """
 
     def __init__(self, client: Driver) -> None:
@@ -174,6 +177,31 @@ class Registers(RegisterCalls):
         return self._client._pages(
             lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
         )
+
+
+class RegisterQuery(Generator[RegisterItem, None, None]):
+    """A generator of the items of `RegisterGroup.query`."""
+
+    def __init__(self, client: Driver, cursor: Cursor) -> None:
+        self._cursor = cursor
+        self._items = client._pages(lambda *_: cursor.advance())
+
+    @property
+    def range_version(self) -> bytes | None:
+        """For `RequireUnchanged`. Read it after the loop, as it covers only one response.
+
+        It is None unless the query has read exactly one response, and below feature level 7.
+        """
+        return self._cursor.range_version
+
+    def __next__(self) -> RegisterItem:
+        return next(self._items)
+
+    def send(self, value: None) -> RegisterItem:
+        return self._items.send(value)
+
+    def throw(self, *exception: Any) -> RegisterItem:
+        return self._items.throw(*exception)
 
 
 class RegisterGroup(RegisterCalls):
@@ -198,7 +226,7 @@ class RegisterGroup(RegisterCalls):
         return self._operations.group
 
     def transact(self, *steps: Step, timeout: Duration | None = None) -> TransactionOutcome:
-        """Runs 1 to 256 steps at one instant, or none of them. Each must name another item.
+        """Runs 1 to 256 steps at one instant, or none of them. No two may name the same item.
 
         The steps are in `coterie_client.transaction`. If a condition does not hold, the outcome is
         false and has the current states. If a step cannot run, as with an increment of a text, it
@@ -210,17 +238,42 @@ class RegisterGroup(RegisterCalls):
         """
         return self._client._run(self._operations.transact(steps, timeout))
 
+    def update_items(
+        self,
+        sorts: Iterable[Data],
+        fn: ChangeItems,
+        *,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> list[Register | None]:
+        """Replaces the values of 1 to 256 items with `fn(values)` atomically, like `update`.
+
+        `fn` gets a list in the order of `sorts`, with None for an absent item. It returns a list
+        with a value, DELETE or KEEP for each. If another write changes any of the items first, it
+        is called again. At most one of its results takes effect. The items keep their expiry, and
+        new ones expire after `ttl`. Returns the new states.
+        """
+        return self._client._run(self._operations.update_items(sorts, fn, ttl, timeout))
+
+    def delete_range(self, **options: Unpack[RegisterRangeOptions]) -> int:
+        """Deletes the items in a range, or the whole group, atomically. Returns their number.
+
+        It takes the bounds of `query`, but refuses None. If the items exceed a snapshot, it raises
+        RefusedError and deletes nothing. It is not resent after an unknown outcome.
+        """
+        return self._client._run(self._operations.delete_range(options))
+
     def query(
         self, *, limit: int | None = None, **options: Unpack[RegisterQueryOptions]
-    ) -> Iterator[RegisterItem]:
+    ) -> RegisterQuery:
         """Yields at most `limit` items in order. It reads a response only when the loop needs it.
 
         It takes the bounds, `reverse`, `keys_only` and `page_token` of `Group.query`. Each response
-        is linearizable, and ends after 1 MiB or 256 items, counting recently deleted ones. Several
-        responses are no snapshot.
+        is a snapshot of up to 10,000 items, counting recently deleted ones, and 4 MiB. If the group
+        may have changed between responses, it issues one GroupChangedWarning and continues. With
+        `snapshot`, it raises RefusedError with the reason GROUP_CHANGED instead.
         """
-        cursor = self._operations.query(limit, options)
-        return self._client._pages(lambda *_: cursor.advance())
+        return RegisterQuery(self._client, self._operations.query(limit, options))
 
     def page(self, *, limit: int, **options: Unpack[RegisterQueryOptions]) -> RegisterPage:
         """Returns the first `limit` items of `query`, and a token for the next page.
@@ -233,7 +286,7 @@ class RegisterGroup(RegisterCalls):
     def count(self, **options: Unpack[RegisterCountOptions]) -> int:
         """Counts the items within the bounds of `query`, without transferring their values.
 
-        The count is linearizable if one response of `query` would hold the items. Otherwise it is
-        no snapshot.
+        The count is linearizable if the items fit a snapshot. Otherwise it warns or raises as
+        `query` does.
         """
         return self._client._run(self._operations.count(options))

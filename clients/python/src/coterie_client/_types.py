@@ -1,8 +1,8 @@
 """The values that callers pass and receive."""
 
 import enum
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import KW_ONLY, dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime, timedelta
 from typing import Final, Literal, TypeAlias, TypedDict
 
@@ -198,14 +198,19 @@ KEEP: Final = _Keep.KEEP
 
 Change: TypeAlias = Callable[[bytes | None], Data | _Marker | _Keep]
 
+ChangeItems: TypeAlias = Callable[[list[bytes | None]], Sequence[Data | _Marker | _Keep]]
+
 
 class Conditions(TypedDict, total=False):
-    """Keyword arguments of a step of a transaction. It takes at most one."""
+    """Keyword arguments of a step of a transaction. It takes at most one, or both bounds."""
 
     if_absent: bool
     if_present: bool
     if_version: int
     if_value: Data
+    if_at_least: int
+    """A bound on a counter, before the write. An absent register counts as 0."""
+    if_at_most: int
 
 
 class RegisterOptions(Conditions, total=False):
@@ -278,6 +283,8 @@ class StepOutcome:
     """This step's condition did not hold, or it had no item to expire."""
     deleted: bool
     """A delete removed an item. It is always false for a user without the read role."""
+    deleted_items: int = 0
+    """How many items a DeleteRange removed. It is always 0 for a user without the read role."""
 
     @property
     def integer(self) -> int:
@@ -297,6 +304,22 @@ class TransactionOutcome:
         return self.succeeded
 
 
+class Bounds(TypedDict, total=False):
+    """The sort keys of a step. None is refused, so that a missing bound cannot widen the range."""
+
+    prefix: Data
+    gte: Data
+    gt: Data
+    lte: Data
+    lt: Data
+
+
+class RegisterRangeOptions(Bounds, total=False):
+    """Keyword arguments of `RegisterGroup.delete_range`."""
+
+    timeout: Duration
+
+
 class RegisterCountOptions(TypedDict, total=False):
     """The sort keys to count or to read."""
 
@@ -305,6 +328,7 @@ class RegisterCountOptions(TypedDict, total=False):
     gt: Data | None
     lte: Data | None
     lt: Data | None
+    snapshot: bool
     timeout: Duration
 
 
@@ -335,4 +359,6 @@ class RegisterPage:
     page_token: bytes | None
     """Continues after these items. It is None only if no item follows."""
     linearizable: bool
-    """One response held the page, so it shows one instant. See `RegisterGroup.query`."""
+    """The page shows one instant. See `RegisterGroup.query`."""
+    range_version: bytes | None = field(default=None, compare=False)
+    """For `RequireUnchanged`. It is None if the page took several responses, or an older node."""

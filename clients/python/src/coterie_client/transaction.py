@@ -1,7 +1,13 @@
 """The steps of `RegisterGroup.transact`.
 
-Each works like the call of `Registers` with the same name, and takes at most one of the conditions
-`if_absent`, `if_present`, `if_version` and `if_value`. A step can be used in many transactions.
+A step on an item works like the call of `Registers` with the same name. It takes at most one of the
+conditions `if_absent`, `if_present`, `if_version` and `if_value`, or else the bounds `if_at_least`
+and `if_at_most` on a counter.
+
+A step on a range takes `prefix`, `gte`, `gt`, `lte` and `lt`. Without them, it covers the whole
+group. A transaction has up to 16 such steps, and their items must fit one snapshot together.
+
+All conditions apply to the state before the transaction. A step can be used in many transactions.
 """
 
 from __future__ import annotations
@@ -10,27 +16,48 @@ from typing import TYPE_CHECKING, Any
 
 from . import _arguments as arguments
 from . import _proto as proto
-from ._registers import condition_of, delta_of, ttl_ms
-from ._types import Conditions, Data, Duration
+from ._registers import condition_of, counter_bounds, delta_of, ttl_ms
+from ._types import Bounds, Conditions, Data, Duration
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-__all__ = ["Delete", "Expire", "Get", "Increment", "Set", "Step"]
+__all__ = [
+    "Delete",
+    "DeleteRange",
+    "Expire",
+    "Get",
+    "Increment",
+    "RequireEmpty",
+    "RequireUnchanged",
+    "Set",
+    "Step",
+]
 
 
 class Step:
     """The base class of the steps."""
 
     def __init__(self, sort: Data, conditions: Conditions, **action: Any) -> None:
-        if unknown := sorted(conditions.keys() - Conditions.__optional_keys__):
-            raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
-        self._message = proto.TransactStep(
+        arguments.refuse_unknown(conditions, Conditions.__optional_keys__)
+        item = proto.TransactStep(
             sort=arguments.data("sort key", sort), condition=condition_of(conditions), **action
         )
+        if bounds := counter_bounds(conditions):
+            self._message = proto.CommitStep(bounded=proto.CommitStep.Bounded(step=item, **bounds))
+        else:
+            self._message = proto.CommitStep(item=item)
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({self._message.sort!r})"
+        item = self._item
+        return f"{type(self).__name__}({'...' if item is None else repr(item.sort)})"
+
+    @property
+    def _item(self) -> proto.TransactStep | None:
+        """What the step does to its item, or None if it covers a range."""
+        if self._message.HasField("bounded"):
+            return self._message.bounded.step
+        return self._message.item if self._message.HasField("item") else None
 
 
 class Get(Step):
@@ -87,3 +114,42 @@ class Expire(Step):
     def __init__(self, sort: Data, ttl: Duration | None, **conditions: Unpack[Conditions]) -> None:
         action = proto.TransactStep.Expire(ttl_ms=ttl_ms(ttl))
         super().__init__(sort, conditions, expire=action)
+
+
+class RequireEmpty(Step):
+    """A condition: the range has no item."""
+
+    def __init__(self, **bounds: Unpack[Bounds]) -> None:
+        self._message = proto.CommitStep(require_empty=_range(bounds))
+
+
+class RequireUnchanged(Step):
+    """A condition: what a query has read still has the same items, with the same versions.
+
+    It takes the `range_version` of a query or a page. None is refused, as it would guard nothing.
+    """
+
+    def __init__(self, range_version: bytes | None) -> None:
+        if not isinstance(range_version, bytes | None):
+            raise TypeError(f"range_version must be bytes, not {type(range_version).__name__}")
+        if not range_version:
+            raise ValueError(
+                "the query has no range_version: it must have read exactly one response, "
+                "from a cluster at feature level 7 or later"
+            )
+        self._message = proto.CommitStep(require_unchanged=range_version)
+
+
+class DeleteRange(Step):
+    """Deletes the range's items, except those that another step writes.
+
+    Its outcome has their number in `deleted_items`.
+    """
+
+    def __init__(self, **bounds: Unpack[Bounds]) -> None:
+        self._message = proto.CommitStep(delete_range=_range(bounds))
+
+
+def _range(bounds: Bounds) -> proto.SortRange:
+    arguments.refuse_unknown(bounds, Bounds.__optional_keys__)
+    return proto.SortRange(**{name: arguments.data(name, it) for name, it in bounds.items()})
