@@ -5815,7 +5815,7 @@ pub(crate) mod register_groups_client {
                 .await
         }
         /// For tools that copy registers: stores many registers of one hash slot at one instant. It may be repeated.
-        pub async fn load(
+        pub async fn load_many(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterGroupLoadRequest>,
         ) -> std::result::Result<
@@ -5825,7 +5825,7 @@ pub(crate) mod register_groups_client {
             crate::codec::unary::call(
                     &mut self.inner,
                     request.into_request(),
-                    "/coterie.v1.RegisterGroups/Load",
+                    "/coterie.v1.RegisterGroups/LoadMany",
                 )
                 .await
         }
@@ -5891,7 +5891,7 @@ pub(crate) mod register_groups_server {
             tonic::Status,
         >;
         /// For tools that copy registers: stores many registers of one hash slot at one instant. It may be repeated.
-        async fn load(
+        async fn load_many(
             &self,
             request: tonic::Request<super::RegisterGroupLoadRequest>,
         ) -> std::result::Result<
@@ -6018,7 +6018,7 @@ pub(crate) mod register_groups_server {
                         },
                     )
                 }
-                "/coterie.v1.RegisterGroups/Load" => {
+                "/coterie.v1.RegisterGroups/LoadMany" => {
                     let inner = self.inner.clone();
                     crate::codec::unary::serve(
                         (
@@ -6028,7 +6028,7 @@ pub(crate) mod register_groups_server {
                         (self.max_decoding_message_size, self.max_encoding_message_size),
                         req,
                         move |request| async move {
-                            <T as RegisterGroups>::load(&inner, request).await
+                            <T as RegisterGroups>::load_many(&inner, request).await
                         },
                     )
                 }

@@ -81,6 +81,7 @@ const WRITES: &[&str] = &[
     "Load",
     "Transact",
     "Commit",
+    "LoadMany",
 ];
 
 /// The calls of clients that have ended, by method and status.

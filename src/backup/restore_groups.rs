@@ -13,8 +13,9 @@ use super::entry::Entry;
 use super::restore_registers::{self, WRITES_IN_FLIGHT, load_of};
 use super::restore_target::{Restore, Restored, is_oversized};
 use super::units::Unit;
-use crate::client::registers::{GroupLoad, Item, Query};
-use crate::protocol::register::{Kind, Ranges};
+use crate::client::registers::{self, GroupLoad};
+use crate::protocol::register::Ranges;
+use crate::register_item;
 
 /// What a unit has done, and the labels of what a dry run would have written.
 pub(super) type Batch = (Restored, Vec<String>);
@@ -27,6 +28,11 @@ pub(super) async fn restore_unit(restore: &Restore, unit: &Unit) -> anyhow::Resu
         return Ok((restored, Vec::new()));
     }
     Box::pin(in_steps(restore, unit, &prefixes)).await
+}
+
+/// Replacing a group with the part that a salvage has would delete the rest.
+fn keeps_changes(restore: &Restore, unit: &Unit) -> bool {
+    restore.missing_only || unit.is_partial
 }
 
 /// `None` if the cluster cannot do that.
@@ -44,7 +50,7 @@ async fn at_once(
         registers: live.map(|entry| load_of(entry, now_ms)).collect(),
         group: unit.tag.clone(),
         sort_prefixes: prefixes.to_vec(),
-        missing_only: restore.missing_only,
+        missing_only: keeps_changes(restore, unit),
     };
     let (all, live) = (unit.head.len() as u64, load.registers.len() as u64);
     let mut restored =
@@ -85,7 +91,7 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
                     .add_oversized(entry, format!("{why}, so all of {} is left out", unit.label()));
             }
             if restore.missing_only && !unit.is_group && !differs {
-                differs = restore_registers::differs(restore, entry).await?;
+                differs = has_other_value(restore, entry).await?;
             }
         }
     }
@@ -121,7 +127,7 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
     Ok((restored, planned))
 }
 
-/// Deletes the items with a sort prefix that the backup lacks. If only missing ones are restored, it instead
+/// Deletes the items with a sort prefix that the backup lacks. If changes are to be kept, it instead
 /// returns whether the cluster has nothing but saved items.
 async fn reconcile(
     restore: &Restore,
@@ -129,48 +135,51 @@ async fn reconcile(
     prefix: &Bytes,
     restored: &mut Restored,
 ) -> anyhow::Result<bool> {
-    let group = restore.client.registers().group(unit.tag.clone());
-    let query = Query::all().prefix(prefix.clone());
-    let mut items = group.query(if restore.missing_only { query } else { query.keys_only() });
+    let (registers, keeps_changes) = (restore.client.registers(), keeps_changes(restore, unit));
+    let scan = registers.scan(register_item::encode(&unit.tag, prefix)?);
+    let mut scan = if keeps_changes { scan.stored_values() } else { scan.keys_only() };
     let mut batches = unit.batches(&restore.selection)?;
     let mut saved = Vec::<Entry>::new().into_iter().peekable();
-    let sort = |entry: &Entry| entry.register_item().map(|it| it.sort).unwrap_or_default();
-    loop {
-        let page = match items.next_page().await {
-            Ok(Some(page)) => page,
-            Ok(None) => return Ok(true),
-            // Such a cluster has no transactions either.
-            Err(error) if error.lacks_registers() => return Ok(true),
-            Err(error) => return Err(error.into()),
-        };
+    while let Some(page) = scan.next().await? {
         let mut others = Vec::new();
         for item in page {
             loop {
-                while saved.next_if(|entry| sort(entry) < item.sort).is_some() {}
+                while saved.next_if(|entry| entry.name() < &item.key[..]).is_some() {}
                 let next = if saved.peek().is_none() { batches.recv().await } else { None };
                 let Some(batch) = next else { break };
                 saved = batch?.into_iter().peekable();
             }
             match saved
                 .peek()
-                .filter(|it| sort(it) == item.sort && it.values[0].is_live(restore.now_ms()))
+                .filter(|it| it.name() == item.key && it.values[0].is_live(restore.now_ms()))
             {
-                Some(entry) if !restore.missing_only || is_same(entry, &item) => {}
-                _ if restore.missing_only => return Ok(false),
-                _ => others.push(item.sort),
+                Some(entry) if !keeps_changes || is_same(entry, &item) => {}
+                _ if keeps_changes => return Ok(false),
+                _ => others.push(item.key),
             }
         }
         restored.deleted_items += others.len() as u64;
         for chunk in others.chunks(WRITES_IN_FLIGHT).filter(|_| !restore.dry_run) {
             let deletes: Vec<_> =
-                chunk.iter().map(|sort| group.delete(sort.clone()).into_future()).collect();
+                chunk.iter().map(|key| registers.delete(key.clone()).into_future()).collect();
             try_join_all(deletes).await?;
         }
     }
+    Ok(true)
 }
 
-/// A query does not show the value of a collection.
-fn is_same(entry: &Entry, item: &Item) -> bool {
-    item.type_name == entry.kind.name()
-        && (entry.kind != Kind::String || item.value == entry.values[0].bytes)
+/// Only a scan reads every type in every database. The hash tag limits it to one partition.
+async fn has_other_value(restore: &Restore, entry: &Entry) -> anyhow::Result<bool> {
+    let scan = restore.client.registers().scan(Bytes::copy_from_slice(entry.name()));
+    let mut scan = scan.in_database(entry.database()).stored_values();
+    while let Some(page) = scan.next().await? {
+        if let Some(first) = page.first() {
+            return Ok(first.key == entry.name() && !is_same(entry, first));
+        }
+    }
+    Ok(false)
+}
+
+fn is_same(entry: &Entry, present: &registers::Entry) -> bool {
+    present.type_name == entry.kind.name() && present.value == entry.values[0].bytes
 }

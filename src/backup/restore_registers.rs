@@ -12,7 +12,6 @@ use super::entry::Entry;
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use crate::client::registers::Load;
 use crate::client::{Client, Error};
-use crate::proto::RegisterState;
 use crate::protocol::register::{Kind, Score, encode_elements};
 
 /// Concurrent writes of one batch. The API has no batch call for registers.
@@ -129,14 +128,7 @@ pub(super) fn load_of(entry: &Entry, now_ms: u64) -> Load {
     }
 }
 
-/// Whether the register exists with another value. The value of a collection cannot be read here, so one
-/// that exists counts as another.
-pub(super) async fn differs(restore: &Restore, entry: &Entry) -> Result<bool, Error> {
-    let state = present_state(restore, entry).await?;
-    Ok(state.is_some_and(|it| entry.kind != Kind::String || it.value != entry.values[0].bytes))
-}
-
-/// What [`write()`] would do.
+/// What [`write()`] would do. A Get cannot tell, because it reads only the strings of database 0.
 async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     if !entry.values[0].is_live(restore.now_ms()) {
         return Ok(Outcome::Expired);
@@ -144,12 +136,6 @@ async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     if !restore.missing_only {
         return Ok(Outcome::Written);
     }
-    let exists = present_state(restore, entry).await?.is_some();
-    Ok(if exists { Outcome::Exists } else { Outcome::Written })
-}
-
-/// A Get cannot tell, because it reads only the strings of database 0.
-async fn present_state(restore: &Restore, entry: &Entry) -> Result<Option<RegisterState>, Error> {
     let probe = Load {
         database: entry.database(),
         name: Bytes::copy_from_slice(entry.name()),
@@ -159,5 +145,6 @@ async fn present_state(restore: &Restore, entry: &Entry) -> Result<Option<Regist
         version: Some(NO_SUCH_VERSION),
     };
     let response = restore.client.registers().load(&probe, restore.patience).await?;
-    Ok(response.and_then(|it| it.state).filter(|state| state.version != 0))
+    let exists = response.and_then(|it| it.state).is_some_and(|state| state.version != 0);
+    Ok(if exists { Outcome::Exists } else { Outcome::Written })
 }

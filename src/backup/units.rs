@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::entry::Entry;
+use super::manifest::{Incomplete, Manifest};
 use super::reader::{self, BATCH_BYTES, BATCH_KEYS, Backup, Entries};
 use super::selection::Selection;
 use crate::item::printable;
@@ -32,6 +33,8 @@ pub(super) enum Work {
 pub(super) struct Unit {
     pub(super) tag: Bytes,
     pub(super) is_group: bool,
+    /// Whether it is a group of which the backup may lack items.
+    pub(super) is_partial: bool,
     /// All of its entries, unless it has a `rest`.
     pub(super) head: Vec<Entry>,
     bytes: usize,
@@ -51,12 +54,13 @@ struct Sorter {
 
 impl Unit {
     fn new(tag: Bytes, is_group: bool) -> Self {
-        Self { tag, is_group, head: Vec::new(), bytes: 0, rest: None }
+        Self { tag, is_group, is_partial: false, head: Vec::new(), bytes: 0, rest: None }
     }
 
     pub(super) fn label(&self) -> String {
         let noun = if self.is_group { "register group" } else { "hash tag" };
-        format!("{noun} `{}`", printable(&self.tag))
+        let caveat = if self.is_partial { ", which the backup may have only in part" } else { "" };
+        format!("{noun} `{}`{caveat}", printable(&self.tag))
     }
 
     pub(super) fn fits_snapshot(&self) -> bool {
@@ -90,11 +94,11 @@ pub(super) fn read(
     is_wanted: impl Fn(&Entry) -> bool + Send + 'static,
 ) -> mpsc::Receiver<anyhow::Result<Work>> {
     let (sender, receiver) = mpsc::channel(2);
-    let (entries, partitions) = (backup.reader(), backup.manifest().source.partitions);
+    let (entries, manifest) = (backup.reader(), backup.manifest().clone());
     tokio::task::spawn_blocking(move || {
         let (single, units, tagged) = Default::default();
         let mut sorter = Sorter { sender, single, units, group: None, tagged, partition: None };
-        if let Err(error) = sorter.run(entries, partitions, is_wanted) {
+        if let Err(error) = sorter.run(entries, &manifest, is_wanted) {
             _ = sorter.sender.blocking_send(Err(error));
         }
     });
@@ -105,9 +109,11 @@ impl Sorter {
     fn run(
         &mut self,
         mut entries: Entries,
-        partitions: u16,
+        manifest: &Manifest,
         is_wanted: impl Fn(&Entry) -> bool,
     ) -> anyhow::Result<()> {
+        let (partitions, Incomplete { minority, missing }) =
+            (manifest.source.partitions, &manifest.incomplete);
         while let Some(entry) = entries.read_next()?.filter(|_| !self.sender.is_closed()) {
             if !is_wanted(&entry) {
                 continue;
@@ -117,7 +123,11 @@ impl Sorter {
                 self.add_unit(ended);
             }
             if let Some(group) = group {
-                let unit = self.group.get_or_insert_with(|| Unit::new(group, true));
+                let unit = self.group.get_or_insert_with(|| {
+                    let partition = entry.partition(partitions).ordinary().0;
+                    let is_partial = minority.contains(&partition) || missing.contains(&partition);
+                    Unit { is_partial, ..Unit::new(group, true) }
+                });
                 if unit.rest.is_none() {
                     unit.push(entry);
                     if !unit.fits_snapshot() {

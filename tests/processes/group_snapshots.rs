@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use coterie::client::Options;
 use coterie::client::registers::{Change, Condition, Group, Query, Registers, Step};
+use coterie::proto::RegisterScanRequest;
+use coterie::proto::registers_client::RegistersClient;
 use futures_util::future::join_all;
 
 use crate::cluster::Cluster;
@@ -26,6 +28,10 @@ async fn start() -> (Cluster, Registers) {
 
 async fn run(cluster: &Cluster, words: &[&str]) -> Said {
     coterie(&[words, &["--addr", &cluster.address(0)]].concat()).await
+}
+
+fn amount(value: &[u8]) -> i64 {
+    str::from_utf8(value).unwrap().trim().parse().unwrap()
 }
 
 /// Accounts of `bytes` each, which start at 100.
@@ -55,7 +61,7 @@ impl Bank {
 
     async fn amounts(&self) -> Vec<i64> {
         let items = self.group.query(Query::all()).collect().await.unwrap();
-        items.iter().map(|it| str::from_utf8(&it.value).unwrap().trim().parse().unwrap()).collect()
+        items.iter().map(|it| amount(&it.value)).collect()
     }
 
     /// Transfers without pause until `work` ends.
@@ -81,6 +87,20 @@ async fn a_busy_group_is_queried_and_backed_up_at_one_instant() {
             assert_eq!(bank.amounts().await.iter().sum::<i64>(), 30_000);
         }
         run(&cluster, &["backup", &backup]).await.exits(0);
+        // A stock client does not reopen a scan whose last token is not empty.
+        let mut stock =
+            RegistersClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
+        for _ in 0..5 {
+            let request = RegisterScanRequest { prefix: "bank{bank}".into(), ..Default::default() };
+            let mut stream = stock.scan(request).await.unwrap().into_inner();
+            let (mut entries, mut token) = (Vec::new(), None);
+            while let Some(page) = stream.message().await.unwrap() {
+                entries.extend(page.entries);
+                token = Some(page.page_token);
+            }
+            assert_eq!((entries.len(), token.unwrap().len()), (300, 0));
+            assert_eq!(entries.iter().map(|it| amount(&it.value)).sum::<i64>(), 30_000);
+        }
     })
     .await;
     bank.group.set("newer", "7").await.unwrap();
@@ -137,6 +157,9 @@ async fn a_change_between_the_pages_of_a_large_group_is_reported() {
             == Some(8)
     };
     bank.busy(wait_until(LONG, "no backup has noticed a transfer", is_named)).await;
+    let is_noticed =
+        async || run(&cluster, &["export", &(backup(0) + ".ndjson")]).await.code == Some(8);
+    bank.busy(wait_until(LONG, "no export has noticed a transfer", is_noticed)).await;
     let manifest = std::fs::read_to_string(backup(attempts.get() - 1) + "/manifest.json").unwrap();
     assert!(manifest.contains("half of a transaction: large"), "{manifest}");
 }

@@ -216,11 +216,11 @@ impl<B: NodeApi> RegisterGroups for RegisterGroupService<B> {
         call.end(answer)
     }
 
-    async fn load(
+    async fn load_many(
         &self,
         request: Request<proto::RegisterGroupLoadRequest>,
     ) -> Result<Response<proto::RegisterGroupLoadResponse>, Status> {
-        let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/Load", request);
+        let (mut call, message) = self.0.begin("coterie.v1.RegisterGroups/LoadMany", request);
         call.traced.details.batch_size = Some(message.registers.len());
         let answer = self.load_registers(&call, message).await;
         call.end(answer)
@@ -260,7 +260,7 @@ fn check_roles(grant: &Grant, steps: &Steps) -> Result<(), Status> {
         match range.step.action {
             RangeAction::Delete => grant.write(&range.name_prefix)?,
             RangeAction::Require(_) | RangeAction::RequireNoOthers => {
-                grant.query(&range.name_prefix)?
+                grant.query(&range.name_prefix)?;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Parses the steps of `Transact`, `Commit` and `Load` requests.
+//! Parses the steps of `Transact`, `Commit` and `LoadMany` requests.
 
 use std::collections::BTreeMap;
 

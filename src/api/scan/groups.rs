@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::fetch::Facts;
+use super::journals::Mark;
 use super::pager::{Page, Pager, Position, Selection, group_prefix};
 use super::{journals, snapshot};
 use crate::api::error;
@@ -37,8 +38,6 @@ pub(super) struct Groups<B> {
     ready: VecDeque<(Page, Position)>,
     due: Option<Due>,
     progress: Progress,
-    /// The group in which the scan has resumed, until its first page is read.
-    resumed_in: Option<Bytes>,
     /// What the client has not been told yet.
     pub(super) report: proto::RegisterScanPage,
 }
@@ -62,14 +61,21 @@ struct Progress {
     instants: u32,
     has_loose_tags: bool,
     had_transactions: bool,
+    /// The journal after its first page.
+    journal: Option<Mark>,
+}
+
+impl Progress {
+    fn note_journal(&mut self, mark: Mark) {
+        self.had_transactions |= *self.journal.get_or_insert(mark) != mark;
+    }
 }
 
 impl<B: DataPath> Groups<B> {
     pub(super) fn new(backend: B, selection: Selection, position: Position) -> Self {
-        Self {
+        let mut this = Self {
             pager: pager(&backend, &selection, &position),
-            can_snapshot: backend.view().is_some_and(|it| it.supports(Capability::GroupSnapshots)),
-            resumed_in: group_prefix(&position.after),
+            can_snapshot: has_snapshots(&backend),
             backend,
             selection,
             position,
@@ -77,7 +83,17 @@ impl<B: DataPath> Groups<B> {
             due: None,
             progress: Progress::default(),
             report: proto::RegisterScanPage::default(),
+        };
+        // It cannot know what has happened since the pages before its token.
+        let Position { partition, after } = this.position.clone();
+        if !after.is_empty() {
+            let (partition, journal) = (Some(partition), Some(Mark::ABSENT));
+            this.progress = Progress { partition, instants: 1, journal, ..Progress::default() };
         }
+        if let Some(group) = group_prefix(&after).filter(|it| after != end_marker(it)) {
+            this.report_changed(&group);
+        }
+        this
     }
 
     pub(super) fn position(&self) -> &Position {
@@ -118,10 +134,6 @@ impl<B: DataPath> Groups<B> {
             self.end_partition();
             self.progress.partition = Some(partition);
         }
-        let first = page.entries.first().and_then(|it| group_prefix(it.0.bytes()));
-        if let Some(group) = self.resumed_in.take().filter(|it| Some(it) == first.as_ref()) {
-            self.report_changed(&group);
-        }
         let all = SortRange::default().stored(&self.selection.prefix);
         let mut from = all.start.max(self.progress.covered.clone());
         if start.partition == partition && !start.after.is_empty() {
@@ -135,13 +147,18 @@ impl<B: DataPath> Groups<B> {
         let Facts { agreement, tagged, has_loose_tags, had_transactions, .. } = page.facts.clone();
         self.progress.has_loose_tags |= has_loose_tags;
         self.progress.had_transactions |= had_transactions;
+        page.facts.journal.into_iter().for_each(|mark| self.progress.note_journal(mark));
         let Some(route) = tagged.filter(|_| from < until) else {
+            // A token inside a group would say that the group is unfinished.
+            let next = if tail.is_some() { Position::start_of(partition) } else { next };
             return self.ready.push_back((page, next));
         };
 
         if !self.can_snapshot || !agreement.is_complete() {
             self.progress.instants += 2;
             let groups = page.entries.iter().filter_map(|it| group_prefix(it.0.bytes()));
+            // A group at either end may have only deleted items here.
+            let groups = group_prefix(&start.after).into_iter().chain(groups).chain(tail);
             groups.filter(|_| had_transactions).for_each(|group| self.report_changed(&group));
             self.ready.push_back((page, next));
         } else if agreement == Agreement::Divergent || had_transactions {
@@ -182,6 +199,8 @@ impl<B: DataPath> Groups<B> {
             {
                 group.iter().filter(|_| open.is_some()).for_each(|it| self.report_changed(it));
                 (self.can_snapshot, self.progress.covered) = (false, keys.start);
+                let start = self.progress.partition.map(Position::start_of);
+                self.position = start.into_iter().fold(self.position.clone(), Position::max);
                 self.pager = pager(&self.backend, &self.selection, &self.position);
                 return Ok(());
             }
@@ -202,9 +221,23 @@ impl<B: DataPath> Groups<B> {
         self.progress.covered = end.clone();
         let entries = items.into_iter().filter_map(|item| entry(item, instant.time)).collect();
         self.queue(entries, is_open);
+        let next = self.pager.position().clone();
+        let partition = self.progress.partition.unwrap_or(next.partition);
+        if self.progress.has_loose_tags && (self.progress.instants > 1 || end < keys.end) {
+            let mark = Mark::read(
+                &self.backend,
+                &self.selection.query_of(partition),
+                self.selection.timeout,
+            )
+            .await;
+            self.progress.note_journal(mark);
+        }
         if end < keys.end {
             let open = is_open.then_some(instant.group_version);
             self.due = Some(Due { keys: end..keys.end, route, open });
+        } else if next.partition != partition {
+            let facts = Facts::of(Agreement::Unanimous);
+            self.ready.push_back((Page { partition, entries: Vec::new(), gap: None, facts }, next));
         } else if let Some((_, position)) = self.ready.back().filter(|_| open.is_some()) {
             // The old one would read the whole group again.
             self.pager = pager(&self.backend, &self.selection, position.max(&self.position));
@@ -235,6 +268,7 @@ impl<B: DataPath> Groups<B> {
     }
 
     fn end_partition(&mut self) {
+        self.can_snapshot = self.can_snapshot || has_snapshots(&self.backend);
         let Progress { instants, has_loose_tags, had_transactions, .. } =
             std::mem::take(&mut self.progress);
         self.report.split_partitions +=
@@ -248,6 +282,10 @@ impl<B: DataPath> Groups<B> {
     }
 }
 
+fn has_snapshots(backend: &impl DataPath) -> bool {
+    backend.view().is_some_and(|it| it.supports(Capability::GroupSnapshots))
+}
+
 fn pager<B: DataPath>(backend: &B, selection: &Selection, position: &Position) -> Pager<B> {
     Pager::new(backend.clone(), selection.clone(), position.clone()).replaying_journals()
 }
@@ -256,9 +294,14 @@ fn pager<B: DataPath>(backend: &B, selection: &Selection, position: &Position) -
 /// appended since.
 fn after_groups(entries: &[(Key, Record)]) -> Bytes {
     let Some(last) = entries.last().map(|it| it.0.bytes().clone()) else { return Bytes::new() };
-    let mut end = group_prefix(&last).map(|it| [&it[..], &[0xff; 8]].concat()).unwrap_or_default();
-    end.truncate(KEY_BYTES_MAX);
-    last.max(end.into())
+    group_prefix(&last).map(|it| end_marker(&it)).unwrap_or_default().max(last)
+}
+
+/// A position after practically all items of a group.
+fn end_marker(prefix: &[u8]) -> Bytes {
+    let mut marker = [prefix, &[0xff; 8]].concat();
+    marker.truncate(KEY_BYTES_MAX);
+    marker.into()
 }
 
 fn entry(item: QueryItem, time: Wall) -> Option<(Key, Record)> {

@@ -130,6 +130,14 @@ struct Fetch {
 }
 
 impl Selection {
+    /// The query of the first page of a register partition.
+    pub(super) fn query_of(&self, partition: Partition) -> ScanQuery {
+        let Self { consistency, partial, .. } = *self;
+        let (partition, after, filter) =
+            (partition.registers(), Bytes::new(), ScanFilter::default());
+        ScanQuery { partition, after, bytes_max: PAGE_BYTES, consistency, partial, filter }
+    }
+
     /// Registers with the same hash tag share a partition.
     fn only_partition(&self) -> Option<Partition> {
         let name = self.prefix.get(1..).filter(|_| self.registers)?;

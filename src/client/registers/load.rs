@@ -75,10 +75,10 @@ impl Registers {
                 sort_prefixes: load.sort_prefixes.clone(),
                 missing_only: load.missing_only,
             });
-            async move { stub.load(request).await }
+            async move { stub.load_many(request).await }
         };
         let call =
-            || Call::with_ranges(self, "coterie.v1.RegisterGroups/Load", Kind::Load).run(&send);
+            || Call::with_ranges(self, "coterie.v1.RegisterGroups/LoadMany", Kind::Load).run(&send);
         persist(patience, LEVEL_SPREADS_WITHIN, || throttled(self, &call)).await
     }
 

@@ -94,6 +94,13 @@ impl Scan {
         self.report.changed.iter()
     }
 
+    /// Includes the values of collections. Call it before the first page.
+    #[cfg(feature = "server")]
+    pub(crate) fn stored_values(mut self) -> Self {
+        self.request.stored_values = true;
+        self
+    }
+
     /// Lists another Redis database than 0. Call it before the first page.
     pub(crate) fn in_database(mut self, database: u8) -> Self {
         self.request.database = database.into();

@@ -152,7 +152,7 @@ impl RegisterGroups for Script {
         Err(Status::unimplemented(""))
     }
 
-    async fn load(
+    async fn load_many(
         &self,
         _: Request<proto::RegisterGroupLoadRequest>,
     ) -> Answer<proto::RegisterGroupLoadResponse> {

@@ -57,7 +57,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Registers/Delete" | "Registers/Load" => &["writer"],
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" | "Groups/BatchGet" | "Fencing/HighestBallot" => &["reader", "outsider"],
-        "Kv/BatchSet" | "Groups/BatchSet" | "RegisterGroups/Load" => &["writer", "outsider"],
+        "Kv/BatchSet" | "Groups/BatchSet" | "RegisterGroups/LoadMany" => &["writer", "outsider"],
         // The transaction has no steps here, and `Find` leaves out what the caller may not read.
         "RegisterGroups/Transact" | "RegisterGroups/Commit" | "Lookups/Find" => {
             &["reader", "writer", "outsider"]

@@ -335,16 +335,16 @@ _pool.AddSerializedFile(
     b'\n\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12,\n\x04type\x18\x05 \x01(\x0e2\x18.coterie.v1'
     b'.RegisterTypeR\x04type"x\n\x14RegisterCountRequest\x12\x14\n\x05g'
     b'roup\x18\x01 \x01(\x0cR\x05group\x12+\n\x05range\x18\x02 \x01(\x0b2\x15.coterie.v1.So'
-    b'rtRangeR\x05range\x12\x1d\n\npage_token\x18\x03 \x01(\x0cR\tpageToken2\x83\x03'
+    b'rtRangeR\x05range\x12\x1d\n\npage_token\x18\x03 \x01(\x0cR\tpageToken2\x87\x03'
     b'\n\x0eRegisterGroups\x12E\n\x08Transact\x12\x1b.coterie.v1.Transa'
     b'ctRequest\x1a\x1c.coterie.v1.TransactResponse\x12A\n\x06Commi'
     b't\x12\x19.coterie.v1.CommitRequest\x1a\x1c.coterie.v1.Transa'
-    b'ctResponse\x12S\n\x04Load\x12$.coterie.v1.RegisterGroupLoa'
-    b'dRequest\x1a%.coterie.v1.RegisterGroupLoadResponse\x12'
-    b'L\n\x05Query\x12 .coterie.v1.RegisterQueryRequest\x1a!.cot'
-    b'erie.v1.RegisterQueryResponse\x12D\n\x05Count\x12 .coterie'
-    b'.v1.RegisterCountRequest\x1a\x19.coterie.v1.CountRespo'
-    b'nseb\x06proto3'
+    b'ctResponse\x12W\n\x08LoadMany\x12$.coterie.v1.RegisterGrou'
+    b'pLoadRequest\x1a%.coterie.v1.RegisterGroupLoadRespo'
+    b'nse\x12L\n\x05Query\x12 .coterie.v1.RegisterQueryRequest\x1a!'
+    b'.coterie.v1.RegisterQueryResponse\x12D\n\x05Count\x12 .cot'
+    b'erie.v1.RegisterCountRequest\x1a\x19.coterie.v1.CountR'
+    b'esponseb\x06proto3'
 )
 TransactRequest = _message("coterie.v1.TransactRequest")
 TransactStep = _message("coterie.v1.TransactStep")
