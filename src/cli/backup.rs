@@ -54,7 +54,7 @@ On a secured cluster, the user needs the roles read and monitor, and only the ow
 backup.
 
 Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable, 8 the backup is
-kept, but a register group of over 10,000 items or 4 MiB changed while it was read.
+kept, but a large register group changed while it was read.
 
 Examples:
   coterie backup /backups/monday

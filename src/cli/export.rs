@@ -36,7 +36,7 @@ and TSV with --group-columns. An item of a register group is a register, with it
 and `sort`.
 
 Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
-failed.
+failed. In any case, 8 it was written, but a large register group changed while it was read.
 
 Examples:
   coterie export all.ndjson

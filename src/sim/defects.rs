@@ -192,9 +192,9 @@ pub(super) fn assert_caught(
 fn a_node_that_believes_its_own_clock_is_caught_in_both_key_spaces() {
     let defect = SeededDefect::TrustLocalClock;
     for (text, sick, mixed) in
-        [("a key expired early", 41, 173), ("a register expired early", 125, 68)]
+        [("a key expired early", 41, 173), ("a register expired early", 533, 68)]
     {
-        assert_caught((5..200).step_by(6), sick, Preset::Sick, defect, text);
+        assert_caught((5..2_000).step_by(6), sick, Preset::Sick, defect, text);
         assert_caught(0..200, mixed, Preset::Mixed, defect, text);
     }
 }

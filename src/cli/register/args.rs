@@ -187,8 +187,9 @@ Examples:
   expire     ttl, or "never": true
 
 Any step can have one condition: "if_absent": true, "if_present": true, "if_version": "VERSION",
-"if_value": "VALUE", or the numbers if_at_least and if_at_most. The fields work like the flags of the
-commands with the same names. For bytes that are not text, give base64 in sort_b64, value_b64 and so on.
+"if_value": "VALUE", or the numbers if_at_least and if_at_most. The fields work like the flags of
+the commands with the same names. For bytes that are not text, give base64 in sort_b64, value_b64
+and so on.
 
 Up to 16 steps can be on ranges instead, and have no `sort`:
 
@@ -365,7 +366,7 @@ pub(super) struct QueryArgs {
     /// Fail, instead of warning, if the group changes between pages
     #[arg(long)]
     pub(super) snapshot: bool,
-    /// Print the result's range version on standard error, for a require_unchanged step
+    /// Print the result's range version on standard error, for a `require_unchanged` step
     #[arg(long, conflicts_with = "count")]
     pub(super) range_version: bool,
     /// Output format

@@ -265,7 +265,10 @@ mod tests {
     fn a_mistake_in_a_step_is_named() {
         for (fields, expected) in [
             (r#""value":"v""#, "`op` is missing"),
-            (r#""op":"put""#, "`op` must be get, set, delete, increment or expire, but is `put`"),
+            (
+                r#""op":"put""#,
+                "`op` must be get, set, delete, increment, expire, require_empty, require_unchanged or delete_range, but is `put`",
+            ),
             (r#""op":"get","sort":"b""#, "`sort` is given twice"),
             (r#""op":"get","sort_b64":"YQ==""#, "give `sort` or `sort_b64`"),
             (r#""op":"set""#, "`set` needs `value`"),

@@ -29,7 +29,7 @@ use crate::protocol::late::LateOutcome;
 use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::View;
-use crate::protocol::progress::Progresses;
+use crate::protocol::progress::{Progress, Progresses};
 use crate::protocol::register::{Job, Refusal, RegisterError, RegisterResult, Reservation};
 use crate::protocol::scan::Agreement;
 use crate::protocol::step::{Conditions, MergedPage, Page, ReadFailed, Space, Ticket, Token};
@@ -375,13 +375,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::Reachable(peer, reachable) => {
                 around.control.input(ControlInput::Answering(peer, reachable));
             }
-            WorkerEffect::Progress(progress) => {
-                if let Ok(mut told) = self.host.progress.lock()
-                    && let Some(progress) = told.told(self.index, progress)
-                {
-                    around.control.input(ControlInput::Progress(progress));
-                }
-            }
+            WorkerEffect::Progress(progress) => self.report_progress(progress),
             WorkerEffect::Activity(activity) => self.host.post(0, WorkerInput::Activity(activity)),
             WorkerEffect::SlowNodes(nodes) => {
                 self.host.slow.set(&nodes, |id| self.host.name(id));
@@ -389,6 +383,14 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             }
             WorkerEffect::RegistersInUse => self.post_to_all(&WorkerInput::RegistersInUse),
             WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),
+        }
+    }
+
+    fn report_progress(&self, progress: Progress) {
+        if let Ok(mut told) = self.host.progress.lock()
+            && let Some(progress) = told.told(self.index, progress)
+        {
+            self.host.around.control.input(ControlInput::Progress(progress));
         }
     }
 

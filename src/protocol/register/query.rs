@@ -179,7 +179,7 @@ impl Query {
     pub(crate) fn continue_after(&mut self, last: &Bytes) {
         match self.direction {
             Direction::Forward => {
-                self.start = self.start.clone().max([last, &[0][..]].concat().into())
+                self.start = self.start.clone().max([last, &[0][..]].concat().into());
             }
             Direction::Backward => self.end = self.end.iter().chain([last]).min().cloned(),
         }

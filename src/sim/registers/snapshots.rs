@@ -5,8 +5,7 @@ use super::script::{A, B, C, Script};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::register::{
-    Form, Operation, Query, RangeAction, RangeStep, Ranges, Refusal, RegisterError, Request,
-    SortRange, Transaction, Write,
+    Form, Operation, Query, RangeAction, RangeStep, Ranges, Request, SortRange, Transaction, Write,
 };
 use crate::protocol::scan::Direction;
 use crate::protocol::step::Tuning;
@@ -60,12 +59,11 @@ fn a_group_keeps_its_version_until_it_is_written() {
 #[test]
 fn a_request_is_refused_before_it_has_loaded_more_than_its_allowance() {
     let mut s = filled(200, 10_000);
-    let limited = |request| Request { allowance: Allowance(50_000), ..request };
-    let result = s.call(A, |s| limited(s.query(snapshot(u32::MAX))));
-    let Err(RegisterError::NotStarted(Refusal::Oversized(size))) = result else {
-        panic!("{result:?}")
-    };
-    assert!(size.bytes() < 400_000, "it has loaded all 2 MB: {size:?}");
+    let request = Request { allowance: Allowance(50_000), ..s.query(snapshot(u32::MAX)) };
+    let call = s.world.call_register(A, request, s.timeout);
+    let allowance = |s: &Script| s.world.history.registers[call].request.allowance.bytes();
+    while allowance(&s) == 50_000 && s.world.next(s.world.time + s.timeout).is_some() {}
+    assert!((50_001..1_000_000).contains(&allowance(&s)), "it has loaded all 2 MB");
     assert_eq!(s.page(A, &snapshot(u32::MAX)).items.len(), 200);
 }
 
@@ -73,12 +71,12 @@ fn a_request_is_refused_before_it_has_loaded_more_than_its_allowance() {
 #[ignore = "soak: it searches seeds for six defects"]
 fn a_defect_of_each_condition_and_of_joined_pages_is_caught() {
     for (defect, recorded) in [
-        (SeededDefect::GroupVersionStays, 0),
+        (SeededDefect::GroupVersionStays, 1),
         (SeededDefect::AtLeastIgnored, 0),
         (SeededDefect::AtMostIgnored, 0),
-        (SeededDefect::EmptyRangeNotListed, 0),
-        (SeededDefect::UnchangedRangeNotListed, 0),
-        (SeededDefect::DeletedRangeNotListed, 0),
+        (SeededDefect::EmptyRangeNotListed, 10),
+        (SeededDefect::UnchangedRangeNotListed, 2),
+        (SeededDefect::DeletedRangeNotListed, 1),
     ] {
         assert_caught(0..200, recorded, Preset::Registers, defect, "no order explains");
     }

@@ -129,15 +129,6 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
              MULTI => OK
              EXISTS unrelated => QUEUED
              EXEC => [0]
-             WATCH a b => -CROSSSLOT WATCH over several keys
-             MULTI => OK
-             INCR derived => QUEUED
-             EXEC => -EXECABORT Transaction discarded because of: an earlier WATCH
-             WATCH a b => -CROSSSLOT WATCH over several keys
-             WATCH a => OK
-             MULTI => OK
-             INCR a => QUEUED
-             EXEC => -EXECABORT Transaction discarded because of: an earlier WATCH
              WATCH a => OK
              WATCH b => -CROSSSLOT WATCH over several keys
              WATCH a => OK
@@ -180,6 +171,25 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
         metrics
             .contains("coterie_redis_commands_total{method=\"mset\",result=\"client_error\"} 2\n")
     );
+}
+
+#[tokio::test]
+async fn a_failed_watch_guards_the_next_transaction_that_writes() {
+    let cluster = start(1, "").await;
+    let mut redis = connect(&cluster, 0).await;
+    redis
+        .play(
+            "WATCH a b => -CROSSSLOT WATCH over several keys
+             MULTI => OK
+             INCR derived => QUEUED
+             EXEC => -EXECABORT Transaction discarded because of: an earlier WATCH
+             WATCH a b => -CROSSSLOT WATCH over several keys
+             WATCH a => OK
+             MULTI => OK
+             INCR a => QUEUED
+             EXEC => -EXECABORT Transaction discarded because of: an earlier WATCH",
+        )
+        .await;
 }
 
 #[tokio::test]

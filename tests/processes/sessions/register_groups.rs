@@ -54,6 +54,30 @@ async fn items_change_together_or_not_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn counters_and_ranges_guard_writes_and_ranges_are_deleted() {
+    let (_cluster, mut session) = start(1).await;
+    session.until("coterie register delete-range g --all").await;
+    let order = r#"'[{"op":"increment","sort":"stock","delta":-1,"if_at_least":1},{"op":"set","sort":"order/1","value":"tea"}]'"#;
+    for line in [
+        "coterie register increment shop --sort stock --if-at-most 0",
+        "coterie register increment shop --sort stock --if-at-most 0",
+        "coterie register increment shop --if-at-most 0 --if-absent",
+        &format!("coterie register transact shop {order}"),
+        &format!("coterie register transact shop {order}"),
+        r#"coterie register transact shop '[{"op":"require_empty","prefix":"order/"},{"op":"delete_range","all":true}]' -o json"#,
+        r#"coterie register transact shop '[{"op":"delete_range"}]'"#,
+        r#"seen=$(coterie register query shop --range-version 2>&1 >/dev/null | cut -d' ' -f3); printf '[{"op":"require_unchanged","range_version":"%s"},{"op":"delete_range","prefix":"order/"}]' $seen | coterie register transact shop"#,
+        "coterie register delete-range shop --prefix ''",
+        "coterie register delete-range 'a{b}' --all -o json",
+        "coterie register delete-range shop --lt a -o json",
+        "coterie register delete-range shop --all",
+    ] {
+        session.run(line).await;
+    }
+    session.filtered_is("register-ranges", FILTERS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn items_are_queried_and_shown_by_group_and_sort_key() {
     let (_cluster, mut session) = start(1).await;
     for line in [

@@ -342,14 +342,14 @@ fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
     assert_eq!(levels(&world), [NEWEST + 1; 3]);
     let joiner = join(&mut world, Build::Current);
     world.run_ms(SETTLE_MS);
-    let why = "the cluster is at feature level 7, but this build supports only levels up to 6";
+    let why = "the cluster is at feature level 8, but this build supports only levels up to 7";
     assert!(world.control(joiner).not_ready().unwrap().contains(why));
     assert_eq!(world.nodes[joiner].log.iter().filter(|line| line.contains(why)).count(), 1);
     assert_eq!(stored_steps(&world.nodes[joiner].disk), None);
 
     restart_as(&mut world, 2, Build::Current);
     let error = world.nodes[2].error.as_ref().unwrap().to_string();
-    assert!(error.contains("the data directory is at feature level 7"), "{error}");
+    assert!(error.contains("the data directory is at feature level 8"), "{error}");
 }
 
 #[test]

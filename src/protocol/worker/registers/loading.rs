@@ -311,7 +311,7 @@ fn seed_defects(transaction: &mut Transaction, env: &Env) {
     for condition in transaction.conditions_mut() {
         match condition {
             Condition::Within(least, _) if env.has(SeededDefect::AtLeastIgnored) => {
-                *least = i64::MIN
+                *least = i64::MIN;
             }
             Condition::Within(_, most) if env.has(SeededDefect::AtMostIgnored) => *most = i64::MAX,
             _ => {}
