@@ -119,8 +119,10 @@ impl Order {
         let mut extensions = Vec::new();
         for &at in pending.iter().chain(&self.open).filter(|&&at| calls[at].begin <= now) {
             let Some(next) = self.followed_by(calls, at) else { continue };
-            // A call that changes nothing and settles nothing can only gain from going first.
-            if next.position.states == *states && next.open == self.open {
+            // A call that changes nothing and settles nothing can only gain from going first. The
+            // delete of a range has no output for each register, so it might change some if it went later.
+            let shows_all = calls[at].steps.iter().all(|(_, step)| step.output.is_some());
+            if shows_all && next.position.states == *states && next.open == self.open {
                 return vec![next];
             }
             extensions.push(next);
@@ -247,6 +249,16 @@ mod tests {
                 assert_eq!(passes(&apart), first <= second);
             }
         }
+    }
+
+    #[test]
+    fn the_delete_of_a_range_may_follow_a_write_that_began_later() {
+        let steps = [0, 1].map(|it| (it, Input::Write(Change::Delete, None), None));
+        let delete = |end| Call { is_answered: true, ..call(Transaction, 1, end, &steps) };
+        let history =
+            |end| [delete(end), set_both(3, 4, 7, true), read(Query, 9, &[(0, 0), (1, 0)])];
+        assert!(passes(&history(5)));
+        assert!(!passes(&history(2)));
     }
 
     #[test]

@@ -49,6 +49,12 @@ fn attempts_on_two_isolated_nodes_revive_no_older_value() {
     assert_passes(None, 300_712);
 }
 
+/// The checker ran the delete of a range first, because the range was empty when the call began.
+#[test]
+fn the_delete_of_a_range_can_wait_for_later_writes() {
+    assert_passes(None, 272);
+}
+
 #[test]
 fn a_node_whose_clock_is_ahead_and_disputed_still_notices_its_pause() {
     assert_eq!(run(4_002_261, &RunOptions::default()).violations, []);
