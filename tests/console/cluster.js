@@ -53,8 +53,8 @@ export async function startCluster(t, { nodes = 3, secure = false, settings = {}
     run,
     serve,
     signal: (node, signal) => process.kill(pids[node], signal),
-    write: (prefix, count) =>
-      run(["import", "-", "--format", "ndjson"], Array.from({ length: count }, (_, at) => `{"key":"${prefix}${at}","value":"v"}\n`).join("")),
+    write: (prefix, count, value = "v") =>
+      run(["import", "-", "--format", "ndjson"], Array.from({ length: count }, (_, at) => `{"key":"${prefix}${at}","value":"${value}"}\n`).join("")),
     /** Starts one more node, configured like node 1. */
     startSpare() {
       const moved = (_, name, old) => `${name} = "127.0.0.1:${Number(old) + 10 * (nodes - 1)}"`;

@@ -245,9 +245,9 @@ test("the Top view shows busy, large and slow keys as text, and names a missing 
 
 test("a join and a rebuild show their progress", async (t) => {
   const { page, sees, screenshot, finish } = await openPage(t);
-  // Slow transfers last long enough to be seen.
+  // Ten megabytes at this rate outlast several of the console's refreshes.
   const cluster = await startCluster(t, { settings: { COTERIE__ANTI_ENTROPY__BYTES_PER_SECOND: "1MiB" } });
-  await cluster.write("key/", 5000);
+  await cluster.write("key/", 5000, "v".repeat(2000));
   await page.goto(`${cluster.url}#ring`);
   await sees("tr", /^node-0 +33\.3%4,096/);
 
