@@ -12,7 +12,7 @@
 # Nothing is encrypted, and nobody is asked who they are: the ports are open to this machine only.
 
 x-node: &node
-  image: coterie:0.1.5
+  image: coterie:0.2.0
   # Only node-0 builds it: three builds of one name get in each other's way.
   pull_policy: never
   command: [serve, --set, log.format=json]

@@ -13,7 +13,7 @@ components:
 images:
   - name: coterie
     newName: registry.example.org/coterie
-    newTag: 0.1.5
+    newTag: 0.2.0
 # Puts the namespace into the names of the zones component's cluster-wide objects.
 replacements:
   - source: {kind: StatefulSet, name: coterie, fieldPath: metadata.namespace}
