@@ -1,5 +1,5 @@
-# Three nodes, the traces of their requests (http://localhost:16686), and what they count, as it
-# arrives at a collector (http://localhost:8889/metrics).
+# A throwaway cluster of three nodes, with their traces (http://localhost:16686) and their metrics
+# (http://localhost:8889/metrics).
 #
 #   docker compose up --build --detach
 #   coterie status --exit-when-healthy    once they have found each other
@@ -9,7 +9,8 @@
 #   docker compose start node-1           and `coterie status --exit-when-healthy`
 #   docker compose down --volumes
 #
-# Nothing is encrypted, and nobody is asked who they are: the ports are open to this machine only.
+# The nodes have no TLS and no authentication, so their ports are published on loopback only.
+# That needs Docker Engine 28 or newer: older versions let other hosts of the local network reach such ports.
 
 x-node: &node
   image: coterie:0.2.0

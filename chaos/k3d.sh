@@ -10,6 +10,7 @@
 #   chaos/k3d.sh -- --seconds 300   pass the arguments after -- to `coterie-chaos run`
 #
 # The script builds an image from this checkout and imports it into k3d. Other clusters require --image.
+# For that build, Docker needs 6 GiB of memory.
 # Warning: if Coterie already runs in an existing cluster, the test deletes its pods and volumes.
 # Set K3S_IMAGE to choose the Kubernetes version of a new cluster.
 #
@@ -31,6 +32,8 @@ readonly IMAGE=coterie:0.2.0
 readonly K3S_IMAGE=${K3S_IMAGE:-rancher/k3s:v1.34.1-k3s1}
 # The pods' preStop hook sleeps without a shell, and `k3d image import` needs its flag --mode.
 readonly KUBERNETES_MIN=1.30 K3D_MIN=5.2
+# The image's release build peaks at 5 GiB, and Docker Desktop gets only half of the host's memory by default.
+readonly BUILD_MEMORY_MIB=6144
 readonly OVERLAY=k8s/overlays/k3d
 readonly REPORT=chaos-k3d.html HISTORY=chaos-k3d.ndjson
 # In seconds. k3d fetches its own images first.
@@ -117,6 +120,15 @@ need_engine() {
     }
     need_version k3d "$(k3d version | sed -n '/^k3d/p')" "$K3D_MIN" "See https://k3d.io/#installation"
 }
+# A size that cannot be read passes, as a version does.
+need_build_memory() {
+    local bytes
+    bytes=$(docker info --format '{{.MemTotal}}') || return 0
+    [[ $bytes =~ ^[1-9][0-9]*$ ]] && ((bytes >> 20 < BUILD_MEMORY_MIB)) || return 0
+    echo "too little memory: Docker has $((bytes >> 20)) MiB, but building the image needs $BUILD_MEMORY_MIB MiB." \
+        "Give Docker more (in Docker Desktop: Settings, Resources), or pass a built image with --image." >&2
+    exit 2
+}
 need cargo "Rust: https://rustup.rs"
 cxx=${CXX:-c++}
 need "${cxx%% *}" "A C++ compiler, such as Debian's g++"
@@ -172,6 +184,7 @@ if $existing; then
 elif [ -n "$image" ]; then
     k3d_cluster=
 fi
+[ -z "$k3d_cluster" ] || need_build_memory
 
 made=false applied=false ran=false had_namespace=false late=false scratch=$(mktemp -d)
 

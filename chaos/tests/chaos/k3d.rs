@@ -15,6 +15,7 @@ echo "$call" >> calls
 case $call in "$STOPS"*) kill -TERM $PPID ;; esac
 case $call in "$FAILS"*) exit 1 ;; "$THERE"*) echo it; exit 0 ;; esac
 case $call in
+  "docker info --format"*) echo "$MEMORY" ;;
   "k3d cluster list"*) exit 1 ;;
   "k3d version") printf 'k3d version v%s\nk3s version v1.21.7-k3s1 (default)\n' "$K3D" ;;
   "kubectl version"*) printf '{"clientVersion": {"gitVersion": "v1.34.0"},\n"serverVersion": {"gitVersion": "v%s"}}' "$SERVER" ;;
@@ -68,6 +69,7 @@ impl Checkout {
         command.env("PATH", format!("{}:{path}", self.0.path().join("bin").display()));
         command.envs([("FAILS", "none"), ("STOPS", "none"), ("THERE", "none"), ("VERDICT", "0")]);
         command.envs([("READY_AFTER", "60"), ("K3D", "5.2.0"), ("SERVER", "1.30.0+k3s1")]);
+        command.env("MEMORY", (6_u64 << 30).to_string());
         let output: Output = command.envs(settings.iter().copied()).output().unwrap();
         let calls = self.read("calls");
         let short = |call: &str| call.split(' ').take(3).collect::<Vec<_>>().join(" ");
@@ -84,6 +86,7 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
         "k3d version",
         "k3d cluster list",
         "kubectl kustomize k8s/overlays/k3d",
+        "docker info --format",
         "cargo build --release",
         "docker build --tag",
         "k3d cluster list",
@@ -125,6 +128,19 @@ fn a_tool_that_is_missing_or_too_old_stops_the_script_before_it_builds() {
         assert_eq!(code, Some(2), "{setting:?}");
         assert!(!calls.iter().any(|call| call.contains("build")), "{setting:?}: {calls:?}");
     }
+}
+
+#[test]
+fn too_little_memory_in_docker_stops_the_script_only_if_it_would_build_the_image() {
+    let checkout = Checkout::new();
+    let bytes = ((6_u64 << 30) - 1).to_string();
+    let small = [("MEMORY", bytes.as_str()), ("CONTEXT", "k3d-mine")];
+    for flags in [&[][..], &["--existing"]] {
+        let (code, calls) = checkout.run(flags, &small);
+        assert_eq!((code, calls.last().unwrap().as_str()), (Some(2), "docker info --format"));
+    }
+    assert_eq!(checkout.run(&["--image", "registry/coterie:1"], &small).0, Some(0));
+    assert_eq!(checkout.run(&[], &[("MEMORY", "<no value>")]).0, Some(0), "an unknown size passes");
 }
 
 #[test]
