@@ -23,7 +23,7 @@ from typing import Any
 
 import yaml
 
-from credentials import certificate_hosts
+from credentials import certificate_hosts, variables
 from flows import Wrong, demand, template_of
 
 Object = dict[str, Any]
@@ -33,8 +33,9 @@ Objects = dict[str, Object]
 ROOT = Path(__file__).parent.parent
 CHART = ROOT / "k8s/chart"
 NODES = "StatefulSet/coterie"
+STATE = "ConfigMap/coterie-state"
 PROD = (
-    "image.repository=registry.example.org/coterie,antiAffinity=required,storage.size=200Gi,"
+    "image.repository=registry.example.org/coterie,storage.size=200Gi,"
     "resources.requests.cpu=2,resources.requests.memory=4Gi,resources.limits.memory=4Gi,"
     "config.memory.budget=2GiB,prometheus.enabled=true,security.existingSecrets=true"
 )
@@ -42,9 +43,11 @@ ALL = f"{PROD},backup.enabled=true,redis.enabled=true,redis.cluster=true,tracing
 # The values that must give the same objects as each overlay.
 EQUIVALENTS = {
     "base": "zones.enabled=false",
+    "relaxed": "zones.enabled=false,security.mode=off,antiAffinity=preferred",
+    "prod": PROD,
     "permissive": f"{PROD},security.mode=permissive",
-    "all": ALL,
-    "all-s3": f"{ALL},security.mode=enforced,backup.s3.enabled=true,backup.s3.path=YOUR..BUCKET/coterie",
+    "all": f"{ALL},security.mode=off",
+    "all-s3": f"{ALL},backup.s3.enabled=true,backup.s3.path=YOUR..BUCKET/coterie",
 }
 # The chart's collector can be anywhere, so its policy has no peer. Secrets come from secrets.sh.
 NOT_COMPARED = ("Namespace/", "Secret/", "/jaeger", "/otel-collector", "/coterie-telemetry")
@@ -99,10 +102,13 @@ def api_server(live: Objects) -> HTTPServer:
 
 
 def render(helm: str, values: str, live: Objects | None = None) -> Objects:
-    """Renders an install, or an upgrade if `live` has the StatefulSet."""
-    command = [helm, "template", "coterie", str(CHART), "-n", "coterie", "--kube-version=1.30.0", "--set", values]
-    if live:
+    """Renders an install, or an upgrade if `live` has the StatefulSet. With None, the chart sees no cluster."""
+    command = [helm, "template", "coterie", str(CHART), "-n", "coterie", "--kube-version=1.30.0"]
+    if live is None:
+        command += ["--set", "security.mode=enforced"]
+    else:
         command += ["--dry-run=server", f"--is-upgrade={NODES in live}"]
+    command += ["--set", values]
     with api_server(live or {}) as server, tempfile.NamedTemporaryFile() as empty:
         command += [f"--kubeconfig={empty.name}", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -158,7 +164,7 @@ def compare(helm: str, overlay: Path) -> None:
         # The base has no namespace, and the chart labels more objects.
         ours, theirs = charted[key]["metadata"], kustomized[key]["metadata"]
         theirs["labels"] = ours.get("labels", {}) | theirs.get("labels", {})
-        if overlay.stem == "base":
+        if overlay.stem in ("base", "relaxed"):
             theirs["namespace"] = "coterie"
     sides = []
     for objects, skipped in (kustomized, NOT_COMPARED), (charted, NOT_COMPARED + ONLY_IN_CHART):
@@ -181,7 +187,7 @@ def check_values(helm: str) -> None:
     )
     refuses(helm, "resources.limits.memory=0.8G", ["requests.memory (768Mi) exceeds"])
     refuses(helm, "replicas=2", ["config.replication.replicas=2"])
-    refuses(helm, "security.users.shop={read}", ["security.mode is off"])
+    refuses(helm, "security.mode=off,security.users.shop={read}", ["security.mode is off"])
     refuses(helm, "config.replication.min_zones=3,config.replication.partitions=16385", ["min_zones", "partitions"])
     for budget in "8GiB", "8 gib", "8388608KiB", "8589934592":
         refuses(helm, f"config.memory.budget={budget}", [f"budget ({budget}) must be below"])
@@ -225,10 +231,11 @@ def pods(objects: Objects) -> Objects:
 def check_platform_values(helm: str) -> None:
     """The values reach every pod, and leave the selectors and the other defaults alone."""
     with_jobs = "backup.enabled=true,backup.s3.enabled=true,backup.s3.path=bucket"
+    with_jobs += ",security.existingSecrets=true,antiAffinity=preferred"
     default = render(helm, with_jobs)
     # Under --reuse-values, the values that an older chart lacked have no defaults.
     added = "affinity podLabels jobs podSecurityContext containerSecurityContext terminationGracePeriodSeconds"
-    added += " startupSeconds"
+    added += " startupSeconds service.allowUnauthenticated"
     reused = render(helm, ",".join([with_jobs, *(f"{key}=null" for key in added.split())]))
     demand(reused == default, "--reuse-values would give other objects than the defaults")
 
@@ -269,12 +276,13 @@ def check_platform_values(helm: str) -> None:
     refuses(helm, "jobs.podLabels.coterie-client=no", ["must not set coterie-client"])
 
 
-def running(objects: Objects, unready: int | None = None) -> Objects:
+def running(objects: Objects, unready: int | None = None, hosts: int = 5) -> Objects:
     """Adds the pods and claims that the StatefulSet creates."""
     live, spec = dict(objects), objects[NODES]["spec"]
     for ordinal in range(spec["replicas"]):
         status = {"conditions": [{"type": "Ready", "status": str(ordinal != unready)}]}
-        live[f"Pod/coterie-{ordinal}"] = spec["template"] | {"status": status}
+        scheduled = {"spec": {"nodeName": f"h{ordinal % hosts}"}, "status": status}
+        live[f"Pod/coterie-{ordinal}"] = spec["template"] | scheduled
         live[f"PersistentVolumeClaim/data-coterie-{ordinal}"] = {"metadata": {}}
     return live
 
@@ -298,9 +306,67 @@ def check_upgrades(helm: str) -> None:
     for restarts in "config.log.level=warn", "podLabels.team=db":
         refuses(helm, restarts, ["coterie-0 is unready"], running(three, unready=0))
     refuses(helm, "storage.size=30Gi", ["Enlarge the volumes"], running(three))
-    refuses(helm, "security.mode=enforced,security.existingSecrets=true", ["permissive"], running(three))
     refuses(helm, "config.cluster.name=other", ["must stay coterie"], uninstalled(three))
     refuses(helm, "replicas=3", ["replicas=5"], uninstalled(five))
+
+
+def security_mode(objects: Objects) -> str:
+    """The mode that the nodes get, which must agree with their ports and with what the chart records."""
+    template = objects[NODES]["spec"]["template"]
+    mode: str = variables(template["spec"]).get("COTERIE__SECURITY__MODE", "off")
+    insecure = tomllib.loads(template["metadata"]["annotations"]["coterie/config"])["listen"]["insecure"]
+    recorded = objects[STATE]["data"]["securityMode"]
+    demand((recorded, insecure) == (mode, mode != "enforced"), f"{mode} is recorded as {recorded}, insecure={insecure}")
+    return mode
+
+
+def check_security_modes(helm: str) -> None:
+    """Without a choice, a new cluster is enforced, and an existing one keeps its mode."""
+    demand(security_mode(render(helm, "", {})) == "enforced", "a new install is not enforced")
+    installs = {mode: render(helm, f"security.mode={mode}") for mode in ("off", "permissive", "enforced")}
+    for mode, objects in installs.items():
+        live = running(objects)
+        for situation, found in {
+            "an upgrade": live,
+            "a reinstall": uninstalled(objects),
+            "an upgrade without the StatefulSet": {key: one for key, one in live.items() if key != NODES},
+            "an upgrade without volumes": objects,
+        }.items():
+            demand(security_mode(render(helm, "", found)) == mode, f"{situation} does not keep the mode {mode}")
+    kept = uninstalled(installs["off"])
+    demand(security_mode(render(helm, "", {STATE: kept.pop(STATE)})) == "enforced", "new volumes inherit the mode")
+    refuses(helm, "", ["Set security.mode", "data-coterie-*"], kept)
+    refuses(helm, "security.mode=enforced", ["permissive"], running(installs["off"]))
+    for live in running(installs["enforced"]), uninstalled(installs["enforced"]):
+        for off in "off", "false":
+            refuses(helm, f"security.mode={off}", ["permissive"], live)
+    refuses(helm, "service.type=LoadBalancer", ["service.allowUnauthenticated"], running(installs["off"]))
+
+
+def check_exposure(helm: str) -> None:
+    refuses(helm, "security.mode=", ["Set security.mode", "cannot look at the cluster"])
+    for kind in "NodePort", "LoadBalancer":
+        render(helm, f"service.type={kind}")
+        for mode in "off", "permissive":
+            refuses(helm, f"service.type={kind},security.mode={mode}", ["service.allowUnauthenticated"])
+    render(helm, "service.type=LoadBalancer,security.mode=off,service.allowUnauthenticated=true")
+
+
+def check_hosts(helm: str) -> None:
+    """Without a choice, each node needs a host of its own, unless that could leave an existing pod Pending."""
+    required, preferred = render(helm, ""), render(helm, "antiAffinity=preferred")
+    # As version 0.1.5 recorded it.
+    del preferred[STATE]["data"]["antiAffinity"]
+    for situation, live, expected in (
+        ("a new install", {}, "required"),
+        ("an upgrade on three hosts", running(preferred), "required"),
+        ("an upgrade on two hosts", running(preferred, hosts=2), "preferred"),
+        ("a reinstall after preferred", uninstalled(preferred), "preferred"),
+        ("a reinstall after required", uninstalled(required), "required"),
+    ):
+        (found,) = template_of(render(helm, "", live)[NODES])["spec"]["affinity"]["podAntiAffinity"]
+        demand(found.startswith(expected), f"{situation} has {found}")
+    refuses(helm, "antiAffinity=required", ["share hosts (h0, h1, h0)"], running(preferred, hosts=2))
 
 
 def check_secrets(helm: str) -> None:
@@ -312,12 +378,17 @@ def check_secrets(helm: str) -> None:
             for key, value in one["data"].items()
         }
 
-    values = "security.mode=enforced,security.users.shop={read:orders/}"
+    values = "security.users.shop={read:orders/}"
     first = render(helm, values)
     files, token = secrets(first), "coterie-token-shop/token"
-    user = tomllib.loads(files["coterie-security/access.toml"].decode())["users"]["shop"]
-    digest = hashlib.sha256(files[token]).hexdigest()
-    demand(user == {"roles": ["read:orders/"], "tokens": [f"sha256:{digest}"]}, f"wrong user: {user}")
+    for name, roles in ("shop", ["read:orders/"]), ("app", ["read", "write"]):
+        user = tomllib.loads(files["coterie-security/access.toml"].decode())["users"][name]
+        digest = hashlib.sha256(files[f"coterie-token-{name}/token"]).hexdigest()
+        demand(user == {"roles": roles, "tokens": [f"sha256:{digest}"]}, f"wrong user {name}: {user}")
+    demand("Secret/coterie-token-app" not in render(helm, "security.users.app="), "the user app cannot be removed")
+    # Values that are left out neither revoke a token nor widen its roles.
+    refuses(helm, "", ["the user shop"], uninstalled(first))
+    refuses(helm, "", ["the user app"], running(render(helm, "security.users.app={read}")))
     hosts = first["Secret/coterie-tls"]["metadata"]["annotations"]["coterie/hosts"].split(",")
     demand(set(hosts) >= certificate_hosts(), f"the certificate has fewer names than the manual's: {hosts}")
     # Keys that were made without a cluster must not replace others.
@@ -325,7 +396,7 @@ def check_secrets(helm: str) -> None:
         found = {one.get("immutable") for one in objects.values() if one["kind"] == "Secret"}
         demand(found == {expected}, f"the Secrets' immutable fields are {found}, not {expected}")
     demand(secrets(render(helm, values, uninstalled(first))) == files, "a reinstall changes a secret")
-    revoked = first | render(helm, "security.mode=enforced", running(first))
+    revoked = first | render(helm, "security.users.shop=", running(first))
     last = secrets(render(helm, values + ",security.hosts={db.example.org}", running(revoked)))
     changed = {name for name in files if last[name] != files[name]}
     renewed = {token, "coterie-security/access.toml", "coterie-tls/tls.crt", "coterie-tls/tls.key"}
@@ -335,10 +406,11 @@ def check_secrets(helm: str) -> None:
 def main(rendered: str, *helms: str) -> None:
     with ThreadPoolExecutor(4) as pool:
         checks = [pool.submit(check, helms[-1]) for check in (check_values, check_target_ports, check_redis_ports)]
-        checks += [pool.submit(check_platform_values, helm) for helm in helms]
+        checks += [pool.submit(check, helm) for check in (check_platform_values, check_exposure) for helm in helms]
         # With --dry-run=server, Helm 4 needs more of an API server than the mock offers.
         if subprocess.check_output([helms[0], "version", "--short"]).startswith(b"v3."):
-            checks += [pool.submit(check, helms[0]) for check in (check_secrets, check_upgrades)]
+            with_cluster = check_secrets, check_upgrades, check_security_modes, check_hosts
+            checks += [pool.submit(check, helms[0]) for check in with_cluster]
         else:
             print("NOT TESTED: the chart's upgrades (needs Helm 3)")
         checks += [pool.submit(compare, helm, Path(rendered, f"{name}.yaml")) for helm in helms for name in EQUIVALENTS]

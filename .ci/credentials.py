@@ -13,7 +13,7 @@ from flows import demand, template_of
 # The security mode of each rendered overlay.
 MODES = {
     "k3d": "off",
-    "prod": "off",
+    "prod": "enforced",
     "all": "off",
     "permissive": "permissive",
     "secure": "enforced",
@@ -116,6 +116,8 @@ def check(overlay, documents):
     leaked = NEVER_UPLOADED & {file for secret in secrets.values() for file in secret.values()}
     demand(not leaked, f"a Secret contains {sorted(leaked)}")
     check_nodes(nodes, secrets, mode)
+    expected = {"token": "clients/app.token", "ca.crt": "ca.crt"}
+    demand(secrets["coterie-token-app"] == expected, "applications do not get their token and the CA")
     for cron_job in of_kind("CronJob"):
         check_backup(template_of(cron_job)["spec"], secrets)
     for monitor in of_kind("ServiceMonitor"):

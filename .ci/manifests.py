@@ -10,6 +10,7 @@ import json
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 import jsonschema
 import kubernetes_validate
@@ -26,6 +27,7 @@ DURATION = {"type": "string", "pattern": r"^([0-9]+(ms|s|m|h|d))+$"}
 TEXT = {"type": "string", "minLength": 1}
 TEXTS = {"type": "object", "additionalProperties": TEXT}
 REDIS_PORT = 6379
+THROWAWAY = "k3d"
 # The port of each Redis component, and the rendered overlays that include it.
 WITH_REDIS = {"redis": (REDIS_PORT, {"all", "all-secure", "k3d"}), "redis-cluster": (6380, {"all", "all-secure"})}
 # How a dashboard query keeps to the selected cluster: by target labels, and then by node.
@@ -262,6 +264,17 @@ def check_rules(document, config_maps):
         demand(found == (lists_all, lists_all), f"publishNotReadyAddresses and headless must both be {lists_all}")
 
 
+def check_durability(overlay: str, documents: list[dict[str, Any]]) -> None:
+    """Only a throwaway loses its data with one host, or with `kubectl delete -k`."""
+    if overlay == THROWAWAY:
+        return
+    owned = {one["kind"] for one in documents} & {"Namespace"}
+    demand(not owned, f"`kubectl delete -k` would delete volumes, with {sorted(owned)}")
+    (nodes,) = (flows.template_of(one)["spec"] for one in documents if one["kind"] == "StatefulSet")
+    terms = nodes["affinity"]["podAntiAffinity"].get("requiredDuringSchedulingIgnoredDuringExecution", [])
+    demand([term["topologyKey"] for term in terms] == ["kubernetes.io/hostname"], "two nodes may share a host")
+
+
 def check_rendered(path):
     """Every document of a file; their number."""
     documents = [document for document in yaml.safe_load_all(path.read_text()) if document]
@@ -282,6 +295,7 @@ def check_rendered(path):
     try:
         flows.check(documents)
         credentials.check(path.stem, documents)
+        check_durability(path.stem, documents)
         for name in WITH_REDIS:
             check_redis(path.stem, documents, name)
     except KeyError as error:

@@ -33,4 +33,4 @@ spec:
   volumes:
     - name: credentials
       # 0440: the files belong to root, and the client reads them through fsGroup.
-      secret: {secretName: coterie-token-shop, defaultMode: 288}
+      secret: {secretName: coterie-token-app, defaultMode: 288}

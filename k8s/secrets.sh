@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the Secrets of the secure overlay, from a directory of `coterie security init --wildcard`.
+# Prints the Secrets of the security component, from a directory of `coterie security init --wildcard`.
 #
 #   k8s/secrets.sh [--no-tls] DIRECTORY | kubectl -n coterie apply --server-side -f -
 #
@@ -39,7 +39,7 @@ for file in "${required[@]}"; do
         fail "cannot read $directory/$file: create it with 'coterie security init --wildcard'"
 done
 users=()
-for user in kubectl prometheus backup; do
+for user in kubectl prometheus backup app; do
     if [ -r "$directory/clients/$user.token" ]; then
         users+=("$user")
     else
@@ -50,5 +50,8 @@ done
 if $tls; then secret "$name-tls" kubernetes.io/tls ca.crt=ca.crt tls.crt=tls.crt tls.key=tls.key; fi
 secret "$name-security" Opaque gossip.keys=gossip.keys access.toml=access.toml
 for user in ${users[@]+"${users[@]}"}; do
-    secret "$name-token-$user" Opaque "token=clients/$user.token"
+    files=("token=clients/$user.token")
+    # An application in another namespace then needs a copy of only one Secret.
+    if $tls && [ "$user" = app ]; then files+=(ca.crt=ca.crt); fi
+    secret "$name-token-$user" Opaque "${files[@]}"
 done

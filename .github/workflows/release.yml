@@ -41,7 +41,7 @@ jobs:
           sed -i "s|^  repository: coterie\$|  repository: $image|" k8s/chart/values.yaml
           cp LICENSE k8s/chart
           helm package k8s/chart --destination dist
-          helm template coterie dist/coterie-*.tgz | grep -F "$image:$VERSION"
+          helm template coterie dist/coterie-*.tgz --set security.mode=enforced | grep -F "$image:$VERSION"
         env:
           VERSION: ${{ steps.version.outputs.version }}
       - uses: actions/upload-artifact@v7

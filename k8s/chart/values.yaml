@@ -36,14 +36,16 @@ zones:
   label: topology.kubernetes.io/zone
 
 security:
-  # off, permissive or enforced. A running cluster must pass through permissive.
-  mode: "off"
+  # off, permissive or enforced. A running cluster must pass through permissive. If this is empty, a new cluster
+  # is enforced, and an existing one keeps its mode. `helm template` and Argo CD cannot tell which, so set it there.
+  mode: ""
   # Uses the Secrets that k8s/secrets.sh prints, instead of generating them. Set this for `helm template`
   # and Argo CD: they generate new keys each time, so their Secrets are immutable, and a second apply fails.
   existingSecrets: false
   # More DNS names and IP addresses for the generated certificate, such as a load balancer's.
   hosts: []
   # Roles by user, such as `shop: ["read:orders/", "write:orders/"]`. Each user gets a token in a Secret.
+  # The user app has the roles read and write, unless you list it here. To remove a user, set it to "".
   users: {}
 
 redis:
@@ -55,6 +57,8 @@ redis:
 # The Service of the ready pods. The Service NAME-any, which lists all pods, is always headless.
 service:
   type: ClusterIP
+  # Allows a NodePort or LoadBalancer while security is not enforced. Whoever reaches it has full access.
+  allowUnauthenticated: false
   annotations: {}
 
 networkPolicy:
@@ -110,8 +114,9 @@ prometheus:
   rules: true
   dashboard: true
 
-# Whether one node per host is preferred or required.
-antiAffinity: preferred
+# Whether one node per host is required, or only preferred. If this is empty, it is required,
+# except in an existing cluster with preferred, until each of its pods has a host of its own.
+antiAffinity: ""
 # Adds to antiAffinity. Jobs and tests take only its nodeAffinity.
 affinity: {}
 nodeSelector: {}

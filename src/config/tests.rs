@@ -530,7 +530,11 @@ fn the_pods_of_the_manifests_have_settings_that_hold() {
     let traces = variables(include_str!("../../k8s/components/tracing/kustomization.yaml"));
     assert!(pod.len() > 3 && traces.len() == 1, "{pod:?} {traces:?}");
     let file = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/k8s/base/coterie.toml"));
-    let settings = Config::load(&[file], pod.into_iter().chain(traces), &[]).unwrap();
+    let files = [file];
+    let refusal = Config::load(&files, pod.clone(), &[]).unwrap_err().to_string();
+    assert!(refusal.contains("listen.insecure"), "{refusal}");
+    let open = variables(include_str!("../../k8s/components/insecure/kustomization.yaml"));
+    let settings = Config::load(&files, pod.into_iter().chain(traces).chain(open), &[]).unwrap();
     assert_eq!(settings.advertise.internal, "10.42.0.7:7401".parse().unwrap());
     let client = settings.advertise.client.to_string();
     assert_eq!(client, "coterie-2.coterie-gossip.coterie.svc:7400");

@@ -44,11 +44,6 @@ labels:
 {{- int64 $bytes }}
 {{- end }}
 
-{{/* YAML reads a bare `off` as false. */}}
-{{- define "coterie.securityMode" -}}
-{{ .Values.security.mode | default "off" }}
-{{- end }}
-
 {{/* Not empty if clients use TLS and tokens. */}}
 {{- define "coterie.secured" -}}
 {{ if ne (include "coterie.securityMode" .) "off" }}true{{ end }}
@@ -66,6 +61,11 @@ These defaults are not in values.yaml, because `helm upgrade --reuse-values` ign
   {{- if or (kindIs "invalid" $value) (eq (toString $value) "") }}{{ $_ = unset $fields $key }}{{ end }}
 {{- end }}
 {{- toYaml $fields }}
+{{- end }}
+
+{{/* The roles of the applications' users. */}}
+{{- define "coterie.users" -}}
+{{ include "coterie.override" (list (dict "app" (list "read" "write")) .Values.security.users) }}
 {{- end }}
 
 {{- define "coterie.podDefaults" -}}
@@ -142,7 +142,7 @@ containers:
     env:
       - {name: COTERIE_CA_FILE, value: /etc/coterie-client/ca.crt}
       - {name: COTERIE_TOKEN_FILE, value: /etc/coterie-client/token}
-      {{- if eq $root.Values.security.mode "permissive" }}
+      {{- if eq (include "coterie.securityMode" $root) "permissive" }}
       - {name: COTERIE_ALLOW_PLAINTEXT, value: "true"}
       {{- end }}
     volumeMounts:

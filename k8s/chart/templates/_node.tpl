@@ -65,7 +65,7 @@ containers:
       - {name: COTERIE_ZONE_FILE, value: /data/zone}
       {{- end }}
       {{- if $secured }}
-      - {name: COTERIE__SECURITY__MODE, value: {{ .Values.security.mode }}}
+      - {name: COTERIE__SECURITY__MODE, value: {{ include "coterie.securityMode" . }}}
       - {name: COTERIE__SECURITY__DIR, value: /etc/coterie-security}
       - {name: COTERIE_CA_FILE, value: /etc/coterie-security/ca.crt}
       - {name: COTERIE_TOKEN_FILE, value: /etc/coterie-security/kubectl.token}
@@ -145,11 +145,11 @@ volumes:
 {{/* The user's affinity, plus the term that keeps the nodes on separate hosts. */}}
 {{- define "coterie.affinity" -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "coterie.selector" . | fromYaml)) }}
-{{- if eq .Values.antiAffinity "preferred" }}
+{{- if eq (include "coterie.antiAffinity" .) "preferred" }}
   {{- $term = dict "weight" 100 "podAffinityTerm" $term }}
 {{- end }}
 {{- $affinity := .Values.affinity | default dict | deepCopy }}
-{{- $field := print .Values.antiAffinity "DuringSchedulingIgnoredDuringExecution" }}
+{{- $field := print (include "coterie.antiAffinity" .) "DuringSchedulingIgnoredDuringExecution" }}
 {{- $terms := append (dig "podAntiAffinity" $field list $affinity | default list) $term }}
 {{- mergeOverwrite $affinity (dict "podAntiAffinity" (dict $field $terms)) | toYaml }}
 {{- end }}

@@ -23,7 +23,7 @@
     {{- end }}
   {{- end }}
   {{- if and (eq $state.securityMode "enforced") (eq $mode "off") }}
-    {{- fail "security.mode is off, but was enforced for this data. Pass your values again, or go through permissive to turn security off." }}
+    {{- fail "security.mode is off, but was enforced for this data. To turn security off, go through permissive." }}
   {{- end }}
 {{- end }}
 
@@ -45,6 +45,11 @@
 {{- $budget := dig "config" "memory" "budget" "auto" .Values.AsMap | toJson | trimAll "\"" }}
 {{- if and $limit (ge (include "coterie.bytes" $budget | int64) (include "coterie.bytes" $limit | int64)) }}
   {{- fail (printf "config.memory.budget (%s) must be below resources.limits.memory (%s), or the pods run out of memory." $budget $limit) }}
+{{- end }}
+{{- with .Values.service }}
+  {{- if and (ne .type "ClusterIP") (ne $mode "enforced") (not .allowUnauthenticated) }}
+    {{- fail (printf "A %s Service gives everyone who can reach it full access while security.mode is %s. Secure the cluster first, or accept that with --set service.allowUnauthenticated=true." .type $mode) }}
+  {{- end }}
 {{- end }}
 {{- with .Values.security }}
   {{- if and (or .users .hosts) (eq $mode "off") }}
@@ -78,6 +83,10 @@
   {{- if ne . (include "coterie.storage" $) }}
     {{- fail (printf "A StatefulSet's storage is immutable, and this one has %s. See \"Enlarge the volumes\" in docs/kubernetes.md." .) }}
   {{- end }}
+{{- end }}
+{{- $hosts := include "coterie.hosts" . | fromJsonArray }}
+{{- if and (eq (include "coterie.antiAffinity" .) "required") (ne (len $hosts) (len (uniq $hosts))) }}
+  {{- fail (printf "antiAffinity is required, but the pods share hosts (%s), so the rollout could leave one Pending. First move them apart: see \"Hosts\" in docs/kubernetes.md." (join ", " $hosts)) }}
 {{- end }}
 {{- $checksum := include "coterie.nodeChecksum" . }}
 {{- $restarts := ne $checksum (dig "spec" "template" "metadata" "annotations" "coterie/checksum" "" $live) }}

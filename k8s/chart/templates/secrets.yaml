@@ -22,9 +22,8 @@
 
 {{- $ca := (lookup "v1" "Secret" $namespace (print $name "-ca")).data }}
 {{- $liveTls := lookup "v1" "Secret" $namespace (print $name "-tls") }}
-{{- /* Only without a cluster is the lookup of a whole list empty. */}}
 {{- $guard := "" }}
-{{- if not (or $ca (lookup "v1" "Secret" $namespace "")) }}
+{{- if not (or $ca (include "coterie.seesCluster" .)) }}
   {{- $guard = "\n# Each rendering without a cluster makes new keys, which must not replace these. See security.existingSecrets.\nimmutable: true" }}
 {{- end }}
 {{- if not $ca }}
@@ -62,7 +61,7 @@ data: {{- toYaml $tls | nindent 2 }}
 {{- $live := (lookup "v1" "Secret" $namespace (print $name "-security")).data | default dict }}
 {{- $builtIn := dict "kubectl" (list "admin") "prometheus" (list "monitor") "backup" (list "read" "monitor") }}
 {{- $access := "" }}
-{{- range $user, $roles := merge dict $builtIn .Values.security.users }}
+{{- range $user, $roles := merge dict $builtIn (include "coterie.users" . | fromYaml) }}
   {{- $token := lookup "v1" "Secret" $namespace (print $name "-token-" $user) | dig "data" "token" "" | b64dec | trim }}
   {{- /* A removed user's Secret stays. Adding that user again must not revive the revoked token. */}}
   {{- $revoked := and $live (not (contains (printf "[users.%s]" $user) (get $live "access.toml" | b64dec))) }}
@@ -82,6 +81,13 @@ data:
   token: {{ b64enc $token }}
   {{- if not (hasKey $builtIn $user) }}
   ca.crt: {{ get $tls "ca.crt" }}
+  {{- end }}
+{{- end }}
+{{- /* Values that were merely left out must not revoke a token, or give it other roles. */}}
+{{- range regexFindAll `\[users\.[a-z0-9-]+\]\nroles = .*` (get $live "access.toml" | b64dec) -1 }}
+  {{- $user := regexFind `^[^\]]+` . | trimPrefix "[users." }}
+  {{- if not (or (hasKey $builtIn $user) (hasKey $.Values.security.users $user) (contains . $access)) }}
+    {{- fail (printf "The cluster has the user %s, but security.users does not. Pass your values again, or set security.users.%s=\"\" to revoke its token." $user $user) }}
   {{- end }}
 {{- end }}
 ---

@@ -7,5 +7,6 @@ metadata:
     helm.sh/resource-policy: keep
 data:
   replicas: {{ .Values.replicas | int | quote }}
+  antiAffinity: {{ include "coterie.antiAffinity" . }}
   securityMode: {{ include "coterie.securityMode" . | quote }}
   {{- include "coterie.bootstrap" . | nindent 2 }}

@@ -1,3 +1,4 @@
+# A throwaway: it has no security, its nodes may share a host, and `kubectl delete -k` deletes its data.
 # A cluster on one machine: little memory, small volumes, traces to look at. The image is imported,
 # not pulled: see docs/kubernetes.md. Nodes compare their copies, and look for dead records, every 2 s
 # instead of minutes: that is what chaos/k3d.sh waits for after its faults.
@@ -8,7 +9,9 @@ resources:
   - namespace.yaml
   - ../../base
 components:
+  - ../../components/insecure
   - ../../components/redis
+  - ../../components/shared-hosts
   - ../../components/tracing
   - ../../components/zones
 # Puts the namespace into the names of the zones component's cluster-wide objects.

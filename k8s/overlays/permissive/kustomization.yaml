@@ -1,9 +1,9 @@
-# The stage between the prod and secure overlays. Nodes offer TLS, but still give full access to callers
+# The first stage of securing a running cluster. Nodes offer TLS, but still give full access to callers
 # without credentials. See "Secure a running cluster" in docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
-  - ../secure
+  - ../prod
 patches:
   - target: {kind: StatefulSet, name: coterie}
     patch: |-

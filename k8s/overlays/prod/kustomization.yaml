@@ -1,15 +1,17 @@
 # Machines of their own for each node, scraped by a Prometheus operator. Set the image's registry,
 # and the volumes' storage class if the default one is not on local or fast disks.
-# This overlay has no TLS and no authentication. Apply ../secure, which adds them.
+# Create the namespace and the Secrets first. See "Kustomize" in docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: coterie
+# namespace.yaml is not listed, because `kubectl delete -k` would delete it with every volume.
 resources:
-  - namespace.yaml
   - ../../base
 components:
   - ../../components/prometheus
   - ../../components/zones
+  # Keep this last. For a cluster that already runs without security, replace it with ../../components/insecure.
+  - ../../components/security
 images:
   - name: coterie
     newName: registry.example.org/coterie
@@ -39,12 +41,3 @@ patches:
       - op: replace
         path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage
         value: 200Gi
-      # Two nodes on one machine would be lost together.
-      - op: add
-        path: /spec/template/spec/affinity
-        value:
-          podAntiAffinity:
-            requiredDuringSchedulingIgnoredDuringExecution:
-              - topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app.kubernetes.io/name: coterie, app.kubernetes.io/component: node}
