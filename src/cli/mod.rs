@@ -212,6 +212,10 @@ fn suggest_delete_for_rm(mut error: clap::Error) -> clap::Error {
 }
 
 fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    // The command that `register lock` runs keeps the user's umask.
+    if !matches!(cli.command, Command::Register(_)) {
+        crate::files::private::set_umask();
+    }
     let exit = match cli.command {
         Command::Serve(args) => serve::serve(&args),
         Command::Local(args) => on_one_thread(local::local(args)),

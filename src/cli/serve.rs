@@ -157,9 +157,24 @@ impl ServeArgs {
             Err(error) if self.layers.is_unconfigured() => {
                 Err(Coded::error(Exit::Usage, format!("{error}\n\n{FIRST_STEPS}")))
             }
-            settings => settings,
+            settings => settings.and_then(require_fixed_directory),
         }
     }
+}
+
+/// A path that depends on the working directory only opens an existing node. Otherwise a restart
+/// from another directory would start an empty one.
+fn require_fixed_directory(settings: Config) -> anyhow::Result<Config> {
+    let data = &settings.node.data;
+    if data.is_absolute() || DataFolder::holds_a_node(data) {
+        return Ok(settings);
+    }
+    let message = format!(
+        "set node.data to the absolute path of the data directory, for example /var/lib/coterie: \
+         `{}` depends on the working directory, and holds no node here",
+        data.display()
+    );
+    Err(Coded::error(Exit::Usage, message))
 }
 
 /// Starts this very command again, in this very process: the folder goes on as another disk. Returns
@@ -249,6 +264,7 @@ fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
 fn look(settings: &Config) -> Result<Option<NodeId>, Box<dyn std::error::Error + Send + Sync>> {
     let (node, cluster) = (&settings.node, &settings.cluster.name);
     let id = DataFolder::look(&node.data, &node.name)?;
+    node::enforced::check(settings)?;
     match DataFolder::noted_cluster(&node.data)? {
         Some(found) if found != *cluster => Err(format!(
             "the data directory {} belongs to cluster `{found}`, but cluster.name is `{cluster}`: \

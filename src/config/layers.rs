@@ -10,11 +10,12 @@ use config::{FileFormat, Source, Value, ValueKind};
 
 use super::error::{Origin, Problem};
 use super::names::{Address, Names};
-use super::values::{Parse, Raw};
-use super::{file, otel};
+use super::values::{Label, Parse, Raw};
+use super::{file, otel, slips};
 use crate::collections::SmallMap;
 use crate::protocol::spelling::distance;
 use crate::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
+use crate::store::DataFolder;
 
 /// All settings with their meaning, units and defaults.
 pub const DEFAULTS: &str = include_str!("../../config/coterie.toml");
@@ -25,6 +26,8 @@ pub(super) const ENV_PREFIX: &str = "COTERIE__";
 /// Names a file with the default for `node.zone`. This and the next two are not settings, because
 /// an older image would refuse those after a rollback.
 pub(crate) const ZONE_FILE: &str = "COTERIE_ZONE_FILE";
+/// The directory of `coterie security`. It spells `security.dir`, but a node does not read it.
+pub(crate) const SECURITY_DIR: &str = "COTERIE_SECURITY_DIR";
 /// `true` in the pods of the Kubernetes manifests.
 const KUBERNETES: &str = "COTERIE_KUBERNETES";
 /// The pod's `terminationGracePeriodSeconds`, which Kubernetes does not tell a container.
@@ -36,6 +39,7 @@ const KEY_LEN_MAX: usize = 64;
 
 /// The only setting that may hold credentials.
 const URL_KEY: &str = "telemetry.otlp_endpoint";
+const DATA_KEY: &str = "node.data";
 
 /// A value and where it came from.
 #[derive(Clone, Debug)]
@@ -52,6 +56,10 @@ pub(super) struct Layers {
     pub(super) names: Names,
     pub(super) on_kubernetes: bool,
     pub(super) pod_grace: Option<Duration>,
+    /// Whether the environment has [`SECURITY_DIR`].
+    has_security_dir: bool,
+    /// The directory of the last file that set `node.data`.
+    data_base: Option<PathBuf>,
 }
 
 /// The defaults by key.
@@ -69,7 +77,8 @@ impl Layers {
         let each = DEFAULT_VALUES.iter();
         let settings = each.map(|(key, raw)| (key.clone(), with_origin(raw))).collect();
         let (problems, names, on_kubernetes, pod_grace) = Default::default();
-        Self { settings, problems, names, on_kubernetes, pod_grace }
+        let (has_security_dir, data_base) = Default::default();
+        Self { settings, problems, names, on_kubernetes, pod_grace, has_security_dir, data_base }
     }
 
     /// The defaults, standard OpenTelemetry variables, files in order, variables of the environment, flags.
@@ -126,13 +135,16 @@ impl Layers {
         let name = redact_setting(&path.to_string_lossy()).into_owned();
         match file::read(path) {
             Ok(text) => self.add_text(&text, &name),
-            Err(source) => self.problems.push(Problem::Unreadable { path: name, source }),
+            Err(source) => self.problems.push(Problem::Unreadable { path: name.clone(), source }),
+        }
+        if matches!(self.origin(DATA_KEY), Origin::File(from, _) if *from == name) {
+            // A pipe is in no directory.
+            self.data_base = path.canonicalize().ok().and_then(|it| Some(it.parent()?.into()));
         }
     }
 
     /// Adds the text of a file of this name.
     pub(super) fn add_text(&mut self, text: &str, name: &str) {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         match values_of(text) {
             Ok(values) => {
                 for (key, raw) in values {
@@ -147,13 +159,32 @@ impl Layers {
         }
     }
 
-    /// Adds the variables that are ours.
+    /// Adds the variables that are ours, and refuses those that were meant to be.
     pub(super) fn add_environment(&mut self, variables: impl Iterator<Item = (String, String)>) {
         for (name, value) in variables {
-            let Some(path) = name.strip_prefix(ENV_PREFIX) else { continue };
-            let key = path.to_ascii_lowercase().replace("__", ".");
-            self.set(key, Raw::Text(value), Origin::Environment(name));
+            if let Some(path) = name.strip_prefix(ENV_PREFIX) {
+                let key = path.to_ascii_lowercase().replace("__", ".");
+                self.set(key, Raw::Text(value), Origin::Environment(name));
+            } else if name == SECURITY_DIR {
+                self.has_security_dir = true;
+            } else if let Some(key) = DEFAULT_VALUES.keys().find(|key| slips::spells(&name, key)) {
+                self.refuse_variable(name, key);
+            }
         }
+    }
+
+    /// Refuses [`SECURITY_DIR`] for a node without security, whose operator may expect it to apply.
+    pub(super) fn refuse_unused_security_dir(&mut self) {
+        if self.has_security_dir {
+            self.refuse_variable(SECURITY_DIR.to_owned(), "security.dir");
+        }
+    }
+
+    fn refuse_variable(&mut self, name: String, key: &str) {
+        let advice =
+            format!("to set {key}, name it {}; otherwise unset it", slips::variable_of(key));
+        let origin = Origin::Environment(name.clone());
+        self.problems.push(Problem::UnknownKey { key: name, origin, advice });
     }
 
     /// Adds a flag of the form `section.key=value`.
@@ -182,6 +213,49 @@ impl Layers {
         };
         self.refuse_showing(key, why, |text| if_ordinary(text).to_owned());
         T::parse(default_of(key)).unwrap_or_else(|| panic!("the default of {key} is not valid"))
+    }
+
+    /// A text that is taken as it is, unless that is probably a mistake.
+    pub(super) fn label(&mut self, key: &'static str) -> String {
+        let Label(text) = self.get(key);
+        self.refuse_slip(key, slips::in_text(&text).map(str::to_owned));
+        text
+    }
+
+    /// Like [`Self::label`], for a path that may be empty.
+    pub(super) fn path(&mut self, key: &'static str) -> Option<PathBuf> {
+        let path: Option<PathBuf> = self.get(key);
+        self.refuse_slip(key, path.as_deref().and_then(slips::in_path));
+        path
+    }
+
+    /// `node.data`. A relative path in a file is relative to that file.
+    pub(super) fn data_directory(&mut self) -> PathBuf {
+        let given: PathBuf = self.get(DATA_KEY);
+        self.refuse_slip(DATA_KEY, slips::in_path(&given));
+        let (Origin::File(..), Some(base)) = (self.origin(DATA_KEY), &self.data_base) else {
+            return given;
+        };
+        let resolved = base.join(&given);
+        // Releases up to 0.1.5 resolved it against the working directory.
+        if DataFolder::holds_a_node(&given)
+            && let Ok(old) = given.canonicalize()
+            && !resolved.canonicalize().is_ok_and(|new| new == old)
+        {
+            let why = format!(
+                "a relative path starts at the configuration file, but {} holds a node: set the \
+                 absolute path",
+                old.display()
+            );
+            self.refuse(DATA_KEY, why);
+        }
+        resolved
+    }
+
+    fn refuse_slip(&mut self, key: &'static str, slip: Option<String>) {
+        if let Some(why) = slip {
+            self.refuse(key, why);
+        }
     }
 
     /// A whole number within bounds.

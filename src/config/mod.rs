@@ -23,6 +23,7 @@ pub(crate) mod otel;
 mod redis;
 mod sections;
 mod settings;
+mod slips;
 pub(crate) mod units;
 mod values;
 mod write;
@@ -36,7 +37,7 @@ pub use self::compat::{Settings, Upgrade};
 pub use self::error::{ConfigError, Origin, Problem};
 pub use self::layers::DEFAULTS;
 use self::layers::Layers;
-pub(crate) use self::layers::ZONE_FILE;
+pub(crate) use self::layers::{SECURITY_DIR, ZONE_FILE};
 use self::names::{Address, Names};
 use self::otel::{METRICS_INTERVAL_MAX, METRICS_INTERVAL_MIN};
 pub(crate) use self::redis::{PipelineOrder, Redis, RedisListener};
@@ -227,12 +228,12 @@ impl Config {
 fn security(layers: &mut Layers) -> SecuritySettings {
     let mut security = SecuritySettings {
         mode: layers.get("security.mode"),
-        dir: layers.get("security.dir"),
-        ca_file: layers.get("security.ca_file"),
-        cert_file: layers.get("security.cert_file"),
-        key_file: layers.get("security.key_file"),
-        gossip_keys_file: layers.get("security.gossip_keys_file"),
-        access_file: layers.get("security.access_file"),
+        dir: layers.path("security.dir"),
+        ca_file: layers.path("security.ca_file"),
+        cert_file: layers.path("security.cert_file"),
+        key_file: layers.path("security.key_file"),
+        gossip_keys_file: layers.path("security.gossip_keys_file"),
+        access_file: layers.path("security.access_file"),
         node_domain: layers.get::<Domain>("security.node_domain").0,
         admin_hosts: layers
             .get::<Vec<Host>>("security.admin_hosts")
@@ -243,6 +244,9 @@ fn security(layers: &mut Layers) -> SecuritySettings {
     let is_chosen = layers.is_set("security.mode") && !layers.has_refused("security.mode");
     if security.names_files() && !is_chosen {
         security.mode = SecurityMode::Enforced;
+    }
+    if !security.names_files() {
+        layers.refuse_unused_security_dir();
     }
     if let Some(why) = security.conflict() {
         let key = if layers.is_set("security.mode") { "security.mode" } else { "security.dir" };
@@ -355,8 +359,8 @@ impl NodeSettings {
         });
         Self {
             name,
-            data: layers.get("node.data"),
-            zone: layers.get::<Label>("node.zone").0,
+            data: layers.data_directory(),
+            zone: layers.label("node.zone"),
             weight: layers.number("node.weight", 1, 1000),
         }
     }

@@ -116,7 +116,7 @@ fn later_layers_win() {
     let settings = Config::load(&files, environment, &flags).unwrap();
     assert_eq!(settings.node.name.as_str(), "a-0");
     assert_eq!(settings.node.zone, "b");
-    assert_eq!(settings.node.data, PathBuf::from("b"));
+    assert_eq!(settings.node.data, dir.path().canonicalize().unwrap().join("b"));
     assert_eq!(settings.node.weight, 3);
     assert_eq!(settings.listen.client.port(), 9001);
 }
@@ -296,18 +296,73 @@ fn a_byte_order_mark_and_crlf_change_neither_values_nor_line_numbers() {
     assert!(error.contains("node.toml:3"), "{error}");
 }
 
+fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(order).collect()
+}
+
+#[test]
+fn a_byte_order_mark_selects_utf_16() {
+    for order in [u16::to_le_bytes, u16::to_be_bytes] {
+        assert_eq!(load(&utf16(&format!("\u{feff}{NAMED}"), order)).unwrap(), settings(NAMED));
+    }
+}
+
+fn with_variable(name: &str, value: &str) -> Result<Config, ConfigError> {
+    Config::load(&[], [(name.to_owned(), value.to_owned())], &["node.name=n-0".to_owned()])
+}
+
+#[test]
+fn a_value_that_was_probably_mistyped_is_refused() {
+    let paths = ["~/x", "s3://bucket/x", "/x\r", " /x"];
+    let texts = ["$X", "/x/${POD}", "/x/$(POD)", "%S/x", "{{ x }}", "\"/x\"", "'x'", "/x # y"];
+    for name in ["COTERIE__NODE__DATA", "COTERIE__SECURITY__DIR"] {
+        for value in paths.iter().chain(&texts) {
+            assert!(with_variable(name, value).is_err(), "{name}={value}");
+        }
+        for value in ["/x/a b", "/x/50%", "/x/a$", "/x/it's/y", "./~"] {
+            with_variable(name, value).unwrap();
+        }
+    }
+    for value in texts {
+        assert!(with_variable("COTERIE__NODE__ZONE", value).is_err(), "{value}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let existing = dir.path().join("$X");
+    std::fs::create_dir(&existing).unwrap();
+    with_variable("COTERIE__NODE__DATA", existing.to_str().unwrap()).unwrap();
+}
+
+#[test]
+fn a_variable_that_spells_a_setting_is_refused_and_others_are_ignored() {
+    for (name, meant) in [
+        ("COTERIE_NODE_DATA", "COTERIE__NODE__DATA"),
+        ("COTERIE_NODE__DATA", "COTERIE__NODE__DATA"),
+        ("coterie__node__data", "COTERIE__NODE__DATA"),
+        ("COTERI__NODE__DATA", "COTERIE__NODE__DATA"),
+        ("COTERIE_SECURITY_MODE", "COTERIE__SECURITY__MODE"),
+        ("COTERIE_SECURITY_DIR", "COTERIE__SECURITY__DIR"),
+    ] {
+        let text = with_variable(name, "x").unwrap_err().to_string();
+        assert!(text.contains(name) && text.contains(meant), "{text}");
+    }
+    let services = ["COTERIE", "COTERIE_REDIS", "COTERIE_GOSSIP", "COTERIE_NODE", "COTERIE_LOG"];
+    let suffixes = ["PORT", "SERVICE_HOST", "SERVICE_PORT_REDIS", "PORT_7400_TCP_ADDR"];
+    let injected = services.iter().flat_map(|it| suffixes.map(|suffix| format!("{it}_{suffix}")));
+    let own = ["ADDR", "CA_FILE", "KEY_FILE", "NODE_DOMAIN", "REDIS_PASSWORD", "DEV_HOST"];
+    for name in injected.chain(own.map(|it| format!("COTERIE_{it}"))) {
+        with_variable(&name, "x").unwrap();
+    }
+    let flags = ["node.name=n-0", "security.dir=keys"].map(str::to_owned);
+    Config::load(&[], [(SECURITY_DIR.to_owned(), "keys".to_owned())], &flags).unwrap();
+}
+
 #[test]
 fn a_file_that_cannot_be_parsed_causes_one_error() {
-    let utf16 =
-        |text: &str, order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
-    let marked = format!("\u{feff}{NAMED}");
     for (bytes, cause) in [
         (format!("{NAMED}[membership]\nsettle = 10s\n").into_bytes(), "line 4"),
         (format!("{NAMED}name = \"node-2\"\n").into_bytes(), "duplicate key"),
-        (utf16(&marked, u16::to_le_bytes), "is UTF-16"),
-        (utf16(&marked, u16::to_be_bytes), "is UTF-16"),
-        (utf16(NAMED, u16::to_le_bytes), "is UTF-16"),
-        ([NAMED.as_bytes(), b"# Z\xfcrich\n"].concat(), "line 3 uses another encoding"),
+        (utf16(NAMED, u16::to_le_bytes), "not valid TOML"),
+        ([NAMED.as_bytes(), b"# Z\xfcrich\n"].concat(), "not valid UTF-8"),
     ] {
         let error = load(&bytes).unwrap_err();
         assert!(error.problems.len() == 1 && error.to_string().contains(cause), "{error}");

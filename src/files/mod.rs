@@ -1,6 +1,8 @@
 //! Replaces files atomically and durably: write a temporary file, sync it, rename it, and sync the
 //! directory.
 
+pub(crate) mod local_path;
+pub(crate) mod private;
 mod visibility;
 
 use std::fs::{self, File};

@@ -1,7 +1,8 @@
-//! Protects an unsecured admin port on loopback from DNS rebinding.
+//! Protects an unsecured admin port from DNS rebinding.
 //!
-//! A web page can make its own name resolve to 127.0.0.1, and then read the port through the
-//! operator's browser. Its requests still carry that name in the `Host` header.
+//! A web page can make its own name resolve to the node's address, and then read the port through the
+//! operator's browser. Its requests still carry that name in the `Host` header. An IP address cannot
+//! be rebound, so a request may name any.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,23 +15,21 @@ use axum::response::{IntoResponse, Response};
 use super::guard;
 use crate::config::{Config, SecurityMode};
 
-const REFUSAL: &str = "the admin port does not answer to this host name: use localhost, or add \
-                       the name to security.admin_hosts\n";
+const REFUSAL: &str = "the admin port does not answer to this host name: use an IP address or \
+                       localhost, or add the name to security.admin_hosts\n";
 
-/// The hosts that requests may name besides loopback. `None` allows all.
+/// The names that requests may use besides `localhost`. `None` allows all.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hosts(Option<Arc<[String]>>);
 
 impl Hosts {
     pub(crate) fn of(settings: &Config) -> Self {
-        let Config { listen, advertise, security, .. } = settings;
-        if security.mode == SecurityMode::Enforced
-            || !listen.admin.ip().to_canonical().is_loopback()
-        {
+        let Config { advertise, security, .. } = settings;
+        if security.mode == SecurityMode::Enforced {
             return Self(None);
         }
-        let listed =
-            security.admin_hosts.iter().map(String::as_str).chain([advertise.admin.host()]);
+        let own = [advertise.admin.host(), advertise.client.host()];
+        let listed = security.admin_hosts.iter().map(String::as_str).chain(own);
         Self(Some(listed.map(bare_host).collect()))
     }
 
@@ -41,9 +40,7 @@ impl Hosts {
         let named =
             headers.map(|value| value.to_str().unwrap_or_default()).chain(request.uri().host());
         named.map(bare_host).all(|host| {
-            host == "localhost"
-                || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
-                || listed.contains(&host)
+            host == "localhost" || host.parse::<IpAddr>().is_ok() || listed.contains(&host)
         })
     }
 }
@@ -88,18 +85,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unsecured_port_on_loopback_answers_only_to_its_own_names() {
-        let named = "security.admin_hosts = ['Proxy.example', 'fd00::1']\nadvertise.admin = 'db:1'";
-        for host in ["localhost", "LOCALHOST.:9", "127.0.0.9:1", "[::1]", "[::1]:7402"] {
-            assert_eq!(status("", "/metrics", host).await, 200, "{host}");
-        }
-        for host in ["proxy.example:443", "[fd00::1]:1", "db"] {
-            assert_eq!(status("", "/metrics", host).await, 403, "{host}");
-            assert_eq!(status(named, "/metrics", host).await, 200, "{host}");
-        }
-        for host in ["localhost.example", "127.0.0.1.example", "localhost:1@example", "0.0.0.0", ""]
-        {
-            assert_eq!(status(named, "/ui", host).await, 403, "{host}");
+    async fn an_unsecured_port_answers_only_to_its_own_names_on_every_address() {
+        for listen in ["127.0.0.1", "0.0.0.0", "10.0.0.1", "[::]"] {
+            let open = format!(
+                "listen.admin = '{listen}:7402'\nlisten.insecure = true\nadvertise.admin = 'db:1'\n"
+            );
+            let named = format!("{open}security.admin_hosts = ['Proxy.example']");
+            for host in ["localhost", "LOCALHOST.:9", "10.4.0.9:1", "[::1]", "[fd00::1]:1", "db"] {
+                assert_eq!(status(&open, "/metrics", host).await, 200, "{listen} {host}");
+            }
+            assert_eq!(status(&open, "/metrics", "proxy.example:443").await, 403, "{listen}");
+            assert_eq!(status(&named, "/metrics", "proxy.example:443").await, 200, "{listen}");
+            for host in ["localhost.example", "127.0.0.1.example", "localhost:1@example", ""] {
+                assert_eq!(status(&named, "/ui", host).await, 403, "{listen} {host}");
+            }
         }
         assert_eq!(status("", "http://page.example/metrics", "localhost").await, 403);
         let permissive = "security.dir = 'd'\nsecurity.mode = 'permissive'";
@@ -107,10 +106,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn probes_enforced_ports_and_other_addresses_take_any_host() {
-        let public = "listen.admin = '10.0.0.1:7402'\nlisten.insecure = true";
-        for (settings, path) in [("", "/readyz"), (public, "/metrics"), ("security.dir = 'd'", "/")]
-        {
+    async fn probes_and_enforced_ports_take_any_host() {
+        for (settings, path) in [("", "/readyz"), ("security.dir = 'd'", "/")] {
             assert_eq!(status(settings, path, "page.example").await, 200, "{settings}");
         }
     }

@@ -34,6 +34,7 @@ pub use health::reports::Reports;
 pub(crate) use lifecycle::cores::run_server;
 pub(crate) use lifecycle::cores::seeded_defect;
 pub use lifecycle::ending::{ComesBack, Ending, Failed};
+pub(crate) use lifecycle::enforced;
 pub(crate) use lifecycle::ports::Reserved;
 pub use lifecycle::ports::{PortError, Ports};
 pub use lifecycle::run::Served;

@@ -29,8 +29,8 @@ const COMMON_NAME_MAX: usize = 64;
 pub(crate) struct CertificateOptions {
     /// The DNS names and IP addresses by which clients reach the node, besides loopback.
     pub(crate) hosts: Vec<String>,
-    /// The value of `security.node_domain`.
-    pub(crate) domain: String,
+    /// The value of `security.node_domain`. `None` means that of the other nodes, or its default.
+    pub(crate) domain: Option<String>,
     pub(crate) valid_for: Duration,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Authority(KeyPair);
 
 impl Default for CertificateOptions {
     fn default() -> Self {
-        Self { hosts: Vec::new(), domain: NODE_DOMAIN.to_owned(), valid_for: YEAR }
+        Self { hosts: Vec::new(), domain: None, valid_for: YEAR }
     }
 }
 
@@ -66,23 +66,27 @@ impl From<rcgen::Error> for Error {
 impl Request {
     /// `node` may be `*`.
     pub(super) fn node(node: &str, options: &CertificateOptions) -> Result<Self> {
-        let name = format!("{node}.{}", options.domain);
-        let mut hosts = vec![name.clone()];
-        let given = options.hosts.iter().map(String::as_str);
-        for host in given.chain(["localhost", "127.0.0.1", "::1"]) {
-            if !hosts.iter().any(|known| known == host) {
-                hosts.push(host.to_owned());
-            }
-        }
-        for host in &hosts {
+        let name = format!("{node}.{}", options.domain.as_deref().unwrap_or(NODE_DOMAIN));
+        let common_name = name.chars().take(COMMON_NAME_MAX).collect();
+        let mut request = Self { common_name, hosts: vec![name], valid_for: options.valid_for };
+        request.add_hosts(options.hosts.clone());
+        request.add_hosts(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+        for host in &request.hosts {
             if ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
                 return Err(Error::new(format!(
                     "{host:?} is not a DNS name or an IP address (without a port)"
                 )));
             }
         }
-        let common_name = name.chars().take(COMMON_NAME_MAX).collect();
-        Ok(Self { common_name, hosts, valid_for: options.valid_for })
+        Ok(request)
+    }
+
+    pub(super) fn add_hosts(&mut self, hosts: impl IntoIterator<Item = String>) {
+        for host in hosts {
+            if !self.hosts.contains(&host) {
+                self.hosts.push(host);
+            }
+        }
     }
 
     /// The same names and, unless another is given, the same lifetime as `old`.

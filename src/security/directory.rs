@@ -26,9 +26,10 @@ use super::files::{self, Batch, failed};
 use super::keyring::{Keyring, generate_key, key_in};
 use super::pem::{Roots, certificates, leaf, leaf_first};
 use super::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
+use super::shared_names::SharedNames;
 use super::token::Token;
 use super::usage::Usage;
-use crate::collections::SmallSet;
+use crate::collections::{SmallMap, SmallSet};
 use crate::types::NodeName;
 
 /// In place of a node's name: one certificate for all nodes.
@@ -165,13 +166,18 @@ impl Directory {
         batch.commit()
     }
 
-    pub(crate) fn add_node(&self, node: &str, options: &CertificateOptions) -> Result<()> {
-        let (stem, request) = node_request(node, options)?;
+    /// The certificate also gets the names that the other nodes share. Returns all of its names.
+    pub(crate) fn add_node(&self, node: &str, options: &CertificateOptions) -> Result<Vec<String>> {
         let (_lock, access) = self.open()?;
+        let shared = self.shared_names(&access)?;
+        let domain = options.domain.as_deref().or(shared.domain()).map(str::to_owned);
+        let options = CertificateOptions { domain, ..options.clone() };
+        let (stem, mut request) = node_request(node, &options)?;
         self.check_vacant(&stem, &access, &format!("--node {node}"))?;
-        let mut batch = Batch::default();
+        request.add_hosts(shared.hosts_for(&stem));
+        let (names, mut batch) = (request.hosts.clone(), Batch::default());
         self.issue(&self.authority(CA_KEY)?, vec![(stem, request)], &mut batch)?;
-        batch.commit()
+        batch.commit().map(|()| names)
     }
 
     /// Creates the user unless it exists. With the operator's own CA, the first user also creates the
@@ -234,10 +240,10 @@ impl Directory {
         let mut stems: SmallSet<String> =
             nodes.chain(clients.iter().map(|it| client_stem(it))).collect();
         if stems.is_empty() {
-            stems.extend(self.in_use(&access)?.into_iter().filter(|stem| !stem.contains('/')));
+            stems.extend(self.in_use(&access)?.into_iter().filter(|stem| is_node(stem)));
         }
         let authority = self.authority(CA_KEY)?;
-        self.reissue(&authority, &stems, valid_for)?;
+        self.reissue(&authority, &access, &stems, valid_for)?;
         Ok(stems.iter().map(|stem| self.pair(stem).0).collect())
     }
 
@@ -285,7 +291,8 @@ impl Directory {
                 batch.add(next, new.key_pem());
             }
             Step::Use => {
-                self.reissue(&self.authority(NEXT_CA_KEY)?, &self.in_use(&access)?, None)?;
+                let authority = self.authority(NEXT_CA_KEY)?;
+                self.reissue(&authority, &access, &self.in_use(&access)?, None)?;
                 files::rename(&next, &self.0.join(CA_KEY))?;
             }
             Step::Remove => {
@@ -452,12 +459,17 @@ impl Directory {
     fn reissue(
         &self,
         authority: &Authority,
+        access: &AccessFile,
         stems: &SmallSet<String>,
         valid_for: Option<Duration>,
     ) -> Result<()> {
-        let mut requests = Vec::new();
+        let (shared, mut requests) = (self.shared_names(access)?, Vec::new());
         for stem in stems {
-            requests.push((stem.clone(), Request::renewal(self.certificate(stem)?, valid_for)));
+            let mut request = Request::renewal(self.certificate(stem)?, valid_for);
+            if is_node(stem) {
+                request.add_hosts(shared.hosts_for(stem));
+            }
+            requests.push((stem.clone(), request));
         }
         let mut batch = Batch::default();
         self.issue(authority, requests, &mut batch)?;
@@ -518,6 +530,20 @@ impl Directory {
         Ok(stems)
     }
 
+    /// A damaged certificate is left out, so that it does not block the other nodes.
+    fn shared_names(&self, access: &AccessFile) -> Result<SharedNames> {
+        let (revoked, mut nodes) = (Access::of(access)?.revoked, SmallMap::new());
+        for stem in self.stems().into_iter().filter(|stem| is_node(stem)) {
+            if let Ok(certificate) = self.certificate(&stem)
+                && is_issued_here(&certificate)
+                && !revoked.contains(&certificate)
+            {
+                nodes.insert(stem, certificate);
+            }
+        }
+        Ok(SharedNames(nodes))
+    }
+
     pub(super) fn certificate(&self, stem: &str) -> Result<Certificate> {
         files::parse(&self.pair(stem).0, leaf)
     }
@@ -546,6 +572,10 @@ impl Step {
 
 fn is_issued_here(certificate: &Certificate) -> bool {
     certificate.issuer_name.as_ref().is_some_and(|name| name.starts_with(CA_NAME_PREFIX))
+}
+
+fn is_node(stem: &str) -> bool {
+    !stem.contains('/')
 }
 
 pub(super) fn node_stem(node: &str) -> &str {

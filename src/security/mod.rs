@@ -52,6 +52,7 @@ mod reload;
 #[cfg(feature = "server")]
 mod revocation;
 #[cfg(feature = "server")]
+mod shared_names;
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -181,6 +181,38 @@ fn init_writes_private_files_and_never_overwrites_them() {
 }
 
 #[test]
+fn new_and_reissued_certificates_have_the_names_that_the_other_nodes_share() {
+    let options = |hosts: &[&str]| CertificateOptions {
+        hosts: hosts.iter().map(|&host| host.to_owned()).collect(),
+        ..CertificateOptions::default()
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let directory = Directory::at(folder.path());
+    let first = CertificateOptions { domain: Some("db.test".into()), ..options(&["lb.test"]) };
+    directory.init(&["a"], &first).unwrap();
+    let hosts = |node: &str| directory.certificate(node).unwrap().hosts.join(" ");
+    let usual = |node: &str| format!("{node}.db.test localhost 127.0.0.1 ::1 lb.test");
+    directory.add_node("b", &options(&["10.0.0.2"])).unwrap();
+    assert_eq!(hosts("b"), "b.db.test 10.0.0.2 localhost 127.0.0.1 ::1 lb.test");
+    directory.add_node("c", &options(&[])).unwrap();
+    assert_eq!(hosts("c"), usual("c"));
+
+    let authority = Authority::from_pem(&fs::read(folder.path().join("private/ca.key")).unwrap());
+    let bare = Request::node("d", &CertificateOptions { hosts: Vec::new(), ..first }).unwrap();
+    let bare = authority.unwrap().issue(&bare).unwrap().certificate;
+    let lose_the_name = || fs::write(directory.node_files("d").0, &bare).unwrap();
+    lose_the_name();
+    directory.add_node("e", &options(&[])).unwrap();
+    assert_eq!(hosts("e"), usual("e"));
+    directory.renew(&["d"], &[], None).unwrap();
+    assert_eq!(hosts("d"), usual("d"));
+    lose_the_name();
+    directory.add_client("app", &["read"], DAY).unwrap();
+    [Step::Add, Step::Use].into_iter().for_each(|step| directory.rotate_ca(step).unwrap());
+    assert_eq!((hosts("d"), hosts("clients/app")), (usual("d"), String::new()));
+}
+
+#[test]
 fn a_node_does_not_start_with_a_certificate_that_its_peers_would_refuse() {
     let (fixture, foreign) = (Fixture::new(&["node-0", "node-1"]), Fixture::new(&["node-0"]));
     let (certificate, key) = fixture.directory.node_files("node-0");

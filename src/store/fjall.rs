@@ -326,7 +326,7 @@ fn open_or_make(
         if new.exists() {
             std::fs::remove_dir_all(&new)?;
         }
-        super::folder::visibility_beside(folder).create_dir_all(&new)?;
+        crate::files::Visibility::Owner.create_dir_all(&new)?;
         drop(open_engine(&new, options, resources)?);
         std::fs::rename(&new, folder)?;
         sync_folder_of(folder)?;

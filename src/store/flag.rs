@@ -8,7 +8,7 @@ use super::folder::replace;
 /// A fact that is known without the engine, because an empty file stands for it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Flag {
-    /// The node last ran with security.
+    /// The node last ran with security enforced.
     Secured,
     /// The cluster has other members than the initial ones, or more members than replicas.
     Resized,

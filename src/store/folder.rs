@@ -1,8 +1,7 @@
 //! The data folder of one node: whose it is, who uses it, and in which format.
 //!
 //! ```text
-//!  LOCK        held while a process uses the folder; holds that process's id. If only its owner
-//!              can read it, every file and directory is created that way
+//!  LOCK        held while a process uses the folder; holds that process's id
 //!  FORMAT      one line of text: the folder's format version
 //!  IDENTITY    format ‖ node id ‖ name ‖ secret ‖ crc32: fsynced before it is used; replaced only by a disk
 //!              that has forgotten something
@@ -10,7 +9,7 @@
 //!  MARK        how far the engine had come: see `mark`
 //!  CLUSTER     the name of the cluster, once founded: for who looks without opening the engine,
 //!              which holds the truth
-//!  SECURED     empty; exists if the node last ran with security, so that a salvage is private too
+//!  SECURED     empty; exists if the node last ran enforced. Releases up to 0.1.5 also wrote it when permissive
 //!  RESIZED     empty; exists if a member is not an initial one, or there are more members than replicas
 //!  CONSENT     empty; exists if the node last ran with `recovery.accept_rollback`
 //!  engine/     the engine's own
@@ -24,9 +23,8 @@
 
 pub(super) mod repair;
 
-use std::fs::{File, OpenOptions, Permissions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -35,7 +33,7 @@ use bytes::{BufMut, Bytes};
 use super::paths::{NAMES_ID, keyspace_directory};
 use super::point::{Secret, seal, unseal};
 use super::space;
-use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
+use crate::files::{AtomicFile, DirectorySync, Visibility, private, sync_parent};
 use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
@@ -201,7 +199,7 @@ impl DataFolder {
     /// # Errors
     /// [`FolderError`]; each says what to do.
     pub fn open(path: &Path, name: &NodeName) -> Result<Self, FolderError> {
-        make(path, Visibility::Umask)?;
+        make(path)?;
         // Before anything is written, the lock file included: is it ours to write into?
         let _ = recognise(path)?;
         let lock = lock_in_time(path)?;
@@ -211,6 +209,8 @@ impl DataFolder {
         }
         let (id, secret) = identity(path, name)?;
         let generation = raise_generation(path)?;
+        // Older releases, a copy and a volume's `fsGroup` all leave files that others can read.
+        private::restrict_tree(path);
         Ok(Self { path: path.into(), id, name: name.clone(), secret, generation, _lock: lock })
     }
 
@@ -230,20 +230,9 @@ impl DataFolder {
         format.is_some_and(|format| format > FORMAT_VERSION) || Self::has_past(&self.path)
     }
 
-    /// Makes a new data directory readable only by its owner. Call it before [`Self::open`].
-    ///
-    /// An empty directory, such as a mount point, keeps its mode, but its contents will be private.
-    /// A directory that holds data does not change.
-    pub(crate) fn create_private(path: &Path) -> Result<(), FolderError> {
-        make(path, Visibility::Owner)?;
-        if recognise(path)? == Recognised::Empty {
-            let file = path.join(LOCK);
-            let lock = File::options().append(true).create(true).mode(0o600).open(&file);
-            let lock = lock.map_err(|error| failure("create", &file, error))?;
-            // An interrupted start may have left the file. Some file systems have no modes.
-            let _ = lock.set_permissions(Permissions::from_mode(0o600));
-        }
-        Ok(())
+    /// Whether a node has run in the directory at `path`, even if it has been damaged since.
+    pub(crate) fn holds_a_node(path: &Path) -> bool {
+        holds_an_engine(path)
     }
 
     /// Whether the node `name` could open the folder, as far as can be told without writing: its
@@ -383,12 +372,6 @@ pub(super) fn stored_identity(path: &Path) -> Option<(NodeId, NodeName, Secret)>
     decode_identity(&read(&path.join(IDENTITY)).ok()??).ok()
 }
 
-/// The permissions for a new entry `path` of a data directory: private if the lock file is.
-pub(super) fn visibility_beside(path: &Path) -> Visibility {
-    let lock = std::fs::metadata(path.with_file_name(LOCK));
-    Visibility::owner_if(lock.is_ok_and(|lock| lock.permissions().mode() & 0o777 == 0o600))
-}
-
 /// Replaces a file by `bytes`, whole or not at all, durably.
 ///
 /// # Errors
@@ -396,7 +379,7 @@ pub(super) fn visibility_beside(path: &Path) -> Visibility {
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
-    let mut new = AtomicFile::create(temporary.into(), visibility_beside(path))?;
+    let mut new = AtomicFile::create(temporary.into(), Visibility::Owner)?;
     new.file.write_all(bytes)?;
     new.sync()?.commit(path, DirectorySync::Required)
 }
@@ -479,12 +462,12 @@ fn may_write(folder: &Path) -> io::Result<()> {
 }
 
 /// Makes the folder and whatever lies above it, durably.
-fn make(path: &Path, visibility: Visibility) -> Result<(), FolderError> {
+fn make(path: &Path) -> Result<(), FolderError> {
     if is_there(path)? {
         return Ok(());
     }
     let absent: Vec<&Path> = path.ancestors().take_while(|above| !above.exists()).collect();
-    visibility.create_dir_all(path).map_err(|error| failure("create", path, error))?;
+    Visibility::Owner.create_dir_all(path).map_err(|error| failure("create", path, error))?;
     for made in absent.into_iter().filter(|made| !made.as_os_str().is_empty()) {
         sync_folder_of(made).map_err(|error| failure("sync", made, error))?;
     }

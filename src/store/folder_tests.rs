@@ -1,7 +1,8 @@
 //! Folders in every state that an operator or an interrupted start may leave them in.
 
+use std::os::unix::fs::PermissionsExt;
+
 use super::*;
-use crate::store::Flag;
 use proptest::prelude::*;
 
 fn name(text: &str) -> NodeName {
@@ -30,18 +31,23 @@ fn an_identity_stays_and_the_generation_rises_at_every_opening() {
 }
 
 #[test]
-fn security_changes_no_permissions_in_a_directory_that_holds_data() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
-    drop(DataFolder::open(path, &name("node-0")).unwrap());
-    std::fs::set_permissions(path.join(LOCK), Permissions::from_mode(0o644)).unwrap();
-    DataFolder::create_private(path).unwrap();
-    assert_eq!(visibility_beside(&path.join(ENGINE)), Visibility::Umask);
-    let opened = DataFolder::open(path, &name("node-0")).unwrap();
-    for is_secured in [true, false] {
-        Flag::Secured.set(opened.path(), is_secured).unwrap();
-        assert_eq!(Flag::Secured.is_set(path), is_secured);
+fn opening_makes_a_readable_directory_private_and_follows_no_link() {
+    let above = tempfile::tempdir().unwrap();
+    let (path, outside) = (above.path().join("data"), above.path().join("outside"));
+    drop(DataFolder::open(&path, &name("node-0")).unwrap());
+    let (engine, table) = (path.join(ENGINE), path.join(ENGINE).join("table"));
+    std::fs::create_dir(&engine).unwrap();
+    let modes = [(&path, 0o2775), (&engine, 0o755), (&table, 0o664), (&outside, 0o644)];
+    for (path, mode) in modes {
+        if !path.exists() {
+            std::fs::write(path, "value").unwrap();
+        }
+        std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     }
+    std::os::unix::fs::symlink(&outside, path.join("link")).unwrap();
+    drop(DataFolder::open(&path, &name("node-0")).unwrap());
+    let found = modes.map(|(path, _)| path.metadata().unwrap().permissions().mode() & 0o777);
+    assert_eq!(found, [0o700, 0o700, 0o600, 0o644]);
 }
 
 #[test]

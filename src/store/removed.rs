@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::folder::{ENGINE, IDENTITY, MARK, sync_folder_of, visibility_beside};
+use super::folder::{ENGINE, IDENTITY, MARK, sync_folder_of};
 use super::journal::entries;
 use super::quarantine::{copy_into, suffix};
 use crate::collections::ColdSort as _;
@@ -58,7 +58,7 @@ pub(crate) fn note_removal(directory: &Path) -> io::Result<()> {
     [IDENTITY, MARK].iter().try_for_each(|name| copy_into(&engine, directory, name))?;
     let marker = engine.join(UNDELIVERED);
     if !marker.exists() {
-        visibility_beside(&engine).create_file(&marker)?;
+        Visibility::Owner.create_file(&marker)?;
     }
     File::open(&marker)?.sync_all()?;
     sync_folder_of(&marker)
@@ -92,7 +92,7 @@ pub(crate) fn save_backup(
     if draft.exists() {
         fs::remove_dir_all(&draft)?;
     }
-    write(&draft, visibility_beside(engine))?;
+    write(&draft, Visibility::Owner)?;
     let mut target = sibling(engine, BACKUP_PREFIX);
     while target.exists() {
         target.as_mut_os_string().push("-again");

@@ -223,7 +223,7 @@ fn assert_private(path: &Path, expected: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_owner_reads_the_new_files_of_a_secured_cluster() {
+async fn only_the_owner_reads_data_backups_and_exports() {
     for secure in [true, false] {
         let (_turn, dir) = (turn::shared().await, folder());
         let dir = dir.path();
@@ -257,14 +257,13 @@ async fn only_the_owner_reads_the_new_files_of_a_secured_cluster() {
         for name in ["volume", "series", "rescue"] {
             created.extend(series(&dir.join(name)));
         }
-        // The nodes have the umask of the test, which may hide their files anyway.
-        if secure {
-            created.extend(series(&mounted).into_iter().chain([new]));
+        for data in [new, mounted] {
+            created.extend(process::files_of(&data, &[]).into_iter().map(|(path, _)| path));
+            created.push(data);
         }
         for path in created {
-            assert_private(&path, secure);
+            assert_private(&path, true);
         }
-        assert_private(&mounted, false);
         assert_private(&dir.join("volume"), false);
     }
 }

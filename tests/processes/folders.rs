@@ -11,7 +11,7 @@ use coterie::client::{Client, Options};
 use crate::cluster::{Cluster, Place, Threads, address, folder, new_place, refuses, single_node};
 use crate::common::{assert_says, wait_until};
 use crate::load::Load;
-use crate::process::{PROGRAM, files_of};
+use crate::process::{PROGRAM, coterie, files_of, run};
 use crate::turn;
 
 /// Held while a process uses the folder; it may name the last one that did.
@@ -190,4 +190,60 @@ async fn a_directory_notes_that_its_cluster_has_more_than_the_initial_members() 
     assert!(!has("RESIZED"));
     cluster.spawn(3);
     wait_until(SERVES_WITHIN, "the join is not noted", async || has("RESIZED")).await;
+}
+
+/// Runs the node until it listens.
+async fn starts(place: &Place) {
+    let mut process = place.spawn().unwrap();
+    wait_until(SERVES_WITHIN, "the node does not listen", async || {
+        assert_eq!(process.ended(), None, "{}", place.log_text());
+        let log = place.log_text();
+        log.contains("listening") && std::fs::remove_file(&place.log).is_ok()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_ran_enforced_starts_open_only_after_permissive() {
+    let (_turn, dir, mut place) = single_node().await;
+    let keys = dir.path().join("keys").display().to_string();
+    coterie(&["security", "init", "--dir", &keys]).await.exits(0);
+    let with = |mode: &str| format!("[security]\nmode = '{mode}'\ndir = '{keys}'\n");
+    place.more = with("enforced");
+    starts(&place).await;
+    place.more.clear();
+    refuses_and_leaves_alone(&place, &["last ran with security", "permissive"]).await;
+    let checked = coterie(&["serve", "--check", "--config", place.config.to_str().unwrap()]).await;
+    assert_says(&checked.exits(2).err, &["last ran with security"]);
+    place.more = with("permissive");
+    starts(&place).await;
+    place.more.clear();
+    starts(&place).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_working_directory_never_starts_an_empty_node() {
+    let (_turn, dir, mut place) = single_node().await;
+    let (home, elsewhere) = (dir.path(), dir.path().join("elsewhere"));
+    std::fs::create_dir(&elsewhere).unwrap();
+    place.data = home.join("data");
+    starts(&place).await;
+    let text = std::fs::read_to_string(&place.config).unwrap();
+    let line = text.lines().find(|line| line.starts_with("data = ")).unwrap();
+    let (found, relative) = ("(node ID ", "data = 'data'");
+    for (setting, flags, config_in, run_in, code, part) in [
+        ("", &[][..], home, home, 0, found),
+        ("", &[], home, &*elsewhere, 2, "set node.data"),
+        ("", &["--set", "node.data=data"], home, &*elsewhere, 2, "set node.data"),
+        (relative, &[], home, home, 0, found),
+        (relative, &[], home, &*elsewhere, 0, found),
+        (relative, &[], &*elsewhere, home, 2, "set the absolute path"),
+    ] {
+        let config = config_in.join("other.toml");
+        std::fs::write(&config, text.replace(line, setting)).unwrap();
+        let mut command = std::process::Command::new(PROGRAM);
+        command.args(["serve", "--check", "--config"]).arg(config).args(flags);
+        let said = run(command, |command| command.current_dir(run_in)).await.exits(code);
+        assert_says(&(said.out + &said.err), &[part]);
+    }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use crate::cli::args::some_time;
-use crate::security::{CertificateOptions, NODE_DOMAIN, Step, Target};
+use crate::config::SECURITY_DIR;
+use crate::security::{CertificateOptions, Step, Target};
 use crate::term::Output;
 
 /// The most nodes that `--nodes` may count.
@@ -25,7 +26,7 @@ Examples:
   coterie security list")]
 pub struct SecurityArgs {
     /// The security directory
-    #[arg(long, global = true, env = "COTERIE_SECURITY_DIR", default_value = "coterie-security")]
+    #[arg(long, global = true, env = SECURITY_DIR, default_value = "coterie-security")]
     pub(super) dir: PathBuf,
     #[command(subcommand)]
     pub(super) command: Command,
@@ -53,8 +54,11 @@ Examples:
     },
     /// Create the certificate of another node
     #[command(after_help = "\
+The certificate also gets the names that the other nodes' certificates share.
+
 Examples:
-  coterie security add-node node-3 --host db.example.org")]
+  coterie security add-node node-3
+  coterie security add-node node-4 --host 10.0.0.14")]
     AddNode {
         /// The node's name (node.name)
         name: String,
@@ -192,9 +196,9 @@ pub(super) struct NodeCertificate {
     /// A DNS name or IP address by which clients connect, besides localhost; may be repeated
     #[arg(long, value_name = "NAME|IP", value_delimiter = ',')]
     host: Vec<String>,
-    /// The nodes' `security.node_domain` setting
-    #[arg(long, value_name = "DOMAIN", default_value = NODE_DOMAIN)]
-    node_domain: String,
+    /// The nodes' `security.node_domain` setting [default: that of the other nodes, or node.coterie]
+    #[arg(long, value_name = "DOMAIN")]
+    node_domain: Option<String>,
     /// How long node certificates are valid
     #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = some_time)]
     valid_for: Duration,

@@ -26,10 +26,11 @@ pub fn security(args: &SecurityArgs) -> anyhow::Result<Exit> {
             init(&directory, &nodes, &certificate.into())?
         }
         Command::AddNode { name, certificate } => {
-            directory.add_node(name, &certificate.into())?;
+            let names = directory.add_node(name, &certificate.into())?.join(", ");
             let (certificate, key) = directory.node_files(name);
             format!(
-                "Created {} and {}.\nThe node also needs ca.crt, gossip.keys and access.toml.",
+                "Created {} and {}.\nThe certificate is valid for {names}.\n\
+                 The node also needs ca.crt, gossip.keys and access.toml.",
                 certificate.display(),
                 key.display()
             )
@@ -97,9 +98,9 @@ fn init(
     for (file, purpose) in files {
         let _ = writeln!(report, "  {file:<width$}  {purpose}");
     }
-    let domain = match options.domain.as_str() {
-        NODE_DOMAIN => String::new(),
-        domain => format!(" --set security.node_domain={domain}"),
+    let domain = match options.domain.as_deref() {
+        None | Some(NODE_DOMAIN) => String::new(),
+        Some(domain) => format!(" --set security.node_domain={domain}"),
     };
     let hosts: Vec<&str> = strs(&options.hosts).into_iter().chain(["localhost"]).collect();
     let _ = write!(

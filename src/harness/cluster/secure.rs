@@ -31,7 +31,7 @@ impl SecurityFiles {
         let options = CertificateOptions { hosts: vec![host], ..CertificateOptions::default() };
         let created = if self.exist() {
             let mut missing = nodes.iter().filter(|node| !self.0.has_node(node));
-            missing.try_for_each(|node| self.0.add_node(node, &options))
+            missing.try_for_each(|node| self.0.add_node(node, &options).map(drop))
         } else {
             self.0.init(nodes, &options)
         };

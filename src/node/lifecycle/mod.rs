@@ -3,6 +3,7 @@
 pub(super) mod cores;
 mod directory;
 pub(super) mod ending;
+pub(crate) mod enforced;
 pub(super) mod ports;
 mod recovery;
 pub(super) mod run;

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::directory::Directory;
 use super::ending::Ending;
+use super::enforced;
 use super::wires::{Completions, News, Switchboard, tell_news};
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed as ConfiguredSeed, units};
@@ -84,13 +85,9 @@ impl Prepared {
     pub(crate) fn from_config(settings: &Config) -> anyhow::Result<Self> {
         let security = Security::load(&settings.security, &settings.node.name)
             .context("cannot use the security files")?;
-        if security.is_some() {
-            DataFolder::create_private(&settings.node.data)?;
-        }
+        enforced::check(settings)?;
         let directory = Directory::open(settings)?;
-        if let Err(error) = Flag::Secured.set(&settings.node.data, security.is_some()) {
-            tracing::warn!(target: LOG_TARGET, %error, "failed to record the security mode in the data directory");
-        }
+        enforced::record(settings)?;
         Ok(Self { directory, security })
     }
 

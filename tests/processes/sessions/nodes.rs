@@ -142,7 +142,7 @@ async fn a_node_that_is_away_is_told_by_every_command() {
         "coterie serve --config node-2.toml --check -o json",
         "coterie serve --config node-2.toml --check --set cluster.name=other",
         "coterie serve --config node-2.toml --check --set cluster.name=other -o json",
-        "coterie serve --config node-2.toml --check --set node.data=node-2.toml/data",
+        "coterie serve --config node-2.toml --check --set node.data=$PWD/node-2.toml/data",
     ] {
         session.run(line).await;
     }

@@ -102,7 +102,8 @@ async fn local_skips_a_taken_port_and_a_node_started_from_its_file_gets_one() {
 
     // A fourth node reuses a file, and overrides only the settings of earlier releases.
     let line = format!(
-        "serve --config coterie-data/node-1.toml --set node.name=node-3 --set node.data=node-3 {}",
+        "serve --config coterie-data/node-1.toml --set node.name=node-3 --set node.data={} {}",
+        folder.path().join("node-3").display(),
         ports(port + 30, port + 32)
     );
     let mut added = Background::start(folder.path(), &line, None);

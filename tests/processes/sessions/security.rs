@@ -25,8 +25,10 @@ async fn security_files_are_created_rotated_and_revoked() {
         "coterie security revoke --client reports",
         "coterie security renew --client reports",
         "coterie security revoke --node node-2",
-        "coterie serve --check --set node.name=node-2 --set security.dir=coterie-security",
-        "coterie serve --set node.name=node-7 --set security.dir=coterie-security",
+        "coterie serve --check --set node.name=node-2 --set security.dir=coterie-security \
+         --set node.data=$PWD/data",
+        "coterie serve --set node.name=node-7 --set security.dir=coterie-security \
+         --set node.data=$PWD/data",
     ] {
         session.run(line).await;
     }

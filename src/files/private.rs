@@ -1,0 +1,35 @@
+//! Keeps files that hold users' data from the other users of the host.
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+/// The permissions of the group and of others.
+const NOT_OWNER: u32 = 0o077;
+
+/// Makes every file that this process or its children create private, including the storage engine's.
+pub(crate) fn set_umask() {
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+}
+
+/// Makes `path` and everything below it private. Links below it are not followed.
+///
+/// It skips what this user may not change, such as the root of a Kubernetes volume, which belongs
+/// to root and is writable through `fsGroup`.
+pub(crate) fn restrict_tree(path: &Path) {
+    let _ = restrict(path);
+    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| !kind.is_symlink()) {
+            restrict_tree(&entry.path());
+        }
+    }
+}
+
+fn restrict(path: &Path) -> io::Result<()> {
+    let mode = fs::metadata(path)?.permissions().mode();
+    if mode & NOT_OWNER == 0 {
+        return Ok(());
+    }
+    fs::set_permissions(path, Permissions::from_mode(mode & !NOT_OWNER))
+}
