@@ -116,6 +116,10 @@ impl<B: DataPath> Groups<B> {
         loop {
             if let Some((page, position)) = self.ready.pop_front() {
                 self.position = position.max(self.position.clone());
+                // A client that resumes after this page would never get a later report on its partition.
+                if self.progress.partition.is_some_and(|it| it != self.position.partition) {
+                    self.end_partition();
+                }
                 return Ok(Some(page));
             } else if let Some(due) = self.due.take() {
                 Box::pin(self.read_snapshot(due)).await?;
