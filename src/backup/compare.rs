@@ -1,12 +1,10 @@
-//! Finds data in a cluster that is not in a backup.
+//! Compares the data in a cluster with a backup.
 //!
-//! A cluster that holds only part of the backup is safe to restore into: an earlier restore was
-//! interrupted. The scan and the backup both ascend by ranges of the key hash, and then of
+//! The scan and the backup both ascend by ranges of the key hash, and then of
 //! the register's slot, whatever their numbers of partitions. The comparison therefore holds hashes
 //! of about one partition at a time.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::sync::mpsc;
@@ -15,8 +13,19 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::entry::{Entry, Value};
 use super::online::Pages;
 use super::reader::Backup;
-use crate::client::Client;
+use super::restore_marker::Marker;
+use super::restore_target::Restore;
 use crate::types::Partition;
+
+/// What a cluster holds before a restore.
+pub enum Holds {
+    /// Nothing that is selected. It may hold other parts of the backup.
+    Nothing,
+    /// Only data of the backup, and some of that is selected.
+    Selected,
+    /// This key or register, with a value that the backup lacks.
+    Other(Entry),
+}
 
 /// The part of a backup around the position of a scan.
 struct Window {
@@ -29,27 +38,27 @@ struct Window {
     values: BTreeSet<(Partition, u64)>,
 }
 
-/// Returns the first key or register with a value that the backup lacks. `progress` receives the
-/// partitions that are done.
-pub async fn find_other_data(
-    client: &Client,
-    patience: Duration,
+/// `progress` receives the partitions that are done.
+pub async fn compare(
+    restore: &Restore,
     cluster_partitions: u16,
     backup: &Backup,
     mut progress: impl FnMut(u32),
-) -> anyhow::Result<Option<Entry>> {
-    let mut scan = Pages::new(client, patience, &[]);
-    let mut window = Window::new(backup, cluster_partitions);
+) -> anyhow::Result<Holds> {
+    let mut scan = Pages::new(&restore.client, restore.patience, &[]);
+    let (mut window, mut holds) = (Window::new(backup, cluster_partitions), Holds::Nothing);
     while let Some(page) = scan.next().await.context("cannot check that the cluster is empty")? {
         let page = page?;
-        for entry in page.entries {
+        for entry in page.entries.into_iter().filter(|entry| !Marker::is_one(entry)) {
             if !window.contains(&entry).await? {
-                return Ok(Some(entry));
+                return Ok(Holds::Other(entry));
+            } else if restore.selection.contains(&entry) {
+                holds = Holds::Selected;
             }
         }
         progress(page.partitions_done);
     }
-    Ok(None)
+    Ok(holds)
 }
 
 impl Window {

@@ -3,9 +3,14 @@
 //! A write that a sloppy quorum acknowledged may be on only one replica, and a quorum scan can miss
 //! it until its hint is delivered. The backup therefore waits for the hints that existed when it
 //! began. It does not wait for newer hints, or for hints whose target is down.
+//!
+//! A scan reads a majority of the replicas, all of which are up. It misses a write only if each of them lacks it,
+//! so hints for fewer nodes than that, or for nodes that are down, hide nothing.
 
+use super::flaws::LACKS_HINTS;
 use crate::collections::{SmallMap, SmallSet};
 use crate::proto::{ClusterView, HintsResponse, NodeView, TargetHints};
+use crate::protocol::quorum::majority;
 use crate::text::count;
 
 /// Tracks the hints that existed when a backup began.
@@ -13,6 +18,8 @@ use crate::text::count;
 pub struct HintWait {
     /// By the fastest clock in the cluster.
     began_ms: u64,
+    /// A majority of the replicas of a partition.
+    quorum: usize,
     /// For each node that has counted all its hints: the targets that it still has old hints for.
     targets: SmallMap<String, SmallSet<String>>,
 }
@@ -26,20 +33,23 @@ pub struct Pending {
     blocked: u64,
     /// Nodes that did not respond.
     down: Vec<String>,
+    /// Whether so many nodes await hints that a quorum read can miss an acknowledged write.
+    pub hides_writes: bool,
 }
 
 impl HintWait {
     /// Starts from the first view, which was collected at `now_ms` by the local clock.
-    pub fn new(view: &ClusterView, now_ms: u64) -> Self {
+    pub fn new(view: &ClusterView, replicas: usize, now_ms: u64) -> Self {
         let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
         let began_ms = clocks.filter(|&wall_ms| wall_ms > 0).max().unwrap_or(now_ms);
-        Self { began_ms, targets: SmallMap::new() }
+        Self { began_ms, quorum: majority(replicas), targets: SmallMap::new() }
     }
 
     /// Returns what is still pending according to `view`.
     pub fn observe(&mut self, view: &ClusterView) -> Pending {
         let is_down = |name: &str| view.ring_member(name).is_some_and(|it| hints_of(it).is_none());
-        let mut pending = Pending::default();
+        let (mut pending, mut behind, mut has_uncounted) =
+            (Pending::default(), SmallSet::new(), false);
         for node in &view.nodes {
             let name = &node.member().name;
             let Some(hints) = hints_of(node) else {
@@ -58,6 +68,7 @@ impl HintWait {
                     pending.blocked += held.hints;
                 } else {
                     pending.deliverable += held.hints;
+                    behind.insert(held.target.clone());
                 }
             }
             if hints.complete {
@@ -69,8 +80,10 @@ impl HintWait {
                 let counted: u64 = hints.targets.iter().map(|held| held.hints).sum();
                 let stored = stored.map_or(0, |counters| counters.hints_held);
                 pending.deliverable += stored.saturating_sub(counted).max(1);
+                has_uncounted = true;
             }
         }
+        pending.hides_writes = behind.len() + usize::from(has_uncounted) >= self.quorum;
         pending
     }
 }
@@ -78,24 +91,27 @@ impl HintWait {
 impl Pending {
     /// The warning for a backup that proceeds now, if it needs one.
     pub fn warning(&self) -> Option<String> {
-        let effect = "the backup has every write that a majority of replicas stored, but may lack \
-                      writes that needed a hint to reach their quorum";
-        self.causes().map(|causes| format!("{causes}; {effect}"))
+        let kept = "the backup has every write that a majority of replicas stored";
+        if self.hides_writes {
+            return Some(format!("{}; {kept}, but {LACKS_HINTS}", undelivered(self.deliverable)));
+        }
+        self.causes().map(|causes| format!("{causes}; {kept}"))
     }
 
-    /// Why a quorum may still miss an acknowledged write, if it may.
+    /// Why some replicas may lack an acknowledged write, if they may.
     pub fn causes(&self) -> Option<String> {
         let mut causes = Vec::new();
         if !self.down.is_empty() {
             causes.push(format!("{} did not respond", self.down.join(", ")));
         }
-        match self.deliverable + self.blocked {
-            0 => {}
-            1 => causes.push("1 hint was not delivered".to_owned()),
-            hints => causes.push(format!("{} were not delivered", count(hints, "hint"))),
-        }
+        let hints = self.deliverable + self.blocked;
+        causes.extend((hints > 0).then(|| undelivered(hints)));
         (!causes.is_empty()).then(|| causes.join(" and "))
     }
+}
+
+fn undelivered(hints: u64) -> String {
+    format!("{} {} not delivered", count(hints, "hint"), if hints == 1 { "was" } else { "were" })
 }
 
 fn hints_of(node: &NodeView) -> Option<&HintsResponse> {
@@ -127,7 +143,7 @@ mod tests {
     }
 
     fn observe(views: &[ClusterView]) -> Vec<Pending> {
-        let mut wait = HintWait::new(&views[0], 0);
+        let mut wait = HintWait::new(&views[0], 3, 0);
         views.iter().map(|view| wait.observe(view)).collect()
     }
 
@@ -150,6 +166,21 @@ mod tests {
         assert_eq!((seen[0].deliverable, seen[1].deliverable), (0, 9));
         let warning = seen[0].warning().unwrap();
         assert!(warning.starts_with("b did not respond and 9 hints were not"), "{warning}");
+    }
+
+    #[test]
+    fn only_hints_for_a_majority_of_live_replicas_make_a_backup_incomplete() {
+        for (b_is_up, targets, hides_writes) in
+            [(true, &["b"][..], false), (false, &["b", "c"], false), (true, &["b", "c"], true)]
+        {
+            let mut view = view(9, 500, b_is_up);
+            let hints = view.nodes[0].report.as_mut().unwrap().hints.as_mut().unwrap();
+            let held = hints.targets[0].clone();
+            let of = |target: &&str| TargetHints { target: (*target).into(), ..held.clone() };
+            hints.targets = targets.iter().map(of).collect();
+            let warning = observe(&[view])[0].warning().unwrap();
+            assert_eq!(warning.ends_with(LACKS_HINTS), hides_writes, "{warning}");
+        }
     }
 
     #[test]

@@ -64,6 +64,18 @@ struct Job {
 }
 
 impl Restore {
+    /// Fails if the cluster is known to refuse a value that is certain to be written.
+    pub fn check_largest_value(&self, extremes: &Extremes) -> anyhow::Result<()> {
+        if let Some((_, entry)) = &extremes.largest[0]
+            && !self.skip_oversized
+            && !self.mode.keeps_values()
+            && let Some(why) = self.size_refusal(entry)
+        {
+            return Err(extremes.refusal(&entry.label(), &why));
+        }
+        Ok(())
+    }
+
     /// Writes every selected entry. The extremes, which must be those of the selection, go first, so
     /// that a cluster with smaller limits is found at the start. After each batch, `progress` gets the
     /// number of entries so far, and the labels of those that a dry run would have written.
@@ -151,7 +163,7 @@ impl Restore {
         let mut planned = Vec::new();
         let registers =
             entries.split_off(entries.partition_point(|it| it.space == KeySpace::Ordinary));
-        let mut jobs: Vec<Job> = if self.missing_only {
+        let mut jobs: Vec<Job> = if self.mode.keeps_values() {
             let missing = restore_missing::find_missing(self, entries, &mut restored).await?;
             missing.into_iter().map(|(entry, read)| Job::new(entry, Some(read))).collect()
         } else {
@@ -165,13 +177,15 @@ impl Restore {
                 job.written = job.entry.live(self.now_ms()).count();
                 planned.extend((job.written > 0).then(|| job.entry.label()));
             }
-        } else if self.missing_only {
+        } else if self.mode.keeps_values() {
             self.write(&mut jobs, seed).await?;
             let written = jobs.iter().filter(|job| job.written > 0);
             let written: Vec<Entry> = written.map(|job| job.entry.clone()).collect();
             restore_missing::read_back(self, &written, &mut restored).await?;
         } else {
+            let refused: Vec<Job> = jobs.extract_if(.., |job| job.oversized.is_some()).collect();
             self.replace(&mut jobs, seed).await?;
+            jobs.extend(refused);
         }
         for Job { entry, written, oversized, .. } in jobs {
             if let Some(why) = oversized {
@@ -218,7 +232,7 @@ impl Restore {
         round: usize,
         seed: u64,
     ) -> Result<(), Error> {
-        let strict = Some(round > 0 || self.missing_only);
+        let strict = Some(round > 0 || self.mode.keeps_values());
         let options = BatchOptions { strict, ..BatchOptions::default() };
         let mut progressed = Instant::now();
         loop {

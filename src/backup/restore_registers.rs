@@ -105,7 +105,7 @@ async fn write(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
         };
         version = response.state.map_or(0, |state| state.version);
         let is_late = load.ttl.is_some() && sent.elapsed() > EXPIRY_DELAY_MAX;
-        if !response.succeeded && restore.missing_only {
+        if !response.succeeded && restore.mode.keeps_values() {
             return Ok(if is_repeated { Outcome::Written } else { Outcome::Exists });
         } else if !response.succeeded {
             conflicts += 1;
@@ -133,7 +133,7 @@ async fn predict(restore: &Restore, entry: &Entry) -> Result<Outcome, Error> {
     if !entry.values[0].is_live(restore.now_ms()) {
         return Ok(Outcome::Expired);
     }
-    if !restore.missing_only {
+    if !restore.mode.keeps_values() {
         return Ok(Outcome::Written);
     }
     let probe = Load {

@@ -31,16 +31,32 @@ pub struct Restore {
     /// Whether to continue after a key that exceeds the cluster's limits.
     pub skip_oversized: bool,
     pub selection: Selection,
-    /// Whether to keep every key and register that has a value.
-    pub missing_only: bool,
+    pub mode: Mode,
     /// Whether to count and name the writes instead of making them.
     pub dry_run: bool,
-    /// The cluster's `limits.value_bytes`, if values are to be checked before they are sent.
+    /// The cluster's `limits.value_bytes`, if it tells that.
     pub value_bytes_max: Option<usize>,
     /// When the backup finished, in Unix milliseconds.
     pub backup_ms: u64,
     /// Set once the cluster has turned out too old to restore a group in one transaction.
     pub lacks_group_loads: AtomicBool,
+}
+
+/// What a restore does with the data that the cluster has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// It replaces keys, registers and whole groups.
+    Replace,
+    /// It keeps every value, and adds nothing to a group or hash tag that has changed.
+    Fill,
+    /// It keeps every value, and adds to any group or hash tag.
+    Merge,
+}
+
+impl Mode {
+    pub fn keeps_values(self) -> bool {
+        self != Self::Replace
+    }
 }
 
 /// What a restore has done.
@@ -62,10 +78,12 @@ pub struct Restored {
     pub existing_registers: u64,
     /// Items of replaced register groups that the backup lacks.
     pub deleted_items: u64,
-    /// Groups and hash tags that were left alone, because they have changed.
+    /// Groups and hash tags that lack saved data, and were left alone because they have changed.
     pub kept_groups: Named,
     /// Those that took more than one transaction.
     pub stepwise_groups: Named,
+    /// Those of them to which an application wrote meanwhile.
+    pub mixed_groups: Named,
     pub conflicting_keys: u64,
     /// The first conflicting keys.
     pub conflicts: Vec<(Vec<u8>, Conflict)>,
@@ -128,6 +146,12 @@ impl Restore {
 }
 
 impl Restored {
+    /// Whether all selected data was restored as the mode says, and nothing needs a decision.
+    pub fn is_complete(&self) -> bool {
+        let groups = self.kept_groups.count + self.mixed_groups.count;
+        self.oversized_keys + groups + self.conflicting_keys == 0
+    }
+
     pub(super) fn add(&mut self, other: Self) {
         self.processed += other.processed;
         self.keys += other.keys;
@@ -143,6 +167,7 @@ impl Restored {
         self.deleted_items += other.deleted_items;
         self.kept_groups.add(other.kept_groups);
         self.stepwise_groups.add(other.stepwise_groups);
+        self.mixed_groups.add(other.mixed_groups);
         self.conflicting_keys += other.conflicting_keys;
         self.conflicts.extend(other.conflicts);
         self.conflicts.truncate(CONFLICTS_NAMED_MAX);

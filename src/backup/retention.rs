@@ -1,19 +1,24 @@
 //! Deletes backups from a series.
 //!
-//! Invariant: [`prune`] deletes a finished backup only after it has read `keep` newer ones of the
-//! same cluster in full, and found them intact.
+//! Invariant: [`prune`] deletes a whole backup only after it has read `keep` newer whole ones of the
+//! same cluster in full, and found them intact. The backups of one day displace at most one earlier day.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 
 use super::catalog::{self, State, Stored};
+use super::flaws::Flaws;
 use super::lineage::{Lineage, Relation};
-use super::manifest::{CHECKPOINT, DataFile, MANIFEST, Source, TEMPORARY};
+use super::manifest::{CHECKPOINT, DataFile, MANIFEST, Manifest, Source, TEMPORARY};
 use super::reader::Backup;
 use super::writer::is_locked;
+use crate::collections::SmallSet;
+
+const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// What [`prune`] deleted, and what it left for an operator.
 #[derive(Debug, Default)]
@@ -27,30 +32,77 @@ pub struct Pruned {
     pub failures: Vec<anyhow::Error>,
 }
 
-/// Deletes the cluster's abandoned backups, and those older than its newest `keep` intact ones.
+/// The backups of one kind that are kept, counted from the newest: the last `keep`, and the last one of each of
+/// `keep` days. Without the days, a job that is repeated would replace all history with copies of one night.
+struct Quota {
+    keep: usize,
+    kept: usize,
+    days: SmallSet<u64>,
+}
+
+impl Quota {
+    fn wants(&self, day: u64) -> bool {
+        self.kept < self.keep || (self.days.len() < self.keep && !self.days.contains(&day))
+    }
+
+    fn add(&mut self, day: u64) {
+        self.kept += 1;
+        self.days.insert(day);
+    }
+}
+
+/// Deletes the cluster's abandoned backups, and those for which the [`Quota`] of whole backups has no room.
 ///
+/// Backups that are not whole have a second quota, and empty ones a third, so neither displaces anything better.
 /// Backups that may be from another cluster stay: a new, empty cluster must not displace those of a
 /// lost one. A damaged backup stays until it is that old, because a read error may be temporary.
 pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> {
     let backups = catalog::members(root)?;
     let is_ours = ownership(source, &backups);
-    let (mut pruned, mut intact) = (Pruned::default(), 0);
+    let quota = || Quota { keep: keep as usize, kept: 0, days: SmallSet::new() };
+    let (mut pruned, mut whole, mut flawed, mut empty) =
+        (Pruned::default(), quota(), quota(), quota());
     for stored in backups.into_iter().rev() {
-        let is_ours = is_ours(&stored);
-        match stored.state {
-            State::Unreadable(error) => pruned.damaged.push((stored.dir, error)),
-            State::Finished(_) | State::Unfinished(_) if !is_ours => pruned.foreign += 1,
-            State::Finished(_) if intact < keep => match verify(&stored.dir) {
-                Ok(()) => intact += 1,
+        let wanted = match stored.state {
+            State::Unreadable(error) => {
+                pruned.damaged.push((stored.dir, error));
+                continue;
+            }
+            _ if !is_ours(&stored) => {
+                pruned.foreign += 1;
+                continue;
+            }
+            State::Unfinished(_) => None,
+            State::Finished(ref manifest) => {
+                let day = day_of(&stored, manifest);
+                let is_recent = whole.wants(day);
+                let own = match (manifest.totals.entries(), Flaws::of(manifest).is_whole()) {
+                    (0, _) => &mut empty,
+                    (_, false) => &mut flawed,
+                    (_, true) => &mut whole,
+                };
+                (is_recent && own.wants(day)).then_some((own, day))
+            }
+        };
+        match wanted {
+            Some((quota, day)) => match verify(&stored.dir) {
+                Ok(()) => quota.add(day),
                 Err(error) => pruned.damaged.push((stored.dir, error)),
             },
-            State::Finished(_) | State::Unfinished(_) => match delete_unless_running(&stored) {
+            None => match delete_unless_running(&stored) {
                 Ok(deleted) => pruned.deleted += u64::from(deleted),
                 Err(error) => pruned.failures.push(error),
             },
         }
     }
     Ok(pruned)
+}
+
+/// The UTC day of a backup. Names ascend, so a clock that was once ahead leaves all later names in the future.
+fn day_of(stored: &Stored, manifest: &Manifest) -> u64 {
+    let named = stored.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    named.unwrap_or(Duration::MAX).min(Duration::from_millis(manifest.began_ms)).as_secs()
+        / DAY.as_secs()
 }
 
 /// Deletes the cluster's unfinished backups that no process is writing.
@@ -147,9 +199,10 @@ fn delete_unless_running(stored: &Stored) -> anyhow::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::format_tests::source;
-    use crate::backup::manifest::{self, Manifest};
+    use crate::backup::format_tests::{entries, source};
+    use crate::backup::manifest::{self, Incomplete};
     use crate::backup::series::tests::{finish, interrupt, old_source, start};
+    use crate::backup::writer::Writer;
     use crate::store::Visibility;
 
     const DATA: &str = "data-000001.bin";
@@ -166,6 +219,62 @@ mod tests {
         let mut bytes = fs::read(path).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         fs::write(path, bytes).unwrap();
+    }
+
+    #[derive(Clone, Copy, Debug)]
+    enum Kind {
+        Whole,
+        Torn,
+        Incomplete,
+        Empty,
+    }
+
+    /// Takes a backup on a day of January 2026, with `--keep 3`, and returns the days of those that are left.
+    fn night(root: &Path, day: u64, attempt: u64, kind: Kind) -> Vec<u64> {
+        let dir = root.join(format!("202601{day:02}T02{attempt:02}00Z"));
+        let mut writer = Writer::create(&dir, source("a"), Visibility::Umask).unwrap();
+        if !matches!(kind, Kind::Empty) {
+            writer.add(&entries(1, 10)[0]).unwrap();
+        }
+        let mut manifest = writer.finish(Incomplete::default()).unwrap();
+        manifest.began_ms = 1_767_225_600_000 + (day - 1) * 86_400_000 + attempt;
+        match kind {
+            Kind::Torn => manifest.changed_groups.push("busy".to_owned()),
+            Kind::Incomplete => manifest.incomplete.minority.push(0),
+            Kind::Whole | Kind::Empty => {}
+        }
+        manifest::store(&dir, MANIFEST, &manifest, Visibility::Umask).unwrap();
+        prune(root, &source("a"), 3).unwrap();
+        catalog::list(root).unwrap().iter().map(|it| it.name[6..8].parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn a_night_of_retries_costs_at_most_one_older_backup() {
+        for (earlier, tonight, left) in [
+            (Kind::Whole, Kind::Whole, &[2, 3, 4, 4, 4][..]),
+            (Kind::Torn, Kind::Torn, &[2, 3, 4, 4, 4]),
+            (Kind::Whole, Kind::Torn, &[1, 2, 3, 4, 4, 4]),
+            (Kind::Whole, Kind::Incomplete, &[1, 2, 3, 4, 4, 4]),
+            (Kind::Whole, Kind::Empty, &[1, 2, 3, 4, 4, 4]),
+            (Kind::Torn, Kind::Empty, &[1, 2, 3, 4, 4, 4]),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            (1..=3).for_each(|day| drop(night(root.path(), day, 0, earlier)));
+            (0..9).for_each(|attempt| drop(night(root.path(), 4, attempt, tonight)));
+            assert_eq!(night(root.path(), 4, 9, tonight), left, "{earlier:?} {tonight:?}");
+        }
+    }
+
+    #[test]
+    fn torn_backups_are_bounded_and_leave_once_whole_ones_have_replaced_them() {
+        let root = tempfile::tempdir().unwrap();
+        let nights = |days: std::ops::RangeInclusive<u64>, kind| {
+            days.fold(Vec::new(), |_, day| night(root.path(), day, 0, kind))
+        };
+        assert_eq!(nights(1..=4, Kind::Whole), [2, 3, 4]);
+        assert_eq!(nights(5..=14, Kind::Torn), [2, 3, 4, 12, 13, 14]);
+        assert_eq!(nights(15..=16, Kind::Whole), [4, 12, 13, 14, 15, 16]);
+        assert_eq!(nights(17..=17, Kind::Whole), [15, 16, 17]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use super::catalog::{State, Stored, list, members};
 use super::lineage::{Lineage, Relation};
-use super::manifest::{CHECKPOINT, MANIFEST, Source};
+use super::manifest::{CHECKPOINT, MANIFEST, Manifest, Source};
 use super::retention;
 use super::writer::Writer;
 use crate::store::Visibility;
@@ -48,34 +48,38 @@ pub fn newest_cluster(backups: &[Stored]) -> Option<Lineage> {
     Some(Lineage::of(newest.source()?).with(backups.iter().filter_map(Stored::source)))
 }
 
-/// Refuses to choose the newest of `finished` if an older one is from another cluster. After a
-/// disaster, a scheduled job may already have backed up the new, empty cluster. Returns a warning
-/// if that cannot be ruled out.
-pub fn check_one_cluster(finished: &[Stored]) -> anyhow::Result<Option<String>> {
-    let (Some(newest), Some(cluster)) = (finished.last(), newest_cluster(finished)) else {
-        return Ok(None);
-    };
-    let Some(ours) = newest.manifest() else { return Ok(None) };
-    let describe = |relation| {
+/// Says so if an older one of `finished` may be from another cluster than the newest. After a disaster, a
+/// scheduled job may already have backed up the new, empty cluster.
+pub fn other_cluster(finished: &[Stored]) -> Option<String> {
+    let (newest, cluster) = (finished.last()?, newest_cluster(finished)?);
+    let describe = |relation, verb| {
         let is_related =
             |it: &&Stored| it.source().is_some_and(|it| cluster.relation(it) == relation);
-        let older = finished.iter().rfind(is_related)?;
-        Some(format!(
-            "{} has {}, and {} has {}",
-            newest.dir.display(),
-            ours.totals.describe(),
-            older.dir.display(),
-            older.manifest()?.totals.describe(),
-        ))
+        let both = compare(newest, finished.iter().rfind(is_related)?)?;
+        Some(format!("the series {verb} backups of more than one cluster: {both}"))
     };
-    if let Some(both) = describe(Relation::Other) {
-        anyhow::bail!(
-            "the series has backups of more than one cluster, so name the one that you want: \
-             {both}. `coterie backup --delete-before` removes those of a former cluster"
-        );
-    }
-    let warning = |both| format!("the series may have backups of more than one cluster: {both}");
-    Ok(describe(Relation::Unknown).map(warning))
+    describe(Relation::Other, "has").or_else(|| describe(Relation::Unknown, "may have"))
+}
+
+/// Says so if the newest of `finished` is empty, or was taken by a release that leaves out registers, unlike an
+/// older one.
+pub fn emptied(finished: &[Stored]) -> Option<String> {
+    let (newest, older) = finished.split_last()?;
+    let ours = newest.manifest()?;
+    let lacks_registers = ours.totals.registers == 0 && ours.highest_ballot.is_none();
+    let has_more = |it: &Manifest| {
+        (ours.totals.entries() == 0 && it.totals.entries() > 0)
+            || (lacks_registers && it.totals.registers > 0)
+    };
+    let both = compare(newest, older.iter().rfind(|it| it.manifest().is_some_and(has_more))?)?;
+    Some(format!("the newest backup lacks data that an older one has: {both}"))
+}
+
+fn compare(newest: &Stored, older: &Stored) -> Option<String> {
+    let describe = |it: &Stored| {
+        Some(format!("{} has {}", it.dir.display(), it.manifest()?.totals.describe()))
+    };
+    Some(format!("{}, and {}", describe(newest)?, describe(older)?))
 }
 
 /// Describes a backup in `root` that may have writes which `newest`, the last of the series, lacks.
@@ -110,7 +114,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::backup::format_tests::{entries, source};
-    use crate::backup::manifest::{self, Incomplete, Manifest, Method};
+    use crate::backup::manifest::{self, Incomplete, Method};
 
     pub(in crate::backup) fn start(root: &Path, source: Source) -> Writer {
         next(root, source, Visibility::Umask).unwrap()
@@ -186,14 +190,14 @@ pub(super) mod tests {
         let root = tempfile::tempdir().unwrap();
         let check_after = |source| {
             finish(root.path(), source);
-            check_one_cluster(&members(root.path()).unwrap())
+            other_cluster(&members(root.path()).unwrap())
         };
         let first = finish(root.path(), old_source("a"));
         assert!(next(&first, source("a"), Visibility::Umask).is_err());
-        assert!(check_after(old_source("c")).unwrap().unwrap().contains("may have backups"));
+        assert!(check_after(old_source("c")).unwrap().contains("may have backups"));
         let all_node_ids = Some(["a", "c", "d"].map(String::from).into());
-        assert_eq!(check_after(Source { all_node_ids, ..source("d") }).unwrap(), None);
-        let error = check_after(source("b")).unwrap_err();
-        assert!(error.to_string().contains("has backups of more than one cluster"), "{error}");
+        assert_eq!(check_after(Source { all_node_ids, ..source("d") }), None);
+        let doubt = check_after(source("b")).unwrap();
+        assert!(doubt.contains("has backups of more than one cluster"), "{doubt}");
     }
 }

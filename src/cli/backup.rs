@@ -8,12 +8,14 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::{self, Target};
+use super::backup_flaws::Accepted;
 use super::backup_summary::Summary;
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::nodes::ask_any;
 use super::series::{self, IfUnsure};
 use super::{failure, local_path};
+use crate::backup::flaws::Flaws;
 use crate::backup::hints::{HintWait, Pending};
 use crate::backup::manifest::Totals;
 use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, retention};
@@ -46,15 +48,22 @@ their versions. Older releases cannot read a backup that has any.
 DIR must be a local directory that is new or empty. If a backup is interrupted, run the same command
 again to resume it.
 
-With --keep, DIR holds a series of backups, each in a subdirectory named by its start time. Given
-such a DIR, --verify and `coterie restore` use the newest finished backup. --keep never deletes
-the backups of another cluster; use --delete or --delete-before, which need no cluster.
+A backup is whole unless it is torn (it may hold half of a transaction) or incomplete (it may lack
+acknowledged writes). Such a backup is kept, but fails here, in --verify and in `coterie restore`,
+unless --allow-torn or --accept-loss accepts it.
+
+With --keep, DIR holds a series of backups, each in a subdirectory named by its start time. It keeps
+the newest N whole backups, and the last one of each of N days (UTC), so a repeated job cannot erase
+earlier days. Backups that are torn, incomplete or empty never displace those; as many of them are
+kept beside them. --keep never deletes the backups of another cluster; use --delete or
+--delete-before, which need no cluster. Given a series, --verify and `coterie restore` use the
+newest finished backup.
 
 On a secured cluster, the user needs the roles read and monitor, and only the owner can read the
 backup.
 
 Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable, 8 the backup is
-kept, but a large register group changed while it was read.
+not whole.
 
 Examples:
   coterie backup /backups/monday
@@ -70,7 +79,7 @@ pub struct BackupArgs {
     /// Check every file of an existing backup instead of taking one
     #[arg(long, group = MODE)]
     verify: bool,
-    /// Back up to a new subdirectory of DIR, then delete those older than the newest N intact ones
+    /// Back up to a new subdirectory of DIR, then keep N whole backups and N days
     #[arg(long, value_name = "N", conflicts_with = MODE)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
@@ -84,6 +93,8 @@ pub struct BackupArgs {
     /// Verify the backup NAME of the series in DIR, then delete all older ones, of any cluster
     #[arg(long, value_name = "NAME", group = MODE, conflicts_with_all = ONLINE)]
     delete_before: Option<String>,
+    #[command(flatten)]
+    accepted: Accepted,
     /// Stop waiting for hints after this long without progress; 0s does not wait
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = args::duration)]
     hints_timeout: Duration,
@@ -110,12 +121,15 @@ struct Document<'a> {
 /// Runs the command.
 ///
 /// # Errors
-/// If the cluster cannot be read, the directory cannot be used, or the backup is damaged.
+/// If the cluster cannot be read, the directory cannot be used, or the backup is damaged or not whole.
 pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
     if args.list {
         series::list(&args.dir, args.output)?;
     } else if let Some(name) = &args.delete_before {
-        series::delete(&retention::older_than(&args.dir, name)?, args.output)?;
+        let older = retention::older_than(&args.dir, name)?;
+        let kept = Backup::open(&args.dir.join(name))?;
+        args.accepted.check(kept.dir(), &Flaws::of(kept.manifest()), "nothing was deleted")?;
+        series::delete(&older, args.output)?;
     } else if args.delete.is_empty() {
         return take_or_verify(&args).await;
     } else {
@@ -150,8 +164,10 @@ async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<ExitCode> {
             print(if args.verify { "verified" } else { "backed up" }, &dir, &manifest, took)
         }
     })?;
-    let is_whole = args.verify || manifest.changed_groups.is_empty();
-    Ok(if is_whole { Exit::Ok.into() } else { exit::GROUP_CHANGED.into() })
+    let outcome =
+        if args.verify { "its files are intact" } else { "it is kept, and displaces no whole one" };
+    args.accepted.check(&dir, &Flaws::of(&manifest), outcome)?;
+    Ok(Exit::Ok.into())
 }
 
 /// Reads the whole backup, and shows each entry to `visit`.
@@ -262,7 +278,7 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
 pub(super) async fn wait_for_hints(client: &Client, patience: Duration) -> anyhow::Result<Pending> {
     let request = CollectRequest { hints: true, ..CollectRequest::default() };
     let view = first_view(client, request.clone()).await?;
-    let mut wait = HintWait::new(&view, term::now_ms());
+    let mut wait = HintWait::new(&view, view.asked().replicas as usize, term::now_ms());
     let mut pending = wait.observe(&view);
     let (mut fewest, mut progressed) = (pending.deliverable, Instant::now());
     let progress = Progress::start("waiting for hints", None, "hints");

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::backup::flaws::Flaws;
 use crate::backup::manifest::Totals;
 use crate::backup::{Manifest, Method};
 
@@ -20,6 +21,10 @@ pub(super) struct Summary<'a> {
     stored_bytes: u64,
     files: usize,
     partitions: u16,
+    /// Whether it is finished, and neither torn nor incomplete.
+    whole: bool,
+    /// Whether it may hold half of a transaction.
+    torn: bool,
     /// Whether every partition was read from a majority of its replicas.
     complete: bool,
     minority_partitions: &'a [u16],
@@ -31,6 +36,7 @@ pub(super) struct Summary<'a> {
 impl<'a> Summary<'a> {
     pub(super) fn of(manifest: &'a Manifest) -> Self {
         let Manifest { source, incomplete, .. } = manifest;
+        let flaws = Flaws::of(manifest);
         Self {
             id: &manifest.id,
             format: manifest.format,
@@ -43,6 +49,8 @@ impl<'a> Summary<'a> {
             stored_bytes: manifest.stored_bytes(),
             files: manifest.files.len(),
             partitions: source.partitions,
+            whole: manifest.finished_ms > 0 && flaws.is_whole(),
+            torn: flaws.is_torn(),
             complete: incomplete.minority.is_empty() && incomplete.missing.is_empty(),
             minority_partitions: &incomplete.minority,
             missing_partitions: &incomplete.missing,

@@ -23,6 +23,8 @@ pub enum Exit {
     Degraded = 4,
     /// Time ran out; whether the write took place is unknown.
     Unknown = 5,
+    /// A backup may hold half of a transaction, or lack acknowledged writes.
+    NotWhole = 8,
 }
 
 impl From<Exit> for ExitCode {

@@ -19,6 +19,7 @@
 mod address_book;
 mod args;
 mod backup;
+mod backup_flaws;
 mod backup_summary;
 mod balance;
 mod bench;
@@ -53,6 +54,7 @@ mod register;
 mod register_name;
 mod repair;
 mod restore;
+mod restore_target;
 mod ring;
 mod runtime;
 mod salvage;

@@ -5,27 +5,30 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::sync::OnceCell;
 
 use super::args::{self, Target};
-use super::backup::{client, first_view, print_warnings, source_of, verify, wait_for_hints};
+use super::backup::{client, first_view, print_warnings, source_of, verify};
+use super::backup_flaws::Accepted;
 use super::backup_summary::Summary;
 use super::exit::{self, Coded, Exit};
 use super::local_path;
 use super::name::bytes_of;
+use super::restore_target::{require_delivered_hints, require_new};
 use super::series::{self, IfUnsure};
-use crate::backup::compare::find_other_data;
 use crate::backup::fencing::raise_ballots;
+use crate::backup::flaws::Flaws;
 use crate::backup::lineage::{Lineage, Relation};
 use crate::backup::restore::Extremes;
-use crate::backup::restore_target::{Conflict, Named, Restore, Restored};
+use crate::backup::restore_marker::Marker;
+use crate::backup::restore_target::{Conflict, Mode, Named, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
-use crate::backup::{Backup, KeySpace, restore_registers};
+use crate::backup::{Backup, Entry, KeySpace, restore_registers};
 use crate::client::Client;
 use crate::collections::ColdSort as _;
 use crate::item::{exact_label, item_of, printable};
@@ -37,8 +40,8 @@ use crate::text::put_bytes;
 /// The conflicts that the text names. JSON has more.
 const CONFLICTS_SHOWN_MAX: usize = 100;
 
-/// The exit code if the restore finished, but some keys have conflicts.
-const CONFLICTS: u8 = 6;
+/// The exit code if the restore finished, but left selected data out or has conflicts.
+const INCOMPLETE: u8 = 6;
 
 /// Restore a backup into a cluster
 #[derive(Args, Debug)]
@@ -47,11 +50,16 @@ The cluster can have any number of nodes and partitions. The whole backup is ver
 anything is written. Siblings and expiry times are kept, and values that have expired are skipped.
 Registers get new versions, and need a cluster that supports them.
 
-Without --missing-only or --overwrite, the cluster must be empty, or hold only data from this
-backup, even with --prefix. If a restore is interrupted, run the same command again.
+Without --missing-only or --overwrite, the cluster must be empty, or hold only other parts of this
+backup, even with --prefix. If a restore is interrupted, run the same command again. One that has
+finished is not applied again.
+
+A backup that may lack acknowledged writes needs --accept-loss. A selection that may hold half of a
+transaction needs --allow-torn.
 
 A register group is one thing: --overwrite replaces it whole, and deletes its newer items.
---missing-only leaves it alone if it has another value or a newer item.
+--missing-only leaves it alone if it has another value or a newer item. With --merge-groups, it gets
+its missing items back and keeps all others. The same goes for the Redis keys of a hash tag.
 
 --missing-only never replaces a value. A concurrent write survives as a sibling, and its key is
 reported as a conflict. --dry-run checks the cluster's limit on values, but not its limits on
@@ -61,32 +69,38 @@ On a secured cluster, the user needs monitor, and the roles read and write on th
 Without --missing-only or --overwrite, the user must be able to read all keys.
 
 Exit codes: 0 success, 1 an error, a damaged backup or a cluster with other data, 3 a prefix or a
-group matches nothing, 4 the cluster is unavailable, 6 finished with conflicts.
+group matches nothing, 4 the cluster is unavailable, 6 finished, but left selected data out or has
+conflicts, 8 the backup is not whole.
 
 Examples:
   coterie restore /backups/monday --addr new-cluster:7400
   coterie restore /backups/monday --prefix users/ --missing-only --dry-run
-  coterie restore /backups/monday --group cart/7 --missing-only      undo a delete
+  coterie restore /backups/monday --group cart/7 --missing-only --merge-groups      undo a delete
   coterie restore /backups/monday --overwrite      undo later changes to the keys in the backup")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct RestoreArgs {
     /// Directory written by `coterie backup` or `coterie salvage`
     #[arg(value_parser = local_path::directory())]
     dir: PathBuf,
-    /// Restore into a cluster that holds other data; keys that are not in the backup are kept
+    /// Replace the keys and register groups that are in the backup, also deleted ones; others are kept
     #[arg(long)]
     overwrite: bool,
     /// Restore only keys that have no value now, including those that were deleted on purpose
     #[arg(long, conflicts_with = "overwrite")]
     missing_only: bool,
+    /// With --missing-only, also add to changed register groups and hash tags, which mixes old and new
+    #[arg(long, requires = "missing_only", conflicts_with = "overwrite")]
+    merge_groups: bool,
     /// List and count the keys that would be written, and write nothing; write roles are not checked
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     part: Part,
-    /// Skip keys that exceed the cluster's size limits instead of stopping
+    /// Skip keys that exceed the cluster's size limits instead of stopping, and exit with 6
     #[arg(long)]
     skip_oversized: bool,
+    #[command(flatten)]
+    accepted: Accepted,
     /// Give up after this long without progress
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = args::some_time)]
     timeout: Duration,
@@ -126,6 +140,8 @@ struct Selected {
     selection: Selection,
     entries: u64,
     extremes: Extremes,
+    /// Whether it may hold half of a transaction.
+    is_torn: bool,
 }
 
 #[derive(Serialize)]
@@ -141,6 +157,7 @@ struct Document<'a> {
     deleted_items: u64,
     kept_groups: &'a Named,
     stepwise_groups: &'a Named,
+    mixed_groups: &'a Named,
     conflicting_keys: u64,
     conflicts: Vec<Value>,
     dry_run: bool,
@@ -157,6 +174,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let backup = series::open(&args.dir, IfUnsure::Refuse)?;
     let selected = select(&backup, args.part.selection())?;
     print_warnings(backup.manifest());
+    let flaws = Flaws::of(backup.manifest());
+    args.accepted.check_part(backup.dir(), &flaws, selected.is_torn, "nothing was written")?;
     let restored = write(&args, &backup, selected).await.map_err(without_unknown_outcome)?;
     if restored.oversized_keys > 0 {
         let keys = term::count(restored.oversized_keys, "oversized key");
@@ -166,7 +185,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             term::note(format_args!("  {label}: {why}"));
         }
     }
-    print_groups(&restored, args.dry_run);
+    print_groups(&restored, &args);
     if args.missing_only && restored.keys + restored.registers > 0 {
         term::note(
             "note: missing keys include those that were deleted on purpose since the backup",
@@ -185,6 +204,7 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
             deleted_items: restored.deleted_items,
             kept_groups: &restored.kept_groups,
             stepwise_groups: &restored.stepwise_groups,
+            mixed_groups: &restored.mixed_groups,
             conflicting_keys: restored.conflicting_keys,
             conflicts: restored.conflicts.iter().map(conflict_document).collect(),
             dry_run: args.dry_run,
@@ -193,11 +213,10 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
         }),
         Output::Text => print(&restored, args.dry_run, started.elapsed()),
     })?;
-    if restored.conflicting_keys == 0 {
-        return Ok(Exit::Ok.into());
+    if restored.conflicting_keys > 0 {
+        print_conflicts(&restored);
     }
-    print_conflicts(&restored);
-    Ok(CONFLICTS.into())
+    Ok(if restored.is_complete() { Exit::Ok.into() } else { INCOMPLETE.into() })
 }
 
 /// Refuses an empty name, which an unset shell variable gives, and which would select everything.
@@ -206,6 +225,16 @@ fn name() -> impl TypedValueParser<Value = Bytes> {
         let name = Some(bytes_of(&text)).filter(|name| !name.is_empty());
         name.ok_or("it must not be empty; omit the flag to restore the whole backup")
     })
+}
+
+impl RestoreArgs {
+    fn mode(&self) -> Mode {
+        match (self.missing_only, self.merge_groups) {
+            (false, _) => Mode::Replace,
+            (true, false) => Mode::Fill,
+            (true, true) => Mode::Merge,
+        }
+    }
 }
 
 impl Part {
@@ -224,9 +253,12 @@ impl Part {
 fn select(backup: &Backup, selection: Selection) -> anyhow::Result<Selected> {
     let (mut extremes, mut entries, now_ms) = (Extremes::default(), 0, term::now_ms());
     let mut unmatched = selection.patterns.clone();
+    let (flaws, mut is_torn) = (Flaws::of(backup.manifest()), false);
+    let may_tear = |entry: &Entry| flaws.is_torn() && flaws.may_tear(entry);
     verify(backup, |entry| {
         if selection.contains(entry) {
             entries += 1;
+            is_torn = is_torn || may_tear(entry);
             extremes.observe(entry, now_ms);
             unmatched.retain(|pattern| !pattern.matches(entry));
         }
@@ -235,7 +267,11 @@ fn select(backup: &Backup, selection: Selection) -> anyhow::Result<Selected> {
         Some(Pattern::Prefix(prefix)) => format!("--prefix `{}`", printable(prefix)),
         Some(Pattern::Group(group)) => format!("--group `{}`", printable(group)),
         None if entries == 0 && !selection.is_everything() => "the selection".to_owned(),
-        None => return Ok(Selected { selection, entries, extremes }),
+        None => {
+            // The half of a transaction that the backup holds may be the deletion of a group's last item.
+            is_torn |= selection.is_everything() && flaws.is_torn();
+            return Ok(Selected { selection, entries, extremes, is_torn });
+        }
     };
     let is_narrowed = selection.space.is_some() || selection.database.is_some();
     let within = if is_narrowed { " in that key space or database" } else { "" };
@@ -248,7 +284,7 @@ fn select(backup: &Backup, selection: Selection) -> anyhow::Result<Selected> {
 async fn write(
     args: &RestoreArgs,
     backup: &Backup,
-    Selected { selection, entries, extremes }: Selected,
+    Selected { selection, entries, extremes, .. }: Selected,
 ) -> anyhow::Result<Restored> {
     let client = client(&args.target, args.timeout)?;
     let sent_ms = term::now_ms();
@@ -260,116 +296,95 @@ async fn write(
     if let Some(name) = extremes.sorted_set.clone() {
         restore_registers::check_sorted_sets(&client, name, args.timeout).await?;
     }
-    let known = OnceCell::new();
-    let relation = async || known.get_or_try_init(|| relation(&client, backup)).await.copied();
-    if args.missing_only {
-        if relation().await? == Relation::Other {
-            term::note("warning: the backup was taken from another cluster");
-        }
-        if let Some(causes) = wait_for_hints(&client, args.timeout).await?.causes() {
-            term::note(format_args!(
-                "warning: {causes}; a write that a majority lacks can become a hidden sibling of a \
-                 restored value. To find such keys, repeat this with --dry-run once the cluster is \
-                 healthy"
-            ));
-        }
-    } else if !args.overwrite {
-        refuse_other_data(&client, &view, backup, args.timeout).await?;
-        refuse_own_backup(relation().await?)?;
-    }
-    // Raising affects every register. On the backup's own cluster, versions keep rising without it.
-    let is_full = selection.is_everything() && !args.missing_only;
-    if let Some(ballot) = backup.manifest().ballot_floor(sent_ms)
-        && !args.dry_run
-        && (selection.is_everything() || extremes.has_registers)
-        && (is_full || relation().await? != Relation::Same)
-        && !raise_ballots(&client, ballot, args.timeout).await?
-    {
-        term::note(format_args!(
-            "warning: new fencing tokens exceed the old ones only if both clusters' clocks have \
-             always been right; raising them needs feature level 4 and the write role on all keys"
-        ));
-    }
-    // Neither of these can learn the limit from a refused write. An old cluster does not tell it.
-    let value_bytes_max = if args.dry_run || args.missing_only {
-        client.registers().value_bytes_max(Duration::ZERO).await.ok()
-    } else {
-        None
-    };
+    let marker = Marker::new(&client, backup.manifest(), &selection, args.timeout);
     let restore = Restore {
+        value_bytes_max: client.registers().value_bytes_max(args.timeout).await.ok(),
         client,
         cluster: view.asked().cluster_id.parse()?,
         clock_offset_ms,
         patience: args.timeout,
         skip_oversized: args.skip_oversized,
         selection,
-        missing_only: args.missing_only,
+        mode: args.mode(),
         dry_run: args.dry_run,
-        value_bytes_max,
         backup_ms: backup.manifest().finished_ms,
         lacks_group_loads: false.into(),
     };
+    let relation = relation(&restore.client, backup).await?;
+    if args.missing_only {
+        if relation == Relation::Other {
+            term::note("note: the backup was taken from another cluster");
+        }
+        require_delivered_hints(&restore.client, args.timeout, args.accepted).await?;
+    }
+    let needs_new_cluster = !args.missing_only && !args.overwrite;
+    if needs_new_cluster {
+        let mark = marker.read(restore.cluster).await;
+        let mark = mark.context("cannot check for an earlier restore; nothing was written")?;
+        require_new(&restore, backup, view.asked(), relation, mark).await?;
+    }
+    restore.check_largest_value(&extremes)?;
+    if args.dry_run {
+        return run(restore, backup, &extremes, entries, args.output).await;
+    }
+    if needs_new_cluster {
+        marker.write().await.context("cannot begin the restore; run the same command again")?;
+    }
+    keep_tokens_rising(&restore, backup, &extremes, relation, sent_ms).await?;
+    let cluster = restore.cluster;
+    let restored = run(restore, backup, &extremes, entries, args.output).await?;
+    marker.end(cluster).await.context("cannot end the restore; run the same command again")?;
+    Ok(restored)
+}
+
+async fn keep_tokens_rising(
+    restore: &Restore,
+    backup: &Backup,
+    extremes: &Extremes,
+    relation: Relation,
+    now_ms: u64,
+) -> anyhow::Result<()> {
+    // Raising affects every register. On the backup's own cluster, versions keep rising without it.
+    let is_everything = restore.selection.is_everything();
+    let is_full = is_everything && !restore.mode.keeps_values();
+    if let Some(ballot) = backup.manifest().ballot_floor(now_ms)
+        && (is_everything || extremes.has_registers)
+        && (is_full || relation != Relation::Same)
+        && !raise_ballots(&restore.client, ballot, restore.patience).await?
+    {
+        term::note(format_args!(
+            "warning: new fencing tokens exceed the old ones only if both clusters' clocks have \
+             always been right; raising them needs feature level 4 and the write role on all keys"
+        ));
+    }
+    Ok(())
+}
+
+async fn run(
+    restore: Restore,
+    backup: &Backup,
+    extremes: &Extremes,
+    entries: u64,
+    output: Output,
+) -> anyhow::Result<Restored> {
     let progress = Progress::start("restore", Some(entries), "keys");
     let show = |processed: u64, planned: &[String]| {
         progress.set(processed);
         for label in planned {
-            match args.output {
+            match output {
                 Output::Text => progress.line(format_args!("would write {label}"))?,
                 Output::Json => progress.note(format_args!("would write {label}")),
             }
         }
         Ok(())
     };
-    let restored = restore.run(backup, &extremes, show).await;
+    let restored = restore.run(backup, extremes, show).await;
     progress.finish();
     restored
 }
 
 async fn relation(client: &Client, backup: &Backup) -> anyhow::Result<Relation> {
     Ok(Lineage::of(&source_of(client).await?).relation(&backup.manifest().source))
-}
-
-/// A scan cannot find this danger, because it does not show which keys were deleted.
-fn refuse_own_backup(relation: Relation) -> anyhow::Result<()> {
-    let problem = match relation {
-        Relation::Other => return Ok(()),
-        Relation::Same => "was taken from this cluster, so a restore would",
-        Relation::Unknown => {
-            "may be from this cluster before its members changed, so a restore could"
-        }
-    };
-    anyhow::bail!(
-        "the backup {problem} bring back keys that were deleted since; nothing was written. \
-         Restore into a new cluster, or use --missing-only or --overwrite"
-    )
-}
-
-async fn refuse_other_data(
-    client: &Client,
-    view: &ClusterView,
-    backup: &Backup,
-    patience: Duration,
-) -> anyhow::Result<()> {
-    let status = view.asked();
-    let progress = Progress::start("checking the cluster", Some(status.partitions.into()), "");
-    let show = |done: u32| progress.show(done.into(), "partitions");
-    let other =
-        find_other_data(client, patience, status.partitions.try_into()?, backup, show).await;
-    progress.finish();
-    let Some(entry) = other? else { return Ok(()) };
-    let noun = if entry.space == KeySpace::Registers { "the register " } else { "" };
-    let database = match entry.database() {
-        0 => String::new(),
-        database => format!(" in database {database}"),
-    };
-    anyhow::bail!(
-        "the cluster {} holds data that is not in this backup, such as the value of \
-         {noun}`{}`{database}; nothing was written. Restore into an empty cluster, use \
-         --missing-only to add the keys that it lacks, or use --overwrite to replace the keys that \
-         are in the backup",
-        status.cluster_name,
-        entry.name().escape_ascii(),
-    )
 }
 
 /// How far the nodes' median clock is ahead of the local one, beyond what the call's duration explains.
@@ -417,12 +432,16 @@ fn print(restored: &Restored, dry_run: bool, took: Duration) -> anyhow::Result<(
     Ok(())
 }
 
-fn print_groups(Restored { kept_groups, stepwise_groups, .. }: &Restored, dry_run: bool) {
-    let kept = if dry_run { "would be left alone" } else { "were left alone" };
-    let kept =
-        format!("have changed since the backup, and {kept}. To replace them, use --overwrite");
-    let stepwise = "were restored in several steps. If applications wrote to them meanwhile, restore them again";
-    for (groups, what) in [(kept_groups, &kept[..]), (stepwise_groups, stepwise)] {
+fn print_groups(Restored { kept_groups, mixed_groups, .. }: &Restored, args: &RestoreArgs) {
+    let kept = if args.dry_run { "would be left out" } else { "were left out" };
+    let replace = if args.missing_only { "use --overwrite" } else { "delete them first" };
+    let kept = format!(
+        "have changed since the backup, and {kept}. To add their missing items and keep the newer \
+         ones, use --missing-only --merge-groups. To replace them, {replace}"
+    );
+    let mixed = "were written to while they were restored in several steps, and may mix saved and \
+                 newer items. Keep applications away from them, and restore them with --overwrite";
+    for (groups, what) in [(kept_groups, &kept[..]), (mixed_groups, mixed)] {
         if groups.count > 0 {
             let count = term::grouped(groups.count);
             term::note(format_args!("warning: register groups or hash tags ({count}) {what}:"));

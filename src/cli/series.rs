@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::backup_summary::Summary;
 use super::exit;
 use crate::backup::catalog::{self, State, Stored};
+use crate::backup::flaws::Flaws;
 use crate::backup::lineage::Relation;
 use crate::backup::{Backup, Source, retention, series};
 use crate::term::{self, Output};
@@ -50,28 +51,19 @@ pub(super) fn open(dir: &Path, if_unsure: IfUnsure) -> anyhow::Result<Backup> {
     if_unsure.apply(series::passed_over(dir, newest)?)?;
     term::note(format_args!("using the newest backup, {}", newest.dir.display()));
     for older in older.iter().rev() {
-        term::note(format_args!("  older: {}", older.dir.display()));
+        let flaw = older.manifest().and_then(|it| Flaws::of(it).label());
+        let flaw = flaw.map(|label| format!(" ({label})")).unwrap_or_default();
+        term::note(format_args!("  older: {}{flaw}", older.dir.display()));
     }
-    if_unsure.apply(series::check_one_cluster(&finished)?)?;
-    let registers = |stored: &Stored| stored.manifest().map(|it| it.totals.registers);
-    if registers(newest) == Some(0)
-        && let Some(older) = older.last().filter(|it| registers(it) > Some(0))
-    {
-        term::note(format_args!(
-            "warning: it has no registers, unlike {}; an older release leaves them out",
-            older.dir.display()
-        ));
-    }
+    if_unsure.apply(series::other_cluster(&finished).or_else(|| series::emptied(&finished)))?;
     Backup::open(&newest.dir)
 }
 
-/// Applies `--keep` after the backup in `newest` was taken from `source`. Fails only if that backup
-/// is damaged.
+/// Applies `--keep` after the backup in `newest` was taken from `source`. Fails unless that backup
+/// can be read back.
 pub(super) fn prune(root: &Path, newest: &Path, source: &Source, keep: u32) -> anyhow::Result<()> {
     let warn = |text: &dyn std::fmt::Display| term::note(format_args!("warning: {text:#}"));
-    let Ok(pruned) = retention::prune(root, source, keep).inspect_err(|error| warn(error)) else {
-        return Ok(());
-    };
+    let pruned = retention::prune(root, source, keep)?;
     if pruned.deleted > 0 {
         term::note(format_args!("deleted {}", term::count(pruned.deleted, "old backup")));
     }
@@ -114,7 +106,8 @@ pub(super) fn list(root: &Path, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return term::json(&serde_json::json!({ "backups": rows }));
     }
-    let mut table = term::table(&["NAME", "STATE", "KEYS", "REGISTERS", "STORED BYTES", "CLUSTER"]);
+    let mut table =
+        term::table(&["NAME", "STATE", "KEYS", "REGISTERS", "STORED BYTES", "CLUSTER", "WHOLE"]);
     for (row, stored) in rows.iter().zip(&backups) {
         let sizes = stored
             .manifest()
@@ -125,7 +118,11 @@ pub(super) fn list(root: &Path, output: Output) -> anyhow::Result<()> {
             Relation::Other => "other",
             Relation::Unknown => "unknown",
         };
-        table.add_row([row.name, row.state, &keys, &registers, &bytes, cluster]);
+        let whole = match &stored.state {
+            State::Finished(manifest) => Flaws::of(manifest).label().unwrap_or("yes"),
+            State::Unfinished(_) | State::Unreadable(_) => "-",
+        };
+        table.add_row([row.name, row.state, &keys, &registers, &bytes, cluster, whole]);
     }
     Ok(term::line(table.trim_fmt())?)
 }

@@ -141,14 +141,14 @@ async fn a_restore_skips_expired_values_and_stops_at_smaller_limits() {
     let said = run(&target, "restore", dir.path(), &[]).await.exits(1);
     assert_says(&said.err, &["`large`", "2,000 bytes", "3 values", "--skip-oversized"]);
     assert!(contents(&client).await.is_empty());
-    let said = run(&target, "restore", dir.path(), &["--skip-oversized"]).await.exits(0);
+    let said = run(&target, "restore", dir.path(), &["--skip-oversized"]).await.exits(6);
     assert_says(&said.err, &["2 oversized keys", "large: ", "cart: "]);
     assert_says(&said.out, &["restored 1 key", "1 expired value"]);
     assert_restored(&client, &expected).await;
 }
 
 /// The backups of a series, oldest first.
-fn series(root: &Path) -> Vec<PathBuf> {
+pub fn series(root: &Path) -> Vec<PathBuf> {
     let mut dirs: Vec<_> = root.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
     dirs.sort();
     dirs
@@ -156,13 +156,20 @@ fn series(root: &Path) -> Vec<PathBuf> {
 
 /// Removes the fields that older releases did not write from a backup's manifest.
 fn make_old(dir: &Path) {
+    edit_manifest(dir, |manifest| {
+        for field in ["cluster_fingerprint", "all_node_ids"] {
+            manifest["source"].as_object_mut().unwrap().remove(field).unwrap();
+        }
+    });
+}
+
+/// Changes a backup's manifest, and keeps its checksum right.
+pub fn edit_manifest(dir: &Path, change: impl FnOnce(&mut serde_json::Value)) {
     let path = dir.join("manifest.json");
     let mut manifest: serde_json::Value =
         serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
     manifest.as_object_mut().unwrap().remove("checksum");
-    for field in ["cluster_fingerprint", "all_node_ids"] {
-        manifest["source"].as_object_mut().unwrap().remove(field).unwrap();
-    }
+    change(&mut manifest);
     let body = &manifest.to_string()[1..];
     let checksum = xxhash_rust::xxh3::xxh3_128(body.as_bytes());
     std::fs::write(path, format!("{{\n  \"checksum\": \"{checksum:032x}\",\n{body}")).unwrap();

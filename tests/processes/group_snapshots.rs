@@ -119,19 +119,19 @@ async fn a_restore_completes_a_group_or_leaves_it_alone_at_any_size() {
     run(&cluster, &["backup", &backup]).await.exits(0);
     for bank in &banks {
         let whole = vec![100; usize::try_from(bank.accounts).unwrap()];
-        let restore = async |mode| {
-            run(&cluster, &["restore", &backup, mode]).await.exits(0);
+        let restore = async |mode, code| {
+            run(&cluster, &["restore", &backup, mode]).await.exits(code);
             bank.amounts().await
         };
         bank.group.delete("001").await.unwrap();
-        assert_eq!(restore("--missing-only").await, whole);
+        assert_eq!(restore("--missing-only", 0).await, whole);
         bank.group.transact([Step::delete("001"), bank.set(2, 200)]).await.unwrap();
         let changed = bank.amounts().await;
-        assert_eq!(restore("--missing-only").await, changed);
+        assert_eq!(restore("--missing-only", 6).await, changed);
         bank.group.transact([bank.set(2, 100), bank.set(999, 100)]).await.unwrap();
         let changed = bank.group.count(Query::all()).await.unwrap();
-        assert_eq!(restore("--missing-only").await.len() as u64, changed);
-        assert_eq!(restore("--overwrite").await, whole);
+        assert_eq!(restore("--missing-only", 6).await.len() as u64, changed);
+        assert_eq!(restore("--overwrite", 0).await, whole);
         assert_eq!(bank.group.get("999").await.unwrap(), None);
     }
 }
@@ -162,6 +162,9 @@ async fn a_change_between_the_pages_of_a_large_group_is_reported() {
     bank.busy(wait_until(LONG, "no export has noticed a transfer", is_noticed)).await;
     let manifest = std::fs::read_to_string(backup(attempts.get() - 1) + "/manifest.json").unwrap();
     assert!(manifest.contains("half of a transaction: large"), "{manifest}");
+    let torn = backup(attempts.get() - 1);
+    run(&cluster, &["backup", &torn, "--verify"]).await.exits(8);
+    run(&cluster, &["restore", &torn, "--overwrite"]).await.exits(8);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -62,5 +62,6 @@ async fn export_and_salvage_save_every_surviving_key_and_agree_on_the_gaps() {
     assert_eq!(report["keys"], surviving.len());
     let is_unchanged = before == directories.each_ref().map(|directory| files_of(directory, &[]));
     assert!(is_unchanged, "salvage changed a data directory");
-    coterie(&["backup", "--verify", to]).await.exits(0);
+    coterie(&["backup", "--verify", to]).await.exits(8);
+    coterie(&["backup", "--verify", to, "--accept-loss"]).await.exits(0);
 }

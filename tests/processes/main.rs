@@ -17,6 +17,7 @@
 mod acknowledged_writes;
 mod additions;
 mod backup;
+mod backup_guards;
 mod bad_calls;
 mod batches;
 mod broken_disks;

@@ -266,6 +266,6 @@ async fn the_advised_salvage_saves_the_data_of_a_lost_majority() {
     coterie(&command.split(' ').skip(1).collect::<Vec<_>>()).await;
 
     let mut new = Cluster::plan(None, 1).run().await;
-    run(&new, &format!("coterie restore {}", backup.display())).await.exits(0);
+    run(&new, &format!("coterie restore {} --accept-loss", backup.display())).await.exits(0);
     assert_whole(&mut new, 1).await;
 }

@@ -133,11 +133,13 @@ async fn a_backup_and_a_salvage_restore_the_registers() {
     drop(source);
 
     let target = Cluster::start_with(1, "partitions = 7\n").await;
-    // The second restore finds only data that its backup has too.
-    for from in [&rescue, &backup] {
-        assert_says(&run(&target, &["restore", from]).await.exits(0).out, &["and 9 registers"]);
-        assert_copied(&target, &expected).await;
-    }
+    assert_says(&run(&target, &["restore", &rescue]).await.exits(0).out, &["and 9 registers"]);
+    assert_copied(&target, &expected).await;
+    // Another backup with the same data would revive deleted keys too.
+    assert_says(
+        &run(&target, &["restore", &backup]).await.exits(1).err,
+        &["already been restored"],
+    );
     set(&target, b"shared", b"changed", 0).await;
     let changed = contents(&target).await;
     assert_says(
@@ -176,7 +178,7 @@ async fn a_cluster_that_cannot_take_the_registers_gets_nothing_and_is_still_back
     let small = Cluster::start_with(1, &format!("{SMALL}[limits]\nvalue_bytes = \"1KiB\"\n")).await;
     assert_says(&run(&small, &["restore", &backup]).await.exits(1).err, &["--skip-oversized"]);
     assert!(contents(&small).await.is_empty());
-    let said = run(&small, &["restore", &backup, "--skip-oversized"]).await.exits(0);
+    let said = run(&small, &["restore", &backup, "--skip-oversized"]).await.exits(6);
     assert_says(&said.err, &["lock (a register): "]);
     assert_eq!(contents(&small).await.len(), 8);
 }

@@ -25,23 +25,33 @@ const SMALL: &str = "partitions = 16\n";
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// A connection whose request has not reached the node yet.
-struct Held {
+pub struct Held {
     request: Vec<u8>,
     client: TcpStream,
     node: TcpStream,
 }
 
+impl Held {
+    /// Lets the request, and all that follows it, reach the node.
+    pub async fn release(mut self) {
+        self.node.write_all(&self.request).await.unwrap();
+        tokio::spawn(async move {
+            tokio::io::copy_bidirectional(&mut self.client, &mut self.node).await
+        });
+    }
+}
+
 /// Runs a command. `flags` are separated by single spaces.
-async fn run(address: &str, command: &str, dir: &Path, flags: &str) -> Said {
+pub async fn run(address: &str, command: &str, dir: &Path, flags: &str) -> Said {
     let words = [command, dir.to_str().unwrap(), "--addr", address, "--pinned"];
     coterie(&words.into_iter().chain(flags.split_terminator(' ')).collect::<Vec<_>>()).await
 }
 
 /// Starts a restore through a proxy, which holds the first request that contains `marker`.
-async fn restore_until(
+pub async fn restore_until(
     cluster: &Cluster,
     dir: &Path,
-    prefix: &str,
+    flags: &str,
     marker: &'static [u8],
 ) -> (Held, tokio::task::JoinHandle<Said>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -71,7 +81,7 @@ async fn restore_until(
             });
         }
     });
-    let (dir, flags) = (dir.to_owned(), format!("--missing-only --prefix {prefix}"));
+    let (dir, flags) = (dir.to_owned(), flags.to_owned());
     let restore = tokio::spawn(async move { run(&proxy, "restore", &dir, &flags).await });
     (tokio::time::timeout(PATIENCE, held.recv()).await.unwrap().unwrap(), restore)
 }
@@ -103,7 +113,9 @@ async fn rehearse_and_restore(cluster: &Cluster, dir: &Path, flags: &str) -> (Ve
         document
     };
     let (address, before) = (cluster.address(0), state(cluster).await);
-    let dry = run(&address, "restore", dir, &format!("--dry-run -o json {flags}")).await.exits(0);
+    let code = if flags.contains("--skip-oversized") { 6 } else { 0 };
+    let dry =
+        run(&address, "restore", dir, &format!("--dry-run -o json {flags}")).await.exits(code);
     let after = state(cluster).await;
     assert_eq!(after.0, before.0);
     // A register is looked up with a condition that cannot hold. That counts as a write, and like a
@@ -112,7 +124,7 @@ async fn rehearse_and_restore(cluster: &Cluster, dir: &Path, flags: &str) -> (Ve
     if !flags.contains("--missing-only") || has_registers == [false; 2] {
         assert_eq!(after, before);
     }
-    let real = run(&address, "restore", dir, &format!("-o json {flags}")).await.exits(0);
+    let real = run(&address, "restore", dir, &format!("-o json {flags}")).await.exits(code);
     assert_eq!(counts(&dry), counts(&real));
     let listed = dry.err.lines().filter_map(|line| line.strip_prefix("would write "));
     let mut listed: Vec<String> = listed.map(str::to_owned).collect();
@@ -268,12 +280,10 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     };
 
     // An application writes between the read and the write.
-    let (mut held, running) = restore_until(&cluster, dir, "raced", b"saved").await;
+    let (held, running) =
+        restore_until(&cluster, dir, "--missing-only --prefix raced", b"saved").await;
     client.set("raced", "newer").await.unwrap();
-    held.node.write_all(&held.request).await.unwrap();
-    tokio::spawn(
-        async move { tokio::io::copy_bidirectional(&mut held.client, &mut held.node).await },
-    );
+    held.release().await;
     let said = running.await.unwrap().exits(6);
     assert_says(&said.err, &["raced: the restored value hides", "--all-siblings"]);
     assert_eq!(values(&client, "raced").await, ["saved", "newer"]);
@@ -282,7 +292,8 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     restore("raced").await.exits(0);
 
     // The write takes effect, but its reply is lost.
-    let (mut held, running) = restore_until(&cluster, dir, "retried", b"saved").await;
+    let (mut held, running) =
+        restore_until(&cluster, dir, "--missing-only --prefix retried", b"saved").await;
     held.node.write_all(&held.request).await.unwrap();
     let is_written = async || !values(&client, "retried").await.is_empty();
     wait_until(PATIENCE, "the write does not arrive", is_written).await;
@@ -291,7 +302,8 @@ async fn missing_keys_are_restored_without_losing_a_write_through_races_and_faul
     assert_eq!(values(&client, "retried").await, ["saved"]);
 
     // The command is killed between two siblings.
-    let (held, running) = restore_until(&cluster, dir, "cart", b"value 1").await;
+    let (held, running) =
+        restore_until(&cluster, dir, "--missing-only --prefix cart", b"value 1").await;
     running.abort();
     running.await.unwrap_err();
     assert_says(&restore("cart").await.exits(6).err, &["cart: it has an older sibling"]);

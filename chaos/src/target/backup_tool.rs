@@ -58,6 +58,8 @@ impl BackupTool {
     ) -> anyhow::Result<()> {
         let mut command = Command::new(&self.program);
         command.arg(verb).arg(&self.backup).args(["--addr", &addresses.join(",")]);
+        // Faults leave hints undelivered. The checkers then judge what the backup really lacks.
+        command.arg("--accept-loss");
         for name in CREDENTIAL_VARIABLES {
             command.env_remove(name);
         }

@@ -21,8 +21,7 @@ const ELSEWHERE: &[(&str, Kind, &str)] = &[
     ("decommission", Kind::Exit(5), "the same"),
     ("remove", Kind::Exit(5), "the same"),
     ("heal", Kind::Exit(5), "20 s of silence: `cli::exit` tests the code"),
-    ("backup", Kind::Exit(8), "it needs a race: `processes::group_snapshots` tests it"),
-    ("export", Kind::Exit(8), "the same"),
+    ("export", Kind::Exit(8), "it needs a race: `processes::group_snapshots` tests it"),
     ("restore", Kind::Exit(6), "it needs a race: `processes::selective_restore` tests it"),
 ];
 

@@ -21,13 +21,16 @@ async fn the_last_of_three_nodes_is_exported_and_salvaged() {
         "coterie salvage node-0 --to rescue",
         "coterie salvage node-0 --to node-0/rescue --accept-loss",
         "coterie salvage node-0 --to rescue --accept-loss",
+        "coterie backup --verify rescue",
+        "coterie restore rescue",
         "coterie salvage node-0 node-1 --to complete -o json",
         "coterie salvage . --to other -o json",
     ] {
         session.run(line).await;
     }
     let filters = [
-        (r"(?m)^2> +(checking|salvage): \d.*\n", ""),
+        (r"(?m)^2> +(checking|salvage|verify): \d.*\n", ""),
+        (r"\d{4}-\d\d-\d\dT[\d:]+Z", "[date]"),
         (r#""stored_bytes": \d+"#, r#""stored_bytes": [n]"#),
     ];
     session.filtered_is("recovery", &filters);

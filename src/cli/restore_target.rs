@@ -1,0 +1,86 @@
+//! What `restore` requires of a cluster before its first write.
+
+use std::time::Duration;
+
+use super::backup::wait_for_hints;
+use super::backup_flaws::Accepted;
+use super::exit::{Coded, Exit};
+use crate::backup::compare::{Holds, compare};
+use crate::backup::lineage::Relation;
+use crate::backup::restore_marker::Mark;
+use crate::backup::restore_target::Restore;
+use crate::backup::{Backup, Entry, KeySpace};
+use crate::client::Client;
+use crate::proto::StatusResponse;
+use crate::term::{self, Progress};
+
+/// Without a flag, a restore goes into a new cluster, or resumes there. A scan does not show which keys were
+/// deleted, so it cannot find the danger in the backup's own cluster, or after a finished restore.
+pub(super) async fn require_new(
+    restore: &Restore,
+    backup: &Backup,
+    status: &StatusResponse,
+    relation: Relation,
+    mark: Mark,
+) -> anyhow::Result<()> {
+    let progress = Progress::start("checking the cluster", Some(status.partitions.into()), "");
+    let show = |done: u32| progress.show(done.into(), "partitions");
+    let holds = compare(restore, status.partitions.try_into()?, backup, show).await;
+    progress.finish();
+    let problem = match (holds?, relation, mark) {
+        (Holds::Other(entry), ..) => return Err(other_data(status, &entry)),
+        (_, Relation::Same, _) => "the backup was taken from this cluster, so a restore would",
+        (_, Relation::Unknown, _) => {
+            "the backup may be from this cluster before its members changed, so a restore could"
+        }
+        (_, Relation::Other, Mark::Unfinished)
+        | (Holds::Nothing, Relation::Other, Mark::Absent) => {
+            return Ok(());
+        }
+        (_, Relation::Other, Mark::Finished) | (Holds::Selected, Relation::Other, Mark::Absent) => {
+            "this data has already been restored into the cluster, so another restore would"
+        }
+    };
+    anyhow::bail!(
+        "{problem} bring back keys that were deleted since; nothing was written. Restore into a \
+         new cluster, or use --missing-only or --overwrite"
+    )
+}
+
+/// A key that looks missing may have a write that is still in a hint, which the restored value would hide.
+pub(super) async fn require_delivered_hints(
+    client: &Client,
+    patience: Duration,
+    accepted: Accepted,
+) -> anyhow::Result<()> {
+    let pending = wait_for_hints(client, patience).await?;
+    let Some(causes) = pending.causes() else { return Ok(()) };
+    if pending.hides_writes && !accepted.accept_loss {
+        let message = format!(
+            "{causes}, so a restored value could hide an acknowledged write; nothing was written. \
+             Try again once the cluster is healthy, or add --accept-loss"
+        );
+        return Err(Coded::error(Exit::Degraded, message));
+    }
+    term::note(format_args!(
+        "warning: {causes}; a write that a majority lacks can become a hidden sibling of a restored \
+         value. To find such keys, repeat this with --dry-run once the cluster is healthy"
+    ));
+    Ok(())
+}
+
+fn other_data(status: &StatusResponse, entry: &Entry) -> anyhow::Error {
+    let noun = if entry.space == KeySpace::Registers { "the register " } else { "" };
+    let database = match entry.database() {
+        0 => String::new(),
+        database => format!(" in database {database}"),
+    };
+    anyhow::anyhow!(
+        "the cluster {} holds data that is not in this backup, such as the value of \
+         {noun}`{}`{database}; nothing was written. Restore into an empty cluster, use \
+         --missing-only to add the keys that it lacks, or use --overwrite to replace the keys that \
+         are in the backup",
+        status.cluster_name,
+        entry.name().escape_ascii(),
+    )
+}
