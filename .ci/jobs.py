@@ -94,6 +94,21 @@ def check_commands(kubectl: str, cron_job: Any) -> None:
     demand(not job["spec"].get("podFailurePolicy"), "its failure policy names absent containers")
 
 
+def check_a_backup_that_is_not_whole(cron_job: Any) -> None:
+    """Every upload runs, and the Job then fails without taking another backup."""
+    job = cron_job["spec"]["jobTemplate"]
+    flags = {"--allow-torn", "--accept-loss"}
+    *earlier, last = containers(job)
+    for step in earlier:
+        is_accepted = step["args"][0] != "backup" or flags <= set(step["args"])
+        demand(is_accepted, f"{step['name']} would stop the upload")
+    demand(last["args"][0] == "backup" and not flags & set(last["args"]), "the Job would succeed")
+    rules = job["spec"]["podFailurePolicy"]["rules"]
+    codes = [rule["onExitCodes"] for rule in rules if rule["action"] == "FailJob"]
+    final = {it["containerName"] for it in codes if (8 in it["values"]) == (it["operator"] == "In")}
+    demand(last["name"] in final, "the Job would be retried")
+
+
 def copy(root: Path, steps: list[Any]) -> bool:
     """Runs rclone's containers, with directories of `root` as the volumes and the bucket."""
     env = {"PATH": os.environ["PATH"], "RCLONE_CONFIG": os.devnull, "RCLONE_RETRIES": "1"}
@@ -115,7 +130,7 @@ def files(root: Path) -> dict[str, str]:
 
 
 def check_bucket(kubectl: str, cron_job: Any, root: Path) -> None:
-    backup, *upload = containers(cron_job["spec"]["jobTemplate"])
+    backup, *upload, _ = containers(cron_job["spec"]["jobTemplate"])
     demand("credentials" in json.dumps(backup), "the backup has no token")
     demand("credentials" not in json.dumps(upload), "rclone gets the cluster's token")
     if not shutil.which("rclone"):
@@ -146,6 +161,7 @@ def main(kubectl: str, *rendered: str) -> None:
         documents = yaml.safe_load_all(Path(path).read_text())
         (cron_job,) = (one for one in documents if one and one["kind"] == "CronJob")
         check_commands(kubectl, cron_job)
+        check_a_backup_that_is_not_whole(cron_job)
         if "coterie-upload" in cron_job["metadata"]["labels"]:
             with tempfile.TemporaryDirectory() as root:
                 check_bucket(kubectl, cron_job, Path(root))

@@ -74,6 +74,13 @@ class Restore(unittest.TestCase):
     def test_a_failed_restore_keeps_applications_out(self) -> None:
         self.assertNotIn(OPEN, self.calls("load", 1, FAIL="^restore"))
 
+    def test_a_flaw_is_accepted_in_every_step_but_only_on_request(self) -> None:
+        flags = "--allow-torn --accept-loss"
+        calls = self.calls(f"load {flags}", 0, FAIL="--verify").splitlines()
+        steps = [call.split()[0] for call in calls if call.endswith(flags)]
+        self.assertEqual(steps, ["backup", "fetch", "restore"])
+        self.assertNotRegex(self.calls("load", 0), "--allow-torn|--accept-loss")
+
     def test_new_volumes_are_neither_salvaged_nor_deleted(self) -> None:
         self.assertNotIn("--mount", self.calls("salvage", 0, STATE="closed|||"))
         calls = self.calls("load", 0, STATE="closed|||", FAIL="--verify")

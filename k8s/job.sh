@@ -4,7 +4,7 @@
 #
 #   k8s/job.sh                                    takes a backup now
 #   k8s/job.sh list                               lists the backups on the volume and in the bucket
-#   k8s/job.sh fetch NAME                         downloads a backup from the bucket, and verifies it
+#   k8s/job.sh fetch NAME [FLAG]...               downloads a backup from the bucket, and verifies it
 #   k8s/job.sh backup /backups --verify
 #   k8s/job.sh --mount data-coterie-0 salvage /mnt/data-coterie-0/node --to /backups/rescue
 #
@@ -44,7 +44,7 @@ while [ "${1:-}" = --mount ]; do
     shift 2
 done
 if [[ ${1:-} = -* || (-n $claims && $# = 0) || (${1:-} = fetch && ! ${2:-} =~ ^[[:alnum:]][^/]*$) ]]; then
-    echo "usage: $0 [list | fetch NAME | [--mount CLAIM]... COMMAND [ARGUMENT]...]" >&2
+    echo "usage: $0 [list | fetch NAME [FLAG]... | [--mount CLAIM]... COMMAND [ARGUMENT]...]" >&2
     exit 2
 fi
 
@@ -60,12 +60,14 @@ if [[ $manifest != *copy-manifests* ]]; then
             ;;
     esac
 elif [ $# = 0 ]; then
-    containers="backup copy-data copy-manifests"
+    containers="backup copy-data copy-manifests verify"
 else
     # A command uploads nothing. rclone's container stays in second place while copy_first needs it.
-    edits+=", {\"op\": \"move\", \"from\": \"$pod/initContainers/0\", \"path\": \"$pod/containers/0\"}"
+    edit "$pod/containers" "[]"
+    for _ in backup copy-data; do
+        edits+=", {\"op\": \"move\", \"from\": \"$pod/initContainers/0\", \"path\": \"$pod/containers/-\"}"
+    done
     edit "$pod/initContainers" "[]"
-    edit /spec/podFailurePolicy null
     case $1 in
         list)
             edit "$pod/volumes/-" '{"name": "catalog", "emptyDir": {}}'
@@ -81,7 +83,7 @@ else
             edit "$pod/containers/1/volumeMounts/0/readOnly" false
             # A repeated download replaces damaged files, and leaves no temporary ones.
             copy_first download "\$(REMOTE)/$2" "/backups/$2" --checksum --inplace
-            set -- backup "/backups/$2" --verify
+            set -- backup "/backups/$2" --verify "${@:3}"
             ;;
     esac
     edits+=", {\"op\": \"remove\", \"path\": \"$pod/containers/1\"}"
@@ -90,6 +92,7 @@ if [ $# -gt 0 ]; then
     edit "$pod/containers/0/args" "$(json_list "$@")"
     # A refusal would be the same on every attempt.
     edit /spec/backoffLimit 0
+    edit /spec/podFailurePolicy null
     # The CronJob would count a Job that it owns as a backup, which silences CoterieBackupMissed.
     edit /metadata/ownerReferences "[]"
     # A claim cannot be deleted while a finished pod still mounts it.

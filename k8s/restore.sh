@@ -22,6 +22,7 @@ usage: $0 STEP
   close                                               stop the nodes, and lock out applications
   salvage [CLAIM]... [--accept-loss]                  make a backup from the old data volumes
   load [NAME] [--discard-volumes] [--skip-oversized]  replace the volumes, restore, and open
+       [--allow-torn] [--accept-loss]
   open                                                admit applications to whatever the nodes hold
 NAMESPACE and FULLNAME select another namespace and StatefulSet than coterie.
 EOF
@@ -208,7 +209,7 @@ step_salvage() {
         return
     fi
     # After an interrupted `load`, a second salvage would have fewer volumes to read.
-    if $is_new || ! "$job" backup "/backups/$salvage" --verify; then
+    if $is_new || ! "$job" backup "/backups/$salvage" --verify --accept-loss; then
         stop_nodes
         salvage=salvage-$(date -u +%Y%m%dT%H%M%SZ)
         "$job" "${mounts[@]}" salvage "${directories[@]}" --to "/backups/$salvage" ${accept:+"$accept"}
@@ -218,11 +219,12 @@ step_salvage() {
 }
 
 step_load() {
-    local backup="" discard=false skip="" claims report doomed="" unsaved=""
+    local backup="" discard=false skip="" claims report doomed="" unsaved="" accepted=()
     for argument; do
         case $argument in
             --discard-volumes) discard=true ;;
             --skip-oversized) skip=$argument ;;
+            --allow-torn | --accept-loss) accepted+=("$argument") ;;
             *)
                 [[ -z $backup && $argument =~ ^[[:alnum:]][^/]*$ ]] || usage
                 backup=$argument
@@ -241,11 +243,12 @@ step_load() {
     done
     [ -z "$unsaved" ] || fail "nothing was deleted, because these volumes may have writes that $backup" \
         "lacks:$unsaved. Run '$0 salvage', or add --discard-volumes"
-    if report=$("$job" backup "/backups/$backup" --verify 2>&1); then
+    if report=$("$job" backup "/backups/$backup" --verify ${accepted[@]+"${accepted[@]}"} 2>&1); then
         echo "$report"
     else
-        echo "The volume has no intact copy of $backup; trying the bucket."
-        "$job" fetch "$backup" || fail "$report"$'\n'"cannot verify $backup, so nothing was deleted"
+        echo "The volume has no usable copy of $backup; trying the bucket."
+        "$job" fetch "$backup" ${accepted[@]+"${accepted[@]}"} ||
+            fail "$report"$'\n'"cannot verify $backup, so nothing was deleted"
     fi
 
     admit_job
@@ -257,8 +260,10 @@ step_load() {
     wait_for_nodes
     kube exec "$name-0" -- coterie status --pinned --exit-when-healthy --timeout 15m
     # The nodes advertise their usual port, so the client must not discover them.
-    "$job" restore "/backups/$backup" --pinned "--addr=$name-0.$name-gossip.$namespace.svc:$port" ${skip:+"$skip"} ||
-        fail "applications are still locked out. Repeat this step; --discard-volumes starts from empty volumes"
+    "$job" restore "/backups/$backup" --pinned "--addr=$name-0.$name-gossip.$namespace.svc:$port" \
+        ${skip:+"$skip"} ${accepted[@]+"${accepted[@]}"} ||
+        fail "applications are still locked out. If the log shows that the restore has finished, check what" \
+            "it left out, and run '$0 open'. Otherwise repeat this step; --discard-volumes starts from empty volumes"
     step_open
     echo "Restored $backup. Restart the applications' pods."
     echo "The ring is new: repeat any 'coterie apply' that changed the replication factor, weights or zones."

@@ -54,14 +54,19 @@ spec:
     spec:
       backoffLimit: 6
       activeDeadlineSeconds: 72000
-      {{- if $s3.enabled }}
       podFailurePolicy:
         rules:
+          {{- if $s3.enabled }}
           - action: FailJob
             onExitCodes: {containerName: copy-data, operator: NotIn, values: [0]}
           - action: FailJob
             onExitCodes: {containerName: copy-manifests, operator: NotIn, values: [0]}
-      {{- end }}
+          - action: FailJob
+            onExitCodes: {containerName: verify, operator: NotIn, values: [0]}
+          {{- else }}
+          - action: FailJob
+            onExitCodes: {containerName: backup, operator: In, values: [8]}
+          {{- end }}
       template:
         {{- $labels := dict "app.kubernetes.io/name" "coterie-backup" "app.kubernetes.io/instance" .Release.Name "coterie-client" "true" }}
         metadata: {{- include "coterie.jobMetadata" (list . $labels dict) | nindent 10 }}
@@ -71,7 +76,7 @@ spec:
             - name: backup
               image: {{ include "coterie.image" . }}
               imagePullPolicy: {{ .Values.image.pullPolicy }}
-              args: [backup, /backups, --keep={{ int $backup.keep }}, "--addr={{ $name }}:7400"]
+              args: [backup, /backups, --keep={{ int $backup.keep }}, "--addr={{ $name }}:7400"{{ if $s3.enabled }}, --allow-torn, --accept-loss{{ end }}]
               {{- include "coterie.backupContainer" . | nindent 14 }}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
@@ -85,10 +90,17 @@ spec:
             - name: copy-data
               args: [copy, /backups, $(REMOTE), -v, --exclude-if-present=checkpoint.json, --include=/*Z/data-*.bin, --ignore-existing]
               {{- include "coterie.rcloneContainer" . | nindent 14 }}
-          containers:
             - name: copy-manifests
               args: [copy, /backups, $(REMOTE), -v, --exclude-if-present=checkpoint.json, --include=/*Z/manifest.json, --immutable, --checksum]
               {{- include "coterie.rcloneContainer" . | nindent 14 }}
+          containers:
+            - name: verify
+              image: {{ include "coterie.image" . }}
+              imagePullPolicy: {{ .Values.image.pullPolicy }}
+              args: [backup, /backups, --verify]
+              {{- include "coterie.backupContainer" . | nindent 14 }}
+              volumeMounts:
+                - {name: backups, mountPath: /backups, readOnly: true}
           {{- end }}
           volumes:
             - name: backups

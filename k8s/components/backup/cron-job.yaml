@@ -15,6 +15,11 @@ spec:
     spec:
       # A new pod resumes the backup of the pod that failed.
       backoffLimit: 6
+      # With exit code 8, the backup is kept, but is not whole. Another attempt would meet the same load.
+      podFailurePolicy:
+        rules:
+          - action: FailJob
+            onExitCodes: {containerName: backup, operator: In, values: [8]}
       # Less than a day, so that a stuck Job cannot block the next one.
       activeDeadlineSeconds: 72000
       template:

@@ -1,4 +1,5 @@
 # It must hold one backup more than --keep: the oldest is deleted only after the newest has finished.
+# Repeated and torn backups need more; see docs/backup.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

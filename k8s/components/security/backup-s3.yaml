@@ -1,4 +1,4 @@
-# With backup-s3, the backup is an init container. Move the credentials there, away from rclone.
+# With backup-s3, the backup is an init container. Move the credentials there, away from the last container.
 - op: move
   from: /spec/jobTemplate/spec/template/spec/containers/0/env
   path: /spec/jobTemplate/spec/template/spec/initContainers/0/env
