@@ -160,12 +160,14 @@ def normalize(value: Any, field: str = "") -> Any:
 
 def compare(helm: str, overlay: Path) -> None:
     kustomized, charted = parse(overlay.read_text()), render(helm, EQUIVALENTS[overlay.stem])
+    if "CronJob/coterie-backup" in kustomized:
+        kustomized |= parse((ROOT / "k8s/components/backup/volume-claim.yaml").read_text())
     for key in kustomized.keys() & charted.keys():
-        # The base has no namespace, and the chart labels more objects.
+        # The base and the backups' claim have no namespace, and the chart labels more objects.
         ours, theirs = charted[key]["metadata"], kustomized[key]["metadata"]
         theirs["labels"] = ours.get("labels", {}) | theirs.get("labels", {})
-        if overlay.stem in ("base", "relaxed"):
-            theirs["namespace"] = "coterie"
+        if "namespace" in ours:
+            theirs.setdefault("namespace", "coterie")
     sides = []
     for objects, skipped in (kustomized, NOT_COMPARED), (charted, NOT_COMPARED + ONLY_IN_CHART):
         inline_settings(objects)

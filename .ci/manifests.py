@@ -28,6 +28,8 @@ TEXT = {"type": "string", "minLength": 1}
 TEXTS = {"type": "object", "additionalProperties": TEXT}
 REDIS_PORT = 6379
 THROWAWAY = "k3d"
+# Users apply it beside the overlay.
+BACKUP_CLAIM = yaml.safe_load((Path(__file__).parent.parent / "k8s/components/backup/volume-claim.yaml").read_text())
 # The port of each Redis component, and the rendered overlays that include it.
 WITH_REDIS = {"redis": (REDIS_PORT, {"all", "all-secure", "k3d"}), "redis-cluster": (6380, {"all", "all-secure"})}
 # How a dashboard query keeps to the selected cluster: by target labels, and then by node.
@@ -191,7 +193,8 @@ def check_node(stateful_set):
 
 def check_backup(cron_job, documents):
     """The command must work without a shell, night after night, on a volume that outlives the pod."""
-    named = {(d["kind"], d["metadata"]["name"]): d for d in documents}
+    named = {(d["kind"], d["metadata"]["name"]): d for d in [*documents, BACKUP_CLAIM]}
+    check_schema(BACKUP_CLAIM)
     job = cron_job["spec"]["jobTemplate"]["spec"]
     demand(cron_job["spec"]["concurrencyPolicy"] == "Forbid", "two backups may run at once")
     demand(job["activeDeadlineSeconds"] < 86_400, "a stuck Job would block the next day's")
@@ -268,7 +271,7 @@ def check_durability(overlay: str, documents: list[dict[str, Any]]) -> None:
     """Only a throwaway loses its data with one host, or with `kubectl delete -k`."""
     if overlay == THROWAWAY:
         return
-    owned = {one["kind"] for one in documents} & {"Namespace"}
+    owned = {one["kind"] for one in documents} & {"Namespace", "PersistentVolumeClaim"}
     demand(not owned, f"`kubectl delete -k` would delete volumes, with {sorted(owned)}")
     (nodes,) = (flows.template_of(one)["spec"] for one in documents if one["kind"] == "StatefulSet")
     terms = nodes["affinity"]["podAntiAffinity"].get("requiredDuringSchedulingIgnoredDuringExecution", [])
