@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
+use super::supervise::SuperviseArgs;
 use crate::cli::args::{self, Target};
 use crate::cli::delete_prefix::PrefixArgs;
 use crate::cli::name;
@@ -276,8 +277,9 @@ Examples:
 Waits for the lock, runs the command, renews the lock meanwhile, and then releases it. The command
 gets a fencing token in COTERIE_FENCING_TOKEN, which is higher than that of every earlier holder.
 
-If the lock cannot be renewed, the command's process group gets SIGTERM shortly before the lock
-expires, and SIGKILL when it does. SIGINT and SIGTERM are forwarded to the group.
+If the lock cannot be renewed, the command and all of its descendants get SIGTERM shortly before the
+lock expires, and SIGKILL when it does. SIGINT and SIGTERM are forwarded to all of them. Whatever
+still runs when the command ends, or when coterie is killed, gets SIGKILL. This needs Linux.
 
 Exit codes: that of the command, 6 the lock was still taken after --wait, 7 the lock was lost.
 `coterie register --help` lists the others.
@@ -286,6 +288,8 @@ Examples:
   coterie register lock nightly -- ./report.sh
   coterie register lock nightly --wait 0s -- ./report.sh    skip it if it is already running")]
     Lock(LockArgs),
+    #[command(hide = true)]
+    Supervise(SuperviseArgs),
 }
 
 /// One register, and how to reach it.
@@ -439,7 +443,7 @@ pub(super) struct LockArgs {
     /// Give up if the lock is still taken after this duration; by default, keep waiting
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     pub(super) wait: Option<Duration>,
-    /// Let the command read from the terminal; it then survives if coterie is killed, and signals do not reach its child processes
+    /// Let the command read from the terminal
     #[arg(long)]
     pub(super) foreground: bool,
     /// The command and its arguments

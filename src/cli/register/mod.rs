@@ -1,12 +1,14 @@
 //! `register`: atomic operations on the second key space.
 
 mod args;
+mod descendants;
 mod listing;
 mod lock;
 mod output;
 mod query;
 mod scan;
 mod steps;
+mod supervise;
 mod transact;
 mod update;
 
@@ -75,6 +77,7 @@ pub async fn register(args: RegisterArgs) -> anyhow::Result<ExitCode> {
         Command::Scan(args) => scan::scan(args).await,
         Command::Update(args) => update::update(&args).await,
         Command::Lock(args) => lock::lock(&args).await,
+        Command::Supervise(args) => supervise::supervise(&args).await,
     }
 }
 

@@ -90,3 +90,44 @@ async fn a_command_runs_only_while_its_lock_is_held() {
     }
     session.filtered_is("register-locks", FILTERS);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_descendant_of_a_locked_command_outlives_the_lock() {
+    let (_cluster, session) = start().await;
+    // The daemon has its own session and no parent, and ignores SIGTERM.
+    let start = r#"(setsid sh -c "trap \"\" TERM; echo \$\$ >daemon; exec sleep 100" >/dev/null 2>&1 &)
+        until test -s daemon && test -s holder; do sleep 0.05; done"#;
+    for (number, (flags, event, code)) in [
+        ("", "true", 0),
+        ("--foreground", "true", 0),
+        ("", "coterie register delete $JOB; sleep 100", 7),
+        ("", "kill -TERM $(cat holder); sleep 100", 143),
+        ("", "kill -KILL $PPID; sleep 100", 137),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let line = format!(
+            "export JOB=job-{number}; rm -f daemon holder
+            coterie register lock $JOB {flags} -- timeout 100 sh -c '{start}; {event}' &
+            echo $! >holder; wait $!"
+        );
+        session.unrecorded(&line).await.exits(code);
+        session.unrecorded("test ! -e /proc/$(cat daemon)").await.exits(0);
+    }
+    let line = format!(
+        "rm -f daemon holder
+        coterie register lock killed -- sh -c '{start}; kill -KILL $(cat holder); sleep 100' &
+        echo $! >holder; wait $!"
+    );
+    session.unrecorded(&line).await.exits(137);
+    session.until("test ! -e /proc/$(cat daemon)").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_leaves_alone_the_children_that_it_inherits() {
+    let (_cluster, session) = start().await;
+    let reader = "mkfifo pipe; (cat pipe; echo survived) &";
+    let line = format!("{reader} exec coterie register lock job -- echo ran >pipe");
+    assert_eq!(session.unrecorded(&line).await.exits(0).out, "ran\nsurvived\n");
+}
