@@ -268,8 +268,9 @@ fn name(run: &str, bank: u32) -> String {
     format!("bank/{run}/{bank}")
 }
 
+/// The checker judges whether a result is torn.
 async fn list(group: &Group, prefix: &'static str) -> Result<Vec<Item>, Error> {
-    group.query(Query::all().prefix(prefix)).collect().await
+    group.query(Query::all().prefix(prefix).allow_torn()).collect().await
 }
 
 fn values(items: &[Item]) -> BTreeMap<String, String> {

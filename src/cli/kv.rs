@@ -57,7 +57,7 @@ struct Common {
     #[arg(long)]
     strict: bool,
     /// Timeout for the request, including retries
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
     timeout: Duration,
 }
 
@@ -326,7 +326,7 @@ impl Write {
                         );
                         Bytes::from_static(EMPTY_CONTEXT)
                     }
-                    read => read.context("cannot read the key's context")?.1,
+                    read => read.context("cannot read the key's context")?.context,
                 }
             }
             None => Bytes::new(),

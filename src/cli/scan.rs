@@ -67,7 +67,7 @@ pub struct ScanArgs {
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
     /// Timeout for each page
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
     timeout: Duration,
     #[command(flatten)]
     target: Target,

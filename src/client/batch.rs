@@ -26,7 +26,7 @@ use super::error::Error;
 use super::follow::Shared;
 use super::handle::Client;
 use super::nodes::Node;
-use super::options::{BatchOptions, millis, request_id};
+use super::options::{BatchOptions, request_id, ttl_ms};
 use super::results::{Got, Reading, Written};
 use super::ring::{Router, Routes};
 use super::transport::Effect;
@@ -78,16 +78,16 @@ impl SetEntry {
         Self { key, value, context: Bytes::new(), ttl: None, request_id: None }
     }
 
-    fn into_proto(self) -> proto::BatchSetEntry {
+    fn into_proto(self) -> Result<proto::BatchSetEntry, Error> {
         let ttl = self.ttl.filter(|_| self.value.is_some());
-        proto::BatchSetEntry {
+        Ok(proto::BatchSetEntry {
             key: self.key,
             delete: self.value.is_none(),
             value: self.value.unwrap_or_default(),
             context: self.context,
-            ttl_ms: ttl.map_or(0, millis),
+            ttl_ms: ttl_ms(ttl)?,
             request_id: request_id(self.request_id),
-        }
+        })
     }
 }
 
@@ -164,15 +164,21 @@ impl Client {
         entries: impl IntoIterator<Item = SetEntry>,
         options: &BatchOptions,
     ) -> Vec<Result<Written, Error>> {
-        let entries: Vec<_> = entries.into_iter().map(SetEntry::into_proto).collect();
+        let entries: Vec<_> = entries.into_iter().collect();
+        let count = entries.len();
+        let refuse = |told: &str| {
+            let error = || Err(Error::invalid(format!("{told}; nothing was written")));
+            std::iter::repeat_with(error).take(count).collect()
+        };
+        let entries: Vec<_> = match entries.into_iter().map(SetEntry::into_proto).collect() {
+            Ok(entries) => entries,
+            Err(error) => return refuse(error.message()),
+        };
         // Only here are all batches seen together.
         let mut keys = HashSet::with_capacity(entries.len());
         if let Some(twice) = entries.iter().find(|entry| !keys.insert(&entry.key)) {
             let key = String::from_utf8_lossy(&twice.key);
-            let told =
-                format!("the key `{key}` appears more than once in the batch; nothing was written");
-            let error = || Err(Error::invalid(told.clone()));
-            return entries.iter().map(|_| error()).collect();
+            return refuse(&format!("the key `{key}` appears more than once in the batch"));
         }
         self.run_batches(kind, entries, options).await
     }
@@ -436,7 +442,7 @@ mod tests {
     fn batches_keep_to_their_limits_and_to_the_order() {
         let sizes = |sizes: &[usize]| {
             let entry = |(at, size): (usize, &usize)| {
-                SetEntry::set(at.to_string(), vec![0; *size]).into_proto()
+                SetEntry::set(at.to_string(), vec![0; *size]).into_proto().unwrap()
             };
             let entries = sizes.iter().enumerate().map(entry).collect();
             split::<Sets>(entries, |_| None).iter().map(|it| it.entries.len()).collect::<Vec<_>>()

@@ -12,7 +12,7 @@ use super::error::Error;
 use super::follow::{Follow, Owner, Shared};
 use super::handle::Client;
 use super::nodes::Nodes;
-use super::options::Options;
+use super::options::{Options, check_duration};
 use super::ring::Router;
 use super::tls::Tls;
 use super::transport::{self, HTTPS, without_scheme};
@@ -195,12 +195,13 @@ impl ClientBuilder {
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`](super::ErrorKind::Invalid) if there is no address, or if an address, a
-    /// name or a credential is invalid.
+    /// name, a credential or the timeout is invalid.
     pub fn connect<A: Into<String>>(
         &self,
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Client, Error> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
+        check_duration("the timeout", self.options.timeout)?;
         self.build(self.dialer(&addresses)?, addresses)
     }
 

@@ -11,7 +11,7 @@ use super::call::{self, Preference, within};
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
-use super::options::{BatchOptions, ReadOptions, WriteOptions, millis, request_id};
+use super::options::{BatchOptions, ReadOptions, WriteOptions, request_id, ttl_ms};
 use super::results::{Got, Reading, WriteReply, Written};
 use super::stub::RpcClient;
 use super::transport::Effect;
@@ -121,7 +121,7 @@ impl Group {
             context: options.context.clone(),
             consistency: self.client.consistency(options.consistency),
             strict: self.client.strict(options.strict),
-            ttl_ms: options.ttl.map_or(0, millis),
+            ttl_ms: ttl_ms(options.ttl)?,
             request_id: request_id(options.request_id),
         };
         let send = |mut stub: GroupsClient<Connection>, request| async move {

@@ -13,7 +13,7 @@ use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
 use super::nodes::Node;
-use super::options::{ReadOptions, WriteOptions, millis, request_id};
+use super::options::{ReadOptions, WriteOptions, request_id, ttl_ms};
 use super::results::{Got, Reading, WriteReply, Written};
 use crate::proto;
 use crate::proto::kv_client::KvClient;
@@ -106,7 +106,7 @@ impl Client {
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
             strict: self.strict(options.strict),
-            ttl_ms: options.ttl.map_or(0, millis),
+            ttl_ms: ttl_ms(options.ttl)?,
             request_id: request_id(options.request_id),
         };
         self.call(replica, message, options.timeout, batched, |mut kv, request| async move {

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::error::Error;
 use crate::consistency::Consistency;
+
+/// Nodes count TTLs and deadlines in milliseconds.
+pub(super) const DURATION_MIN: Duration = Duration::from_millis(1);
 
 /// How a client behaves; the defaults suit a cluster on one network.
 #[derive(Clone, Debug)]
@@ -90,6 +94,19 @@ impl Default for Options {
 pub(super) fn request_id(given: Option<[u8; 16]>) -> Bytes {
     let id = given.unwrap_or_else(rand::random);
     Bytes::copy_from_slice(&id)
+}
+
+/// Refuses a TTL or a timeout that would end at once.
+pub(super) fn check_duration(name: &str, duration: Duration) -> Result<(), Error> {
+    if duration < DURATION_MIN {
+        return Err(Error::invalid(format!("{name} must be at least 1 ms, not {duration:?}")));
+    }
+    Ok(())
+}
+
+/// A caller's TTL as a request has it, where 0 means none.
+pub(super) fn ttl_ms(ttl: Option<Duration>) -> Result<u64, Error> {
+    ttl.map_or(Ok(0), |ttl| check_duration("a TTL", ttl).map(|()| millis(ttl)))
 }
 
 /// A duration in milliseconds, rounded up: a lifetime of less than one is not "for ever".

@@ -20,6 +20,10 @@ use crate::proto::groups_client::GroupsClient;
 /// a full batch beside other requests.
 const OVERLOAD_DIVISOR: u64 = 16;
 
+/// A variable that is empty by mistake must not widen a delete, or narrow a condition.
+pub(super) const EMPTY_BOUND: &str =
+    "a prefix or a bound must not be empty; use `Query::all()` alone for the whole group";
+
 /// An item that a query has found.
 pub type Item = proto::Item;
 
@@ -32,6 +36,8 @@ pub struct Query {
     pub(super) limit: Option<u64>,
     pub(super) consistency: Option<Consistency>,
     pub(super) timeout: Option<Duration>,
+    /// The request cannot tell an empty prefix from none.
+    has_empty_bound: bool,
 }
 
 /// The items of a query. It holds one page, and reads the next only when that is wanted.
@@ -52,31 +58,31 @@ impl Query {
 
     /// Only sort keys that start with `prefix`.
     pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
-        self.range().prefix = prefix.into();
+        self.range().prefix = self.bound(prefix);
         self
     }
 
     /// Only sort keys that are at least `sort`.
     pub fn gte(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().gte = Some(sort.into());
+        self.range().gte = Some(self.bound(sort));
         self
     }
 
     /// Only sort keys that are greater than `sort`.
     pub fn gt(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().gt = Some(sort.into());
+        self.range().gt = Some(self.bound(sort));
         self
     }
 
     /// Only sort keys that are at most `sort`.
     pub fn lte(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().lte = Some(sort.into());
+        self.range().lte = Some(self.bound(sort));
         self
     }
 
     /// Only sort keys that are less than `sort`.
     pub fn lt(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().lt = Some(sort.into());
+        self.range().lt = Some(self.bound(sort));
         self
     }
 
@@ -125,6 +131,12 @@ impl Query {
         self
     }
 
+    fn bound(&mut self, sort: impl Into<Bytes>) -> Bytes {
+        let sort = sort.into();
+        self.has_empty_bound |= sort.is_empty();
+        sort
+    }
+
     fn range(&mut self) -> &mut proto::SortRange {
         self.request.range.get_or_insert_default()
     }
@@ -144,10 +156,13 @@ impl Group {
     ///
     /// # Errors
     /// See [`Error`]. If the outcome is unknown, some items may have been deleted: call it again. A query
-    /// with a limit or in reverse is refused.
+    /// with a limit, in reverse, or with an empty prefix or bound is refused.
     pub async fn delete_range(&self, query: Query) -> Result<u64, Error> {
         if query.limit.is_some() || query.request.reverse {
             return Err(Error::invalid("a range delete has no limit and no direction".to_owned()));
+        }
+        if query.has_empty_bound {
+            return Err(Error::invalid(EMPTY_BOUND.to_owned()));
         }
         let mut deleted = 0;
         self.delete_pages(query, &mut deleted).await.map_err(|mut error| {

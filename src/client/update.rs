@@ -1,6 +1,6 @@
 //! Read, merge and write, for keys and items.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use super::error::{Error, ErrorKind};
 use super::group::Group;
 use super::handle::Client;
 use super::kv::{Batched, batched_reply};
-use super::options::{ReadOptions, WriteOptions};
+use super::options::{DURATION_MIN, ReadOptions, WriteOptions, ttl_ms};
 use super::results::{Reading, WriteReply};
 use crate::consistency::Consistency;
 use crate::proto::EMPTY_CONTEXT;
@@ -25,8 +25,11 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 pub struct UpdateOptions {
     /// R and W.
     pub consistency: Option<Consistency>,
-    /// How long the new value lives. Without it, the value never expires.
+    /// How long the new value lives, unless it keeps the old one's expiry.
     pub ttl: Option<Duration>,
+    /// Whether the new value expires when the latest one would have, by this host's clock. `ttl` then
+    /// applies only to an absent key. If this is unset, it is true unless there is a `ttl`.
+    pub keep_ttl: Option<bool>,
     /// For each read and write.
     pub timeout: Option<Duration>,
     /// If the read lacks a quorum or times out, go on with what one replica has, or with nothing if
@@ -54,10 +57,20 @@ impl UpdateOptions {
     pub(crate) fn may_go_on(&self, error: &Error) -> bool {
         self.allow_stale && error.lacks_quorum()
     }
+
+    /// The TTL of the value that replaces `read`. If that has expired meanwhile, it is the shortest.
+    fn ttl_after(&self, read: &Reading) -> Option<Duration> {
+        if read.value.is_none() || !self.keep_ttl.unwrap_or(self.ttl.is_none()) {
+            return self.ttl;
+        }
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        Some(Duration::from_millis(read.expires_ms?).saturating_sub(now).max(DURATION_MIN))
+    }
 }
 
 impl Client {
     /// Replaces the values of a key with the result of `merge`, and returns that. `None` deletes them.
+    /// By default, the key keeps its expiry.
     ///
     /// `merge` gets all siblings, latest first, and none if the key is absent. This is no compare-and-set:
     /// concurrent updates become siblings, which the next update merges. If they leave no room for
@@ -99,12 +112,16 @@ impl Target {
         mut merge: impl FnMut(&[Bytes]) -> Option<Bytes>,
     ) -> Result<Option<Bytes>, Error> {
         let UpdateOptions { consistency, ttl, timeout, .. } = *options;
+        ttl_ms(ttl)?;
         let mut patience = timeout.unwrap_or(client.shared.options.timeout);
         loop {
-            let (merged, context) = match self.read(client, options).await {
-                Ok((values, context)) => (merge(&values), context),
+            let (merged, ttl, context) = match self.read(client, options).await {
+                Ok(read) => {
+                    let values: Vec<Bytes> = read.all.iter().map(|it| it.value.clone()).collect();
+                    (merge(&values), options.ttl_after(&read), read.context)
+                }
                 Err(error) if options.may_go_on(&error) => {
-                    (Some(merge(&[]).ok_or(error)?), Bytes::from_static(EMPTY_CONTEXT))
+                    (Some(merge(&[]).ok_or(error)?), ttl, Bytes::from_static(EMPTY_CONTEXT))
                 }
                 Err(error) => return Err(error),
             };
@@ -125,7 +142,7 @@ impl Target {
         &self,
         client: &Client,
         options: &UpdateOptions,
-    ) -> Result<(Vec<Bytes>, Bytes), Error> {
+    ) -> Result<Reading, Error> {
         let UpdateOptions { consistency, timeout, allow_stale, .. } = *options;
         let client = &Client { waits_for_quorum: !allow_stale, ..client.clone() };
         let all = ReadOptions { consistency, all_siblings: true, timeout, strict: None };
@@ -137,7 +154,7 @@ impl Target {
                 ReadOptions { consistency: Some(Consistency::One), strict: Some(false), ..all };
             read = self.get(client, &one).await;
         }
-        read.map(|it| (it.all.into_iter().map(|sibling| sibling.value).collect(), it.context))
+        read
     }
 
     pub(crate) async fn get(

@@ -140,8 +140,8 @@ async fn a_restore_completes_a_group_or_leaves_it_alone_at_any_size() {
 async fn a_change_between_the_pages_of_a_large_group_is_reported() {
     let (cluster, registers) = start().await;
     let bank = Bank::open(&registers, "large", 100, 50_000).await;
-    assert_eq!(bank.group.query(Query::all().snapshot()).collect().await.unwrap().len(), 100);
-    let mut pages = [Query::all(), Query::all().snapshot()].map(|it| bank.group.query(it));
+    assert_eq!(bank.group.query(Query::all()).collect().await.unwrap().len(), 100);
+    let mut pages = [Query::all().allow_torn(), Query::all()].map(|it| bank.group.query(it));
     for items in &mut pages {
         items.next_page().await.unwrap();
     }
@@ -149,6 +149,16 @@ async fn a_change_between_the_pages_of_a_large_group_is_reported() {
     pages[0].collect().await.unwrap();
     assert!(pages[0].has_changed());
     assert_eq!(pages[1].collect().await.unwrap_err().reason(), "GROUP_CHANGED");
+    for (command, code) in [("query", 1), ("scan", 8)] {
+        let fails =
+            async || run(&cluster, &["register", command, "large"]).await.code == Some(code);
+        bank.busy(wait_until(LONG, "no read has noticed a transfer", fails)).await;
+        let warns = async || {
+            let said = run(&cluster, &["register", command, "large", "--allow-torn"]).await;
+            said.exits(0).err.contains("half of a transaction")
+        };
+        bank.busy(wait_until(LONG, "no read has warned of a transfer", warns)).await;
+    }
 
     let backup = |number: u32| cluster.dir().join(format!("backup-{number}")).display().to_string();
     let attempts = std::cell::Cell::new(0);

@@ -16,6 +16,7 @@
 
 mod acknowledged_writes;
 mod additions;
+mod arguments;
 mod backup;
 mod backup_guards;
 mod bad_calls;

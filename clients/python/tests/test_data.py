@@ -102,7 +102,9 @@ def test_keep_ttl_keeps_the_expiry_and_ttl_covers_an_absent_key(client, key):
     assert hours_left_after_update(keep_ttl=True, ttl=timedelta(hours=1)) == 1
     assert hours_left_after_update(keep_ttl=True) == 1
     assert hours_left_after_update(keep_ttl=True, ttl=timedelta(hours=5)) == 1
-    assert hours_left_after_update() is None
+    assert hours_left_after_update() == 1
+    assert hours_left_after_update(ttl=timedelta(hours=2)) == 2
+    assert hours_left_after_update(keep_ttl=False) is None
     assert hours_left_after_update(keep_ttl=True, ttl=timedelta(hours=5)) is None
 
 

@@ -24,7 +24,9 @@ def older_build(request, context):
 
 
 def response(sorts, token):
-    return proto.QueryResponse(items=[{"sort": it.encode()} for it in sorts], page_token=token)
+    return proto.QueryResponse(
+        items=[{"sort": it.encode(), "context": b"seen"} for it in sorts], page_token=token
+    )
 
 
 def sorts(items):
@@ -118,7 +120,7 @@ def test_a_range_delete_covers_many_pages_and_nothing_else(connect, cluster, key
     neighbor.set("0500", "v")
     assert group.delete_range(gt="0000", lt="1099") == 1098
     assert sorts(group.query()) == [b"0000", b"1099"]
-    assert group.delete_range() == 2
+    assert group.delete_range(all=True) == 2
     assert (sorts(group.query()), sorts(neighbor.query())) == ([], [b"0500"])
 
 
@@ -221,7 +223,7 @@ def test_a_failed_range_delete_tells_whether_it_may_have_deleted(connect, fake):
         ([response("a", b""), silent, denied], OutcomeUnknownError),
     ]:
         with pytest.raises(error) as caught:
-            connect(fake(*script).address).group("g").delete_range()
+            connect(fake(*script).address).group("g").delete_range(all=True)
         assert caught.value.request_id is None
 
 
@@ -230,10 +232,10 @@ def test_a_range_delete_shrinks_its_pages_when_nodes_are_overloaded(connect, fak
     busy = fail(StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED", delay_seconds=3600)
     page, deleted = response("a", b""), proto.BatchSetResponse(results=[{"ok": {}}])
     node = fake(page, busy, page, deleted)
-    assert connect(node.address).group("g").delete_range() == 1
+    assert connect(node.address).group("g").delete_range(all=True) == 1
     assert [it.limit for it in node.requests[::2]] == [256, 16]
 
     node = fake(*[page, busy] * 3)
     with pytest.raises(UnavailableError, match="OVERLOADED"):
-        connect(node.address).group("g").delete_range()
+        connect(node.address).group("g").delete_range(all=True)
     assert [it.limit for it in node.requests[::2]] == [256, 16, 1]

@@ -94,7 +94,7 @@ def relay(cluster, closing, key):
 def test_a_late_range_delete_erases_no_later_write(connect, client, relay, key, passing):
     cart, slow = client.group(key), relay(passing)
     cart.set("milk", "old")
-    assert connect(slow.address).group(key).delete_range() == 1
+    assert connect(slow.address).group(key).delete_range(all=True) == 1
     assert cart.get("milk") is None
     cart.set("milk", "new")
     slow.deliver()

@@ -27,6 +27,7 @@ from coterie_client import (
 from coterie_client import _proto as proto
 
 OK = proto.SetResponse(context=b"context")
+ABSENT = proto.GetResponse(context=b"seen")
 IN_DOUBT = fail(StatusCode.DEADLINE_EXCEEDED, "COORDINATOR_SILENT", outcome="unknown")
 NO_QUORUM = fail(StatusCode.UNAVAILABLE, "QUORUM_NOT_REACHED")
 REFUSED = fail(StatusCode.FAILED_PRECONDITION, "TOO_MANY_SIBLINGS")
@@ -160,7 +161,7 @@ def test_a_request_for_keys_that_did_not_fit_has_its_own_timeout(connect, fake):
 
 
 def test_an_update_function_does_not_use_up_the_timeout(connect, fake):
-    client = connect(fake(proto.GetResponse(), OK).address, timeout=1)
+    client = connect(fake(ABSENT, OK).address, timeout=1)
     assert client.update("k", lambda _: time.sleep(1.1) or "v") == b"v"
 
 
@@ -175,21 +176,21 @@ def test_an_update_that_finds_no_room_reads_and_merges_again(connect, fake, reas
 def test_an_update_that_never_finds_room_ends(connect, fake):
     def serve(request, context):
         is_read = isinstance(request, proto.GetRequest)
-        return proto.GetResponse() if is_read else REFUSED(request, context)
+        return ABSENT if is_read else REFUSED(request, context)
 
     with pytest.raises(RefusedError, match="TOO_MANY_SIBLINGS"):
         connect(fake(serve).address, timeout=0.5).update("k", lambda _: "v")
 
 
 def test_an_update_that_may_have_been_applied_does_not_start_again(connect, fake):
-    node = fake(proto.GetResponse(), IN_DOUBT, REFUSED)
+    node = fake(ABSENT, IN_DOUBT, REFUSED)
     with pytest.raises(OutcomeUnknownError):
         connect(node.address).update("k", lambda _: "v")
     assert len(node.requests) == 3
 
 
 def test_keep_ttl_does_not_revive_a_value_that_expired_after_the_read(connect, fake):
-    node = fake(proto.GetResponse(found=True, expires_ms=1), OK)
+    node = fake(proto.GetResponse(found=True, expires_ms=1, context=b"seen"), OK)
     connect(node.address).update("k", lambda _: "v", keep_ttl=True)
     assert node.requests[-1].ttl_ms == 1
 
@@ -232,7 +233,7 @@ def test_calls_inside_a_scan_loop_do_not_deadlock(connect, fake):
 
 
 def test_calls_inside_an_update_function_do_not_deadlock(fake):
-    node = fake(proto.GetResponse(), proto.GetResponse(found=True, value=b"v"), OK)
+    node = fake(ABSENT, proto.GetResponse(found=True, value=b"v"), OK)
     with Client(node.address, max_in_flight=1) as client:
         assert client.update("k", lambda _: client.get("other")) == b"v"
 

@@ -70,7 +70,7 @@ def scripted(connect, fake):
 def test_deleted_items_and_large_values_do_not_split_a_snapshot(group):
     for prefix in "bc":
         group.transact(*(Set(f"{prefix}{number}", "") for number in range(200)))
-    assert group.delete_range() == 400
+    assert group.delete_range(all=True) == 400
     group.transact(*(Set(sort, bytes(MIB)) for sort in "ayz"))
     query = group.query(snapshot=True)
     assert (query.range_version, next(query).sort) == (None, b"a")
@@ -83,7 +83,7 @@ def test_deleted_items_and_large_values_do_not_split_a_snapshot(group):
 def test_a_large_query_warns_once_and_only_if_the_group_changes(large):
     query = large.query()
     assert (sorts(query), query.range_version) == ("abcdefghi", None)
-    query = large.query()
+    query = large.query(snapshot=False)
     next(query)
     large.set("j", "")
     with pytest.warns(GroupChangedWarning) as caught:
@@ -92,7 +92,7 @@ def test_a_large_query_warns_once_and_only_if_the_group_changes(large):
 
 
 def test_a_snapshot_fails_before_it_yields_a_later_instant(large):
-    query = large.query(snapshot=True)
+    query = large.query()
     items = [next(query)]
     newer = large.transact(*(Set(sort, "") for sort in "bcde")).steps[0].register.version
     with pytest.raises(RefusedError) as caught:
@@ -106,7 +106,7 @@ def test_an_older_node_cannot_vouch_for_a_second_response(scripted):
     query = group.query(snapshot=True, page_token=b"t")
     assert (sorts(query), query.range_version, requests[0].large_page) == ("a", None, True)
     with pytest.warns(GroupChangedWarning) as caught:
-        page = scripted(*older_pages("abc"))[0].page(limit=3)
+        page = scripted(*older_pages("abc"))[0].page(limit=3, snapshot=False)
     assert (sorts(page.items), page.linearizable, len(caught)) == ("abc", False, 1)
 
 
@@ -119,22 +119,24 @@ def test_a_count_of_several_responses_checks_each(scripted, same, warns):
     script[-1].page_token = b""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", GroupChangedWarning)
-        assert scripted(*script)[0].count() == 2 * len(same)
+        assert scripted(*script)[0].count(snapshot=False) == 2 * len(same)
     assert [it.category for it in caught] == [GroupChangedWarning] * warns
     with pytest.raises(RefusedError, match="GROUP_CHANGED") if warns else contextlib.nullcontext():
-        scripted(*script)[0].count(snapshot=True)
+        scripted(*script)[0].count()
 
 
 def test_a_query_is_a_generator_and_warns_at_the_callers_line(fake):
     def read():
         with Client(fake(*older_pages("abc")).address) as client:
-            with contextlib.closing(client.registers.group("g").query()) as query:
+            with contextlib.closing(client.registers.group("g").query(snapshot=False)) as query:
                 assert sorts([next(query), next(query)]) == "ab"
             assert not list(query)
 
     async def read_async():
         async with AsyncClient(fake(*older_pages("abc")).address) as client:
-            async with contextlib.aclosing(client.registers.group("g").query()) as query:
+            async with contextlib.aclosing(
+                client.registers.group("g").query(snapshot=False)
+            ) as query:
                 assert sorts([await anext(query), await anext(query)]) == "ab"
             assert not [it async for it in query]
 
@@ -198,16 +200,20 @@ def test_require_unchanged_sees_every_kind_of_change(group):
 
 def test_a_range_is_deleted_with_its_transaction(group):
     group.transact(*(Set(sort, "old") for sort in "abcdef"))
-    assert not group.transact(DeleteRange(), Get("a", if_absent=True))
+    assert not group.transact(DeleteRange(all=True), Get("a", if_absent=True))
     outcome = group.transact(DeleteRange(gt="a", lt="e"), Set("c", "new"))
     assert [it.deleted_items for it in outcome.steps] == [2, 0]
     assert sorts(group.query()) == "acef"
-    assert [group.delete_range(prefix="c"), group.delete_range(), group.delete_range()] == [1, 3, 0]
+    assert [
+        group.delete_range(prefix="c"),
+        group.delete_range(all=True),
+        group.delete_range(all=True),
+    ] == [1, 3, 0]
 
 
 def test_a_range_beyond_a_snapshot_is_not_deleted(large):
     with pytest.raises(RefusedError, match="TRANSACTION_TOO_LARGE"):
-        large.delete_range()
+        large.delete_range(all=True)
     assert sorts(large.query(keys_only=True)) == "abcdefghi"
 
 
@@ -283,8 +289,8 @@ NEEDS_COMMIT = [
     lambda group: group.transact(Increment("n", if_at_least=1)),
     lambda group: group.transact(RequireEmpty(), Set("a", "v")),
     lambda group: group.transact(RequireUnchanged(b"v"), Increment("n")),
-    lambda group: group.transact(Get("a", if_version=7), DeleteRange()),
-    lambda group: group.delete_range(),
+    lambda group: group.transact(Get("a", if_version=7), DeleteRange(all=True)),
+    lambda group: group.delete_range(all=True),
 ]
 
 
@@ -297,7 +303,7 @@ def test_a_commit_that_could_apply_twice_is_not_resent(scripted, write):
 
 
 def test_a_commit_that_is_guarded_or_only_reads_is_resent(scripted):
-    guarded = [DeleteRange(), Set("a", "v", if_version=7)]
+    guarded = [DeleteRange(all=True), Set("a", "v", if_version=7)]
     assert scripted(UNKNOWN, answer(True))[0].transact(*guarded)
     with pytest.raises(OutcomeUnknownError):
         scripted(UNKNOWN, answer(False))[0].transact(*guarded)

@@ -126,7 +126,7 @@ Examples:
 pub struct RemoveArgs {
     /// Name of the node
     name: String,
-    /// Confirm that the node is permanently dead
+    /// Confirm that the node is permanently dead, and give up the writes that only it holds
     #[arg(long)]
     force: bool,
     /// Proceed although the node may hold the only copy of some data: during another removal or a

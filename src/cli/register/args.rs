@@ -220,7 +220,7 @@ Each line has an item's sort key, a tab and its value. With -o json, it also has
 TTL. Sort keys are compared byte by byte, so `10` comes before `9`.
 
 Up to 10,000 items and 4 MiB are read at one instant. Recently deleted items count too. A larger
-range has several pages, and the command warns if the group changes between them.
+range has several pages, and the command fails if the group changes between them.
 
 If --limit leaves items out, standard error has a token for --page-token. With -o json, that line
 is {\"page_token\":\"…\"}.
@@ -249,10 +249,11 @@ Examples:
 Registers are ordered by partition, and bytewise within each partition. A scan is not a snapshot
 and is not linearizable: it can show a write with an unknown outcome that never takes effect.
 
-It shows each register group as of one instant, or warns. Only its JSON names an item by group and
+It shows each register group as of one instant, or fails. Only its JSON names an item by group and
 sort key. To list one group, use `register query`.
 
-Exit codes: 0 found, 3 no registers match. `coterie register --help` lists the others.
+Exit codes: 0 found, 3 no registers match, 8 the output may show half of a transaction.
+`coterie register --help` lists the others.
 
 Examples:
   coterie register scan order/
@@ -306,7 +307,7 @@ pub(super) struct Subject {
     #[command(flatten)]
     pub(super) target: Target,
     /// Timeout for each request, including retries
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
     timeout: Duration,
 }
 
@@ -349,7 +350,7 @@ pub(super) struct GroupArgs {
     #[command(flatten)]
     target: Target,
     /// Timeout for each request, including retries
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
     timeout: Duration,
 }
 
@@ -370,9 +371,12 @@ pub(super) struct QueryArgs {
     pub(super) range: SortRange,
     #[command(flatten)]
     pub(super) paging: Paging,
-    /// Fail, instead of warning, if the group changes between pages
+    /// Fail if the group changes between pages; this is the default
+    #[arg(long, overrides_with = "allow_torn")]
+    snapshot: bool,
+    /// Succeed even if the result may show half of a transaction
     #[arg(long)]
-    pub(super) snapshot: bool,
+    pub(super) allow_torn: bool,
     /// Print the result's range version on standard error, for a `require_unchanged` step
     #[arg(long, conflicts_with = "count")]
     pub(super) range_version: bool,
@@ -408,11 +412,14 @@ pub(super) struct ScanArgs {
     /// Print only the keys
     #[arg(long)]
     pub(super) keys: bool,
+    /// Succeed even if the result may show half of a transaction
+    #[arg(long)]
+    pub(super) allow_torn: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub(super) output: ScanOutput,
     /// Timeout for each page
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::some_time)]
     pub(super) timeout: Duration,
     #[command(flatten)]
     pub(super) target: Target,

@@ -109,8 +109,8 @@ fn within(bounds: impl Iterator<Item = (Bound, Bytes)>) -> Query {
 
 fn query_of(args: &QueryArgs) -> anyhow::Result<Query> {
     let mut query = within(args.range.bounds()?.into_iter());
-    if args.snapshot {
-        query = query.snapshot();
+    if args.allow_torn {
+        query = query.allow_torn();
     }
     if let Some(token) = &args.paging.page_token {
         query = query.page_token(token.clone());

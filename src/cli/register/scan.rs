@@ -7,7 +7,7 @@ use anyhow::Context as _;
 
 use super::args::ScanArgs;
 use super::listing::Listed;
-use crate::cli::exit::Exit;
+use crate::cli::exit::{Exit, GROUP_CHANGED};
 use crate::cli::key_space::KeySpace;
 use crate::cli::name::bytes_of;
 use crate::cli::namesakes::{not_found, note_on_prefix};
@@ -33,7 +33,15 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
         }
         out.flush()?;
     }
-    for warning in scan.report.warnings() {
+    let warnings = scan.report.warnings();
+    if !warnings.is_empty() && !args.allow_torn {
+        term::note(format_args!(
+            "error: {}. To accept that, pass --allow-torn",
+            warnings.join("; ")
+        ));
+        return Ok(GROUP_CHANGED.into());
+    }
+    for warning in warnings {
         term::note(format_args!("warning: {warning}"));
     }
     if shown == 0 {

@@ -15,8 +15,14 @@ pub(super) async fn commit(
     group: Bytes,
     steps: Vec<Step>,
 ) -> Result<TransactionOutcome, Error> {
+    if let Some(why) = steps.iter().find_map(|step| step.mistake) {
+        return Err(Error::invalid(why.to_owned()));
+    }
     let answered = if steps.iter().all(Step::is_basic) {
-        let message = TransactRequest { group, steps: steps.iter().map(Step::to_proto).collect() };
+        let message = TransactRequest {
+            group,
+            steps: steps.iter().map(Step::to_proto).collect::<Result<_, _>>()?,
+        };
         let call = Call::on_group(registers, "coterie.v1.RegisterGroups/Transact", kind(&steps));
         call.run(|mut stub, request| {
             let request = request.map(|()| message.clone());

@@ -10,6 +10,7 @@ use super::call::{Call, Kind};
 use super::group::Group;
 use super::scan::type_name;
 use crate::client::error::Error;
+use crate::client::query::EMPTY_BOUND;
 use crate::proto::{RegisterCountRequest, RegisterItem, RegisterQueryRequest, SortRange};
 
 /// Which items of a register group to read. An item must meet every condition, and the conditions do
@@ -19,7 +20,9 @@ use crate::proto::{RegisterCountRequest, RegisterItem, RegisterQueryRequest, Sor
 pub struct Query {
     request: RegisterQueryRequest,
     limit: Option<u64>,
-    needs_snapshot: bool,
+    allows_torn: bool,
+    /// The request cannot tell an empty prefix from none.
+    has_empty_bound: bool,
 }
 
 /// Identifies what a query has found, for [`Step::require_unchanged`](super::Step::require_unchanged). It
@@ -77,31 +80,31 @@ impl Query {
 
     /// Only sort keys that start with `prefix`.
     pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
-        self.range().prefix = prefix.into();
+        self.range().prefix = self.bound(prefix);
         self
     }
 
     /// Only sort keys that are at least `sort`.
     pub fn gte(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().gte = Some(sort.into());
+        self.range().gte = Some(self.bound(sort));
         self
     }
 
     /// Only sort keys that are greater than `sort`.
     pub fn gt(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().gt = Some(sort.into());
+        self.range().gt = Some(self.bound(sort));
         self
     }
 
     /// Only sort keys that are at most `sort`.
     pub fn lte(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().lte = Some(sort.into());
+        self.range().lte = Some(self.bound(sort));
         self
     }
 
     /// Only sort keys that are less than `sort`.
     pub fn lt(mut self, sort: impl Into<Bytes>) -> Self {
-        self.range().lt = Some(sort.into());
+        self.range().lt = Some(self.bound(sort));
         self
     }
 
@@ -128,28 +131,45 @@ impl Query {
         self
     }
 
-    /// Fails with the reason `GROUP_CHANGED`, instead of joining pages that may show different instants.
+    /// Fails with the reason `GROUP_CHANGED` if pages may show different instants. This is the default.
     pub fn snapshot(self) -> Self {
-        Self { needs_snapshot: true, ..self }
+        Self { allows_torn: false, ..self }
     }
 
-    /// `None` if it has a limit or a page token.
-    pub(super) fn into_range(self) -> Option<SortRange> {
-        let is_whole = self.limit.is_none() && self.request.page_token.is_empty();
-        is_whole.then(|| self.request.range.unwrap_or_default())
+    /// Joins pages that may show different instants, so the result may show half of a transaction.
+    /// [`Items::has_changed`] tells whether that happened.
+    pub fn allow_torn(self) -> Self {
+        Self { allows_torn: true, ..self }
+    }
+
+    /// The range for a step, or why there is none.
+    pub(super) fn into_range(self) -> Result<SortRange, &'static str> {
+        if self.limit.is_some() || !self.request.page_token.is_empty() {
+            return Err("a step on a range has no limit or page token");
+        }
+        if self.has_empty_bound {
+            return Err(EMPTY_BOUND);
+        }
+        Ok(self.request.range.unwrap_or_default())
     }
 
     /// Takes the news that pages of a group may show different instants.
     fn on_change(&self, group: &Group) -> Result<(), Error> {
+        if self.allows_torn {
+            return Ok(());
+        }
         let message = format!(
-            "register group `{}` may have changed between two pages, because the range exceeds a snapshot",
+            "register group `{}` may have changed between two pages, because the range exceeds a snapshot; \
+             to accept half of a transaction, use --allow-torn or `Query::allow_torn()`",
             group.name().escape_ascii()
         );
-        if self.needs_snapshot {
-            return Err(Error::concluded(Code::FailedPrecondition, "GROUP_CHANGED", message));
-        }
-        tracing::warn!("{message}");
-        Ok(())
+        Err(Error::concluded(Code::FailedPrecondition, "GROUP_CHANGED", message))
+    }
+
+    fn bound(&mut self, sort: impl Into<Bytes>) -> Bytes {
+        let sort = sort.into();
+        self.has_empty_bound |= sort.is_empty();
+        sort
     }
 
     fn range(&mut self) -> &mut SortRange {
@@ -161,8 +181,8 @@ impl Group {
     /// Reads items in order. A range of up to 10,000 items and 4 MiB is one *snapshot*: it shows a single
     /// instant. Recently deleted items count too.
     ///
-    /// A larger range has several pages. If the group changes between them, the client logs a warning with
-    /// `tracing`. See also [`Items::has_changed`] and [`Query::snapshot`].
+    /// A larger range has several pages. If the group changes between them, the query fails with the
+    /// reason `GROUP_CHANGED`, unless it has [`Query::allow_torn`].
     #[must_use]
     pub fn query(&self, query: Query) -> Items {
         Items {

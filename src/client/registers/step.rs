@@ -6,11 +6,15 @@ use bytes::Bytes;
 
 use super::Register;
 use super::condition::Condition;
+use super::query::Query;
 use crate::client::error::Error;
-use crate::client::options::millis;
+use crate::client::options::ttl_ms;
 use crate::proto::commit_step::{Bounded, Kind};
 use crate::proto::transact_step::{self, Action};
 use crate::proto::{CommitStep, SortRange, TransactResult, TransactStep};
+
+pub(super) const TWO_CONDITIONS: &str =
+    "a write or a step takes at most one condition: call `when` once";
 
 /// What a [transaction](super::Group::transact) does with one item. Each kind of step works like the method
 /// of [`Group`](super::Group) with the same name.
@@ -24,6 +28,8 @@ pub struct Step {
     pub(super) keep_ttl: bool,
     pub(super) condition: Option<Condition>,
     pub(super) on_range: Option<Box<OnRange>>,
+    /// Why the transaction must not be sent.
+    pub(super) mistake: Option<&'static str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +37,6 @@ pub(super) enum OnRange {
     RequireEmpty(SortRange),
     RequireUnchanged(Bytes),
     Delete(SortRange),
-    /// Its query has a limit or a page token.
-    Invalid,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,9 +99,10 @@ impl Step {
         Self { ttl, ..Self::new(sort.into(), Some(Operation::Expire)) }
     }
 
-    /// Runs the whole transaction only if the condition holds. It replaces an earlier condition.
+    /// Runs the whole transaction only if the condition holds. A step with two conditions is invalid.
     pub fn when(self, condition: Condition) -> Self {
-        Self { condition: Some(condition), ..self }
+        let mistake = self.mistake.or(self.condition.is_some().then_some(TWO_CONDITIONS));
+        Self { condition: Some(condition), mistake, ..self }
     }
 
     /// Makes the item expire. An increment, or a set with [`Step::keep_ttl`], does so only if it
@@ -115,6 +120,14 @@ impl Step {
         Self { on_range: Some(Box::new(on_range)), ..Self::new(Bytes::new(), None) }
     }
 
+    /// A step on the range of a query, unless that range is invalid.
+    pub(super) fn on_query(query: Query, on_range: fn(SortRange) -> OnRange) -> Self {
+        match query.into_range() {
+            Ok(range) => Self::on_range(on_range(range)),
+            Err(why) => Self { mistake: Some(why), ..Self::new(Bytes::new(), None) },
+        }
+    }
+
     /// Whether a node below feature level 7 can run it.
     pub(super) fn is_basic(&self) -> bool {
         self.on_range.is_none() && self.condition.as_ref().and_then(Condition::bounds).is_none()
@@ -122,17 +135,16 @@ impl Step {
 
     pub(super) fn to_commit_step(&self) -> Result<CommitStep, Error> {
         let kind = match (self.on_range.as_deref().cloned(), &self.condition) {
-            (Some(OnRange::Invalid), _) | (Some(_), Some(_)) => {
-                let why = "a step on a range has no limit, page token or condition";
-                return Err(Error::invalid(why.to_owned()));
+            (Some(_), Some(_)) => {
+                return Err(Error::invalid("a step on a range has no condition".to_owned()));
             }
             (Some(OnRange::RequireEmpty(range)), None) => Kind::RequireEmpty(range),
             (Some(OnRange::RequireUnchanged(version)), None) => Kind::RequireUnchanged(version),
             (Some(OnRange::Delete(range)), None) => Kind::DeleteRange(range),
             (None, condition) => match condition.as_ref().and_then(Condition::bounds) {
-                None => Kind::Item(self.to_proto()),
+                None => Kind::Item(self.to_proto()?),
                 Some((at_least, at_most)) => {
-                    let step = Some(TransactStep { condition: None, ..self.to_proto() });
+                    let step = Some(TransactStep { condition: None, ..self.to_proto()? });
                     Kind::Bounded(Bounded { step, at_least, at_most })
                 }
             },
@@ -141,11 +153,19 @@ impl Step {
     }
 
     pub(super) fn new(sort: Bytes, operation: Option<Operation>) -> Self {
-        Self { sort, operation, ttl: None, keep_ttl: false, condition: None, on_range: None }
+        Self {
+            sort,
+            operation,
+            ttl: None,
+            keep_ttl: false,
+            condition: None,
+            on_range: None,
+            mistake: None,
+        }
     }
 
-    pub(super) fn to_proto(&self) -> TransactStep {
-        let ttl_ms = self.ttl.map_or(0, millis);
+    pub(super) fn to_proto(&self) -> Result<TransactStep, Error> {
+        let ttl_ms = ttl_ms(self.ttl)?;
         let action = match self.operation.clone() {
             None => Action::Get(transact_step::Get {}),
             Some(Operation::Set(value)) => {
@@ -158,7 +178,7 @@ impl Step {
             Some(Operation::Expire) => Action::Expire(transact_step::Expire { ttl_ms }),
         };
         let condition = self.condition.clone().map(Condition::into_proto);
-        TransactStep { sort: self.sort.clone(), condition, action: Some(action) }
+        Ok(TransactStep { sort: self.sort.clone(), condition, action: Some(action) })
     }
 
     pub(super) fn outcome(self, result: TransactResult, succeeded: bool) -> StepOutcome {

@@ -93,11 +93,11 @@ impl Group {
 }
 
 /// Steps on ranges need feature level 7. A transaction can have 16, whose items must fit one
-/// [snapshot](Group::query) together. Their queries must have no limit or page token.
+/// [snapshot](Group::query) together. Their queries must have no limit, page token or empty bound.
 impl Step {
     /// Runs the transaction only if the range of `query` has no item.
     pub fn require_empty(query: Query) -> Self {
-        Self::on_range(query.into_range().map_or(OnRange::Invalid, OnRange::RequireEmpty))
+        Self::on_query(query, OnRange::RequireEmpty)
     }
 
     /// Runs the transaction only if a range has the same items, with the same versions, as a query found.
@@ -107,6 +107,6 @@ impl Step {
 
     /// Deletes the items in the range of `query`, except those that another step writes.
     pub fn delete_range(query: Query) -> Self {
-        Self::on_range(query.into_range().map_or(OnRange::Invalid, OnRange::Delete))
+        Self::on_query(query, OnRange::Delete)
     }
 }

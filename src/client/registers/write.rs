@@ -9,11 +9,11 @@ use tonic::{Request, Response, Status};
 use super::call::{Answered, Call, Kind};
 use super::commit::commit;
 use super::condition::Condition;
-use super::step::{Operation, Step};
+use super::step::{Operation, Step, TWO_CONDITIONS};
 use super::{Register, Registers};
 use crate::client::error::Error;
 use crate::client::link::Stub;
-use crate::client::options::millis;
+use crate::client::options::ttl_ms;
 use crate::proto::{self, RegisterWriteResponse};
 use crate::register_item::InvalidName;
 
@@ -32,6 +32,7 @@ pub struct Write {
     ttl: Option<Duration>,
     keep_ttl: bool,
     condition: Option<Condition>,
+    has_two_conditions: bool,
 }
 
 /// The answer to a [`Write`].
@@ -75,9 +76,9 @@ impl Registers {
 }
 
 impl Write {
-    /// Writes only if the condition holds. It replaces an earlier condition.
+    /// Writes only if the condition holds. A write with two conditions is invalid.
     pub fn when(self, condition: Condition) -> Self {
-        Self { condition: Some(condition), ..self }
+        Self { has_two_conditions: self.condition.is_some(), condition: Some(condition), ..self }
     }
 
     /// Makes the register expire. An increment, or a set with [`Write::keep_ttl`], does so only if
@@ -97,7 +98,15 @@ impl Write {
         operation: Operation,
     ) -> Self {
         let registers = registers.clone();
-        Self { registers, key, operation, ttl: None, keep_ttl: false, condition: None }
+        Self {
+            registers,
+            key,
+            operation,
+            ttl: None,
+            keep_ttl: false,
+            condition: None,
+            has_two_conditions: false,
+        }
     }
 
     pub(crate) fn registers(&self) -> &Registers {
@@ -109,6 +118,9 @@ impl Write {
     }
 
     async fn send(self) -> Result<Outcome, Error> {
+        if self.has_two_conditions {
+            return Err(Error::invalid(TWO_CONDITIONS.to_owned()));
+        }
         if self.condition.as_ref().and_then(Condition::bounds).is_some() {
             return Box::pin(self.send_bounded()).await;
         }
@@ -122,7 +134,7 @@ impl Write {
 
     /// Only a transaction can carry bounds. Without a group, its step names a whole register.
     async fn send_bounded(self) -> Result<Outcome, Error> {
-        let Self { registers, key, operation, ttl, keep_ttl, condition } = self;
+        let Self { registers, key, operation, ttl, keep_ttl, condition, .. } = self;
         let sort = key.map_err(Error::from_name)?;
         let step = Step { ttl, keep_ttl, condition, ..Step::new(sort, Some(operation)) };
         let mut outcome = commit(&registers, Bytes::new(), vec![step]).await?;
@@ -143,9 +155,10 @@ impl Write {
             Operation::Expire => "coterie.v1.Registers/Expire",
         };
         let key = self.key.as_ref().map_err(|invalid| Error::from_name(*invalid))?;
+        let ttl_ms = ttl_ms(self.ttl)?;
         let call = Call::new(&self.registers, method, kind);
         let Answered { response, doubt } =
-            call.run(|stub, request| self.attempt(key.clone(), stub, request)).await?;
+            call.run(|stub, request| self.attempt(key.clone(), ttl_ms, stub, request)).await?;
         let RegisterWriteResponse { succeeded, state, deleted } = response;
         let mut register = state.and_then(Register::of);
         if let (true, Some(register), Operation::Set(value)) =
@@ -159,10 +172,10 @@ impl Write {
     async fn attempt(
         &self,
         key: Bytes,
+        ttl_ms: u64,
         mut stub: Stub,
         request: Request<()>,
     ) -> Result<Response<RegisterWriteResponse>, Status> {
-        let ttl_ms = self.ttl.map_or(0, millis);
         let condition = self.condition.clone().map(Condition::into_proto);
         match self.operation.clone() {
             Operation::Set(value) => {

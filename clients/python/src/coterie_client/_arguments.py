@@ -108,6 +108,22 @@ def sort_key(given: Data, group: bytes) -> bytes:
     return encoded
 
 
+def bounds(given: Mapping[str, object]) -> dict[str, bytes]:
+    """The range of a delete or a condition. A value that is missing by mistake must not move it."""
+    encoded = {name: data(name, it) for name, it in given.items()}
+    if empty := [name for name, it in encoded.items() if not it]:
+        raise ValueError(f"{empty[0]} must not be empty")
+    return encoded
+
+
+def check_extent(given: Mapping[str, object], *, whole: object) -> None:
+    """A delete covers the whole group only if the caller says so."""
+    if not isinstance(whole, bool):
+        raise TypeError(f"all must be a bool, not {type(whole).__name__}")
+    if bool(given) == whole:
+        raise ValueError("give either prefix, gte, gt, lte or lt, or all=True for the whole group")
+
+
 def key(given: Data, group: bytes | None = None) -> bytes:
     """Encodes a key or, with a group, a sort key."""
     if group is not None:
@@ -133,6 +149,8 @@ def entry(write: Put | Delete | tuple[Data, Data], group: bytes | None) -> Write
     request_id = os.urandom(REQUEST_ID_BYTES) if write.request_id is None else write.request_id
     if len(request_id) != REQUEST_ID_BYTES:
         raise ValueError(f"request_id must have {REQUEST_ID_BYTES} bytes, not {len(request_id)}")
+    if write.context == b"":
+        raise ValueError("the context is empty; omit it to overwrite the key")
     name = key(write.key, group)
     encoded = proto.BatchSetEntry(key=name, context=write.context, request_id=request_id)
     if isinstance(write, Delete):

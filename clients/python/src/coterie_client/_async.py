@@ -76,7 +76,7 @@ class AsyncKeys(KeyOperations):
         fn: Merge,
         *,
         ttl: Duration | None = None,
-        keep_ttl: bool = False,
+        keep_ttl: bool | None = None,
         allow_stale: bool = False,
         **options: Unpack[Options],
     ) -> bytes | None:

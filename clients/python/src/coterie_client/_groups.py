@@ -109,10 +109,12 @@ class GroupOperations(KeyOperations):
         delete later writes. A delayed delete with a context removes only what was read here.
         """
         given: dict[str, Any] = dict(options)
-        bounds = {name: given.pop(name) for name in BOUNDS if name in given}
-        rest = cast(Options, given)
+        bounds = arguments.bounds({name: given.pop(name) for name in BOUNDS if name in given})
+        whole, rest = given.pop("all", False), cast(Options, given)
+        selection = self._selection(bounds, rest)
+        arguments.check_extent(bounds, whole=whole)
         request = proto.QueryRequest(
-            **self._selection(bounds, rest),
+            **selection,
             limit=BATCH_KEYS,
             keys_only=True,
             all_siblings=True,

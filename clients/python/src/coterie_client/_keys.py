@@ -55,11 +55,13 @@ class KeyOperations:
         ttl: Duration | None,
         options: Options,
         *,
-        keep_ttl: bool,
+        keep_ttl: bool | None,
         allow_stale: bool,
     ) -> Steps[bytes | None]:
         if ttl is not None:
             arguments.seconds("ttl", ttl)
+        if keep_ttl is None:
+            keep_ttl = ttl is None
         settings, _ = self._begin(options)
         pauses = conflict_pauses(settings.timeout)
         while True:

@@ -168,7 +168,7 @@ class InstantCheck:
     def __init__(self, group: bytes, options: RegisterCountOptions) -> None:
         self.holds = True
         self._group = group
-        self._is_required = bool(options.get("snapshot"))
+        self._is_required = options.get("snapshot") is not False
 
     def check(self, response: proto.RegisterQueryResponse | proto.CountResponse) -> None:
         if response.is_same_instant or not self.holds:
@@ -179,7 +179,7 @@ class InstantCheck:
             "so the result may show a part of a transaction"
         )
         if self._is_required:
-            error = RefusedError(f"GROUP_CHANGED: {message}")
+            error = RefusedError(f"GROUP_CHANGED: {message}; to accept that, pass snapshot=False")
             error.reason = "GROUP_CHANGED"
             raise error
         warnings.warn(message, GroupChangedWarning, stacklevel=_caller_level())

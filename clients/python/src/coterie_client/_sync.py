@@ -80,7 +80,7 @@ class Keys(KeyOperations):
         fn: Merge,
         *,
         ttl: Duration | None = None,
-        keep_ttl: bool = False,
+        keep_ttl: bool | None = None,
         allow_stale: bool = False,
         **options: Unpack[Options],
     ) -> bytes | None:
@@ -90,8 +90,9 @@ class Keys(KeyOperations):
         siblings, which the next update merges. If they leave no room for another sibling, the
         update reads again and calls `fn` again.
 
-        The new value expires after `ttl`. With `keep_ttl`, it expires when the key's latest value
-        would have, and `ttl` applies only if the key is absent.
+        Without `ttl`, the new value expires when the key's latest value would have. With `ttl`, it
+        expires after that. `keep_ttl=True` applies `ttl` only if the key is absent, and
+        `keep_ttl=False` without `ttl` makes the value permanent.
 
         With `allow_stale`, a read that lacks a quorum or times out is repeated at ONE. `fn` gets
         the values of one replica, or none if the node reports that it reaches no replica. The other
@@ -204,7 +205,7 @@ class Group(GroupOperations, Keys):
         return self._run(self._count(options))
 
     def delete_range(self, **options: Unpack[RangeOptions]) -> int:
-        """Deletes the items in a range, or the whole group, and returns their number.
+        """Deletes the items in a range, or with `all=True` the whole group. Returns their number.
 
         It is not atomic. Concurrent writes survive, and so does every write that starts after it
         has returned or raised. If it fails after it may have deleted an item, it raises

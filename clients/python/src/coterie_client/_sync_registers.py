@@ -257,10 +257,11 @@ class RegisterGroup(RegisterCalls):
         return self._client._run(self._operations.update_items(sorts, fn, ttl, timeout))
 
     def delete_range(self, **options: Unpack[RegisterRangeOptions]) -> int:
-        """Deletes the items in a range, or the whole group, atomically. Returns their number.
+        """Deletes the items in a range atomically, and returns their number.
 
-        It takes the bounds of `query`, but refuses None. If the items exceed a snapshot, it raises
-        RefusedError and deletes nothing. It is not resent after an unknown outcome.
+        It takes the bounds of `query`, but refuses None and empty ones. For the whole group, pass
+        `all=True`. If the items exceed a snapshot, it raises RefusedError and deletes nothing. It
+        is not resent after an unknown outcome.
         """
         return self._client._run(self._operations.delete_range(options))
 
@@ -271,8 +272,8 @@ class RegisterGroup(RegisterCalls):
 
         It takes the bounds, `reverse`, `keys_only` and `page_token` of `Group.query`. Each response
         is a snapshot of up to 10,000 items, counting recently deleted ones, and 4 MiB. If the group
-        may have changed between responses, it issues one GroupChangedWarning and continues. With
-        `snapshot`, it raises RefusedError with the reason GROUP_CHANGED instead.
+        may have changed between responses, it raises RefusedError with the reason GROUP_CHANGED.
+        With `snapshot=False`, it issues one GroupChangedWarning and continues.
         """
         return RegisterQuery(self._client, self._operations.query(limit, options))
 
@@ -287,7 +288,7 @@ class RegisterGroup(RegisterCalls):
     def count(self, **options: Unpack[RegisterCountOptions]) -> int:
         """Counts the items within the bounds of `query`, without transferring their values.
 
-        The count is linearizable if the items fit a snapshot. Otherwise it warns or raises as
+        The count is linearizable if the items fit a snapshot. Otherwise it raises or warns as
         `query` does.
         """
         return self._client._run(self._operations.count(options))

@@ -139,8 +139,9 @@ class Entry:
 
 
 class RangeOptions(Options, total=False):
-    """The sort keys to delete. None is refused, so that a missing bound cannot widen the range."""
+    """The sort keys to delete: bounds that are neither None nor empty, or `all=True`."""
 
+    all: bool
     prefix: Data
     gte: Data
     gt: Data
@@ -305,7 +306,7 @@ class TransactionOutcome:
 
 
 class Bounds(TypedDict, total=False):
-    """The sort keys of a step. None is refused, so that a missing bound cannot widen the range."""
+    """The sort keys of a step. A bound that is None or empty is refused."""
 
     prefix: Data
     gte: Data
@@ -317,6 +318,7 @@ class Bounds(TypedDict, total=False):
 class RegisterRangeOptions(Bounds, total=False):
     """Keyword arguments of `RegisterGroup.delete_range`."""
 
+    all: bool
     timeout: Duration
 
 

@@ -4,8 +4,8 @@ A step on an item works like the call of `Registers` with the same name. It take
 conditions `if_absent`, `if_present`, `if_version` and `if_value`, or else the bounds `if_at_least`
 and `if_at_most` on a counter.
 
-A step on a range takes `prefix`, `gte`, `gt`, `lte` and `lt`. Without them, it covers the whole
-group. A transaction has up to 16 such steps, and their items must fit one snapshot together.
+A step on a range takes `prefix`, `gte`, `gt`, `lte` and `lt`. None of them may be empty. A
+transaction has up to 16 such steps, and their items must fit one snapshot together.
 
 All conditions apply to the state before the transaction. A step can be used in many transactions.
 """
@@ -117,7 +117,7 @@ class Expire(Step):
 
 
 class RequireEmpty(Step):
-    """A condition: the range has no item."""
+    """A condition: the range, or without bounds the group, has no item."""
 
     def __init__(self, **bounds: Unpack[Bounds]) -> None:
         self._message = proto.CommitStep(require_empty=_range(bounds))
@@ -143,13 +143,14 @@ class RequireUnchanged(Step):
 class DeleteRange(Step):
     """Deletes the range's items, except those that another step writes.
 
-    Its outcome has their number in `deleted_items`.
+    For the whole group, pass `all=True`. Its outcome has their number in `deleted_items`.
     """
 
-    def __init__(self, **bounds: Unpack[Bounds]) -> None:
+    def __init__(self, *, all: bool = False, **bounds: Unpack[Bounds]) -> None:
         self._message = proto.CommitStep(delete_range=_range(bounds))
+        arguments.check_extent(bounds, whole=all)
 
 
 def _range(bounds: Bounds) -> proto.SortRange:
     arguments.refuse_unknown(bounds, Bounds.__optional_keys__)
-    return proto.SortRange(**{name: arguments.data(name, it) for name, it in bounds.items()})
+    return proto.SortRange(**arguments.bounds(bounds))
