@@ -209,6 +209,8 @@ async fn a_cluster_is_the_same_to_its_backups_after_every_disk_was_replaced() {
     }
     let copy = folder();
     process::copy_folder(&backups[0], copy.path());
+    // An empty backup would displace none.
+    cluster.client_of(0).set("newer", "value").await.unwrap();
     run(&cluster, "backup", root, &["--keep", "1"]).await.exits(0);
     assert_eq!(series(root).len(), 1);
 
