@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn every_literal_of_a_setting_is_json() {
-        let text = "[node]\nname = \"node-0\"\ndata = \"a\\\"\\\\\\u0001\\n\\tü\"\n[bootstrap]\n\
+        let text = "[node]\nname = \"node-0\"\ndata = \"/a\\\"\\\\\\u0001\\n\\tü\"\n[bootstrap]\n\
                     seeds = [\"127.0.0.1:1\", \"dns:///x:1\"]\n[telemetry]\nsample_ratio = 1.0\n";
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("node.toml");
@@ -261,7 +261,7 @@ mod tests {
             assert!(parsed.is_ok(), "{} = {}", one.key, one.value);
         }
         let of = |key: &str| json_of(&all.iter().find(|one| one.key == key).unwrap().value);
-        assert_eq!(of("node.data"), "a\"\\\u{1}\n\tü");
+        assert_eq!(of("node.data"), "/a\"\\\u{1}\n\tü");
         assert_eq!(of("bootstrap.seeds"), serde_json::json!(["127.0.0.1:1", "dns:///x:1"]));
         assert_eq!(of("replication.replicas"), 3);
         assert_eq!(of("listen.insecure"), false);

@@ -167,7 +167,9 @@ impl Layers {
                 self.set(key, Raw::Text(value), Origin::Environment(name));
             } else if name == SECURITY_DIR {
                 self.has_security_dir = true;
-            } else if let Some(key) = DEFAULT_VALUES.keys().find(|key| slips::spells(&name, key)) {
+            } else if let Some(key) =
+                DEFAULT_VALUES.keys().find(|key| slips::spells(&name, &variable_of(key)))
+            {
                 self.refuse_variable(name, key);
             }
         }
@@ -181,8 +183,7 @@ impl Layers {
     }
 
     fn refuse_variable(&mut self, name: String, key: &str) {
-        let advice =
-            format!("to set {key}, name it {}; otherwise unset it", slips::variable_of(key));
+        let advice = format!("to set {key}, name it {}; otherwise unset it", variable_of(key));
         let origin = Origin::Environment(name.clone());
         self.problems.push(Problem::UnknownKey { key: name, origin, advice });
     }
@@ -349,6 +350,11 @@ impl Layers {
             self.problems.push(Problem::UnknownKey { key, origin, advice });
         }
     }
+}
+
+/// The variable that sets `key`.
+fn variable_of(key: &str) -> String {
+    format!("{ENV_PREFIX}{}", key.to_ascii_uppercase().replace('.', "__"))
 }
 
 /// The values in the text of a file, by `section.key`.

@@ -35,18 +35,13 @@ pub(super) fn in_path(path: &Path) -> Option<String> {
     }
 }
 
-/// The variable that sets `key`.
-pub(super) fn variable_of(key: &str) -> String {
-    format!("{}{}", super::layers::ENV_PREFIX, key.to_ascii_uppercase().replace('.', "__"))
-}
-
-/// Whether `variable` spells that of `key`, apart from case, separators and one typing error.
+/// Whether `variable` spells `meant`, apart from case, separators and one typing error.
 ///
 /// The variables that Kubernetes derives from a Service, such as `COTERIE_PORT`, spell none.
-pub(super) fn spells(variable: &str, key: &str) -> bool {
+pub(super) fn spells(variable: &str, meant: &str) -> bool {
     let letters = |name: &str| {
         name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
     };
-    let (given, meant) = (letters(variable), letters(&variable_of(key)));
+    let (given, meant) = (letters(variable), letters(meant));
     given.len().abs_diff(meant.len()) <= 1 && distance(&given, &meant) <= 1
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
-use super::supervise::SuperviseArgs;
 use crate::cli::args::{self, Target};
 use crate::cli::delete_prefix::PrefixArgs;
 use crate::cli::name;
@@ -454,6 +453,18 @@ pub(super) struct LockArgs {
     #[arg(long)]
     pub(super) foreground: bool,
     /// The command and its arguments
+    #[arg(last = true, required = true)]
+    pub(super) command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct SuperviseArgs {
+    /// The process that holds the lock
+    #[arg(long)]
+    pub(super) holder: i32,
+    /// The process group that may read the terminal; by default, the command gets a new one
+    #[arg(long)]
+    pub(super) foreground: Option<i32>,
     #[arg(last = true, required = true)]
     pub(super) command: Vec<OsString>,
 }

@@ -6,36 +6,22 @@
 //!
 //! Each of the first two kills the command and its descendants if the other dies.
 
-use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use clap::Args;
 use rustix::process::{Pid, Signal, getpgrp, getpid, getppid};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 
-use super::args::LockArgs;
+use super::args::{LockArgs, SuperviseArgs};
 use super::descendants::{Descendants, pid_of};
 use crate::cli::name::shown;
 
 /// How often the supervisor checks that the lock's holder still runs.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
-
-#[derive(Args, Debug)]
-pub(super) struct SuperviseArgs {
-    /// The process that holds the lock
-    #[arg(long)]
-    holder: i32,
-    /// The process group that may read the terminal; by default, the command gets a new one
-    #[arg(long)]
-    foreground: Option<i32>,
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
-}
 
 /// Starts a supervisor. It has its own process group, so that it outlives a kill of the holder's.
 pub(super) fn spawn(args: &LockArgs, token: u64) -> anyhow::Result<Child> {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::Register;
 use super::condition::Condition;
-use super::query::Query;
 use crate::client::error::Error;
 use crate::client::options::ttl_ms;
 use crate::proto::commit_step::{Bounded, Kind};
@@ -118,14 +117,6 @@ impl Step {
 
     pub(super) fn on_range(on_range: OnRange) -> Self {
         Self { on_range: Some(Box::new(on_range)), ..Self::new(Bytes::new(), None) }
-    }
-
-    /// A step on the range of a query, unless that range is invalid.
-    pub(super) fn on_query(query: Query, on_range: fn(SortRange) -> OnRange) -> Self {
-        match query.into_range() {
-            Ok(range) => Self::on_range(on_range(range)),
-            Err(why) => Self { mistake: Some(why), ..Self::new(Bytes::new(), None) },
-        }
     }
 
     /// Whether a node below feature level 7 can run it.

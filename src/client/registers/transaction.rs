@@ -10,6 +10,7 @@ use super::query::{Query, RangeVersion};
 use super::step::{OnRange, Step, TransactionOutcome};
 use super::update::{Backoff, Change};
 use crate::client::error::Error;
+use crate::proto::SortRange;
 use crate::register_item;
 
 impl Group {
@@ -108,5 +109,13 @@ impl Step {
     /// Deletes the items in the range of `query`, except those that another step writes.
     pub fn delete_range(query: Query) -> Self {
         Self::on_query(query, OnRange::Delete)
+    }
+
+    /// A step on the range of a query, unless that range is invalid.
+    fn on_query(query: Query, on_range: fn(SortRange) -> OnRange) -> Self {
+        match query.into_range() {
+            Ok(range) => Self::on_range(on_range(range)),
+            Err(why) => Self { mistake: Some(why), ..Self::new(Bytes::new(), None) },
+        }
     }
 }
