@@ -18,7 +18,7 @@ use crate::term::{self, Output};
 use crate::transfer::export::{run, to_file};
 use crate::transfer::format::Format;
 use crate::transfer::partial::Report;
-use crate::transfer::sink::{Summary, including};
+use crate::transfer::sink::{Form, Loss, Summary, including};
 
 /// Export records to a file
 #[derive(Args, Debug)]
@@ -26,9 +26,8 @@ use crate::transfer::sink::{Summary, including};
 Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
 sort`. The file appears only when the export is complete. A file named *.gz is compressed.
 
-Only NDJSON keeps expiry and registers, which follow the ordinary keys. Every format holds only the
-latest of a key's concurrent values. A warning counts what was left out. To keep everything, use
-`coterie backup`.
+NDJSON holds everything: expiry, concurrent values, and registers, which follow the ordinary keys.
+An export to CSV or TSV fails if it meets one of those, unless --allow-loss names it.
 
 An export includes the items of every group whose name starts with the prefix. Every format has an
 item's encoded key, which import reads back. NDJSON also has its `group` and `sort`, and so do CSV
@@ -36,7 +35,7 @@ and TSV with --group-columns. An item of a register group is a register, with it
 and `sort`.
 
 Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
-failed. In any case, 8 it was written, but a large register group changed while it was read.
+failed. In any case, 8 it was written, but it may hold half of a transaction.
 
 Examples:
   coterie export all.ndjson
@@ -68,6 +67,12 @@ pub struct ExportArgs {
     /// Export what is readable even if too few replicas respond, and report the affected partitions
     #[arg(long)]
     allow_partial: bool,
+    /// Accept that CSV or TSV leaves this out
+    #[arg(long, value_enum, value_name = "WHAT,...", value_delimiter = ',')]
+    allow_loss: Vec<Loss>,
+    /// Accept an export that may hold half of a transaction
+    #[arg(long)]
+    allow_torn: bool,
     /// Output format of the summary, which goes to standard error
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -99,6 +104,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> 
     let scanned = ScanOptions {
         prefix: Bytes::from(args.prefix.into_bytes()),
         consistency: Some(args.consistency.into()),
+        all_siblings: format == Format::Ndjson,
         ..ScanOptions::default()
     };
     let mut scan = match &args.group {
@@ -109,15 +115,16 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> 
         scan.omit_register_values();
     }
     let gaps = args.allow_partial.then(|| scan.allow_partial());
+    let form = Form { format, allowed_losses: args.allow_loss };
     let summary = if args.file == Path::new("-") {
         let out = io::stdout();
         // Lines on a terminal would run through the bar.
         let bar = !out.is_terminal();
         let out = term::Escaping::new(out.lock());
-        run(scan, format, &mut BufWriter::with_capacity(1 << 16, out), bar).await
+        run(scan, form, &mut BufWriter::with_capacity(1 << 16, out), bar).await
     } else {
         let path = &args.file;
-        match to_file(scan, format, path, Visibility::owner_if(client.dialer().uses_tls())).await {
+        match to_file(scan, form, path, Visibility::owner_if(client.dialer().uses_tls())).await {
             // Only the reader of standard output may stop early without failing the command.
             Err(error) if exit::is_broken_pipe(&error) && path != Path::new("/dev/stdout") => {
                 anyhow::bail!("the reader of {} closed it before the export ended", path.display())
@@ -128,9 +135,10 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> 
     let summary = summary.map_err(|error| failure(error, args.allow_partial))?;
     let report = gaps.as_ref().map(Report::of);
     let is_complete = report.as_ref().is_none_or(|report| report.complete);
-    let exit = match (is_complete, summary.changed_groups) {
-        (true, 0) => Exit::Ok.into(),
-        (true, _) => exit::GROUP_CHANGED.into(),
+    let is_torn = !summary.torn.is_empty() && !args.allow_torn;
+    let exit = match (is_complete, is_torn) {
+        (true, false) => Exit::Ok.into(),
+        (true, true) => exit::GROUP_CHANGED.into(),
         (false, _) => Exit::Degraded.into(),
     };
     if args.output == Output::Json {
@@ -150,9 +158,10 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> 
             term::count(summary.items, "item")
         ));
     }
-    for warning in summary.warnings() {
-        term::note(format_args!("warning: {warning}"));
-    }
+    summary.notes().for_each(|note| term::note(format_args!("note: {note}")));
+    let (kind, advice) =
+        if is_torn { ("error", "; to accept that, use --allow-torn") } else { ("note", "") };
+    summary.torn.iter().for_each(|why| term::note(format_args!("{kind}: {why}{advice}")));
     report.iter().for_each(Report::warn);
     Ok(exit)
 }

@@ -24,6 +24,7 @@ use crate::transfer::syntax::tsv;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
 pub(super) enum ScanOutput {
     /// Key, tab, value. Tab, newline, carriage return and backslash are escaped as \t \n \r \\.
+    /// A backslash also precedes a formula or an opening quote, as in \=1+1.
     #[default]
     Tsv,
     /// One JSON object per line.

@@ -88,6 +88,12 @@ impl Context {
         if context.partial { Err(ContextError::Partial) } else { Ok(context) }
     }
 
+    /// Whether the context of a write shows that its key has other values.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_partial(bytes: &Bytes) -> bool {
+        codec::checked(bytes.clone()).and_then(Self::decode_body).is_ok_and(|it| it.partial)
+    }
+
     fn decode_body(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         match reader.u8()? {

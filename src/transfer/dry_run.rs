@@ -1,9 +1,9 @@
-//! `import FILE --dry-run`: reads as an import does, and applies the limits that a cluster would.
+//! Reads an input as an import does, and writes nothing: for `--dry-run`, and before a file is imported.
 
 use serde::Serialize;
 
+use super::precedence::Replaced;
 use super::record::{LineError, Place, Record};
-use super::repeats::Replaced;
 use super::sink::is_zero;
 use super::source::{Remarks, Source};
 use super::syntax::ndjson::Line;
@@ -39,8 +39,6 @@ pub struct Report {
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    #[serde(skip)]
-    pub lacks_records: bool,
 }
 
 #[derive(Serialize)]
@@ -57,7 +55,7 @@ impl Report {
     /// Reads all of `input`, however many records fail.
     pub fn of(mut input: impl Source, value_bytes_max: usize) -> Self {
         let mut report = Self::default();
-        let progress = Progress::start("dry run", input.total(), "records");
+        let progress = Progress::start("check", input.total(), "records");
         let now_ms = term::now_ms();
         loop {
             match input.next() {
@@ -77,13 +75,20 @@ impl Report {
             }
         }
         progress.finish();
-        let Remarks { errors, warnings, notes, replaced, lacks_records, .. } = input.finish();
-        Self { replaced, errors, warnings, notes, lacks_records, ..report }
+        let Remarks { errors, warnings, notes, replaced, .. } = input.finish();
+        Self { replaced, errors, warnings, notes, ..report }
     }
 
     /// Whether an import would succeed.
     pub fn is_clean(&self) -> bool {
         self.failed == 0 && self.stopped.is_none() && self.errors.is_empty()
+    }
+
+    /// Whether no record should be written. A few invalid lines do not hold back the others, but many show
+    /// that the format is misread.
+    pub fn forbids_import(&self, failures_max: u64) -> bool {
+        let is_misread = self.failed > self.records + self.expired || self.failed >= failures_max;
+        is_misread || self.stopped.is_some() || !self.errors.is_empty()
     }
 
     /// Prints the first records and the totals.

@@ -1,35 +1,12 @@
-//! Removes compression, UTF-16 and byte order marks.
-//!
-//! A TSV export holds keys as raw bytes, so it can start with any magic number. Magic numbers
-//! therefore count only if the data does not also have the exact shape of an export. A UTF-8 byte
-//! order mark is the exception, because an editor adds it without changing that shape.
+//! Turns bytes into UTF-8, by their byte order mark or `--encoding`.
 
-use std::fs::File;
-use std::io::{self, BufRead as _, Read, Seek as _};
+use std::io::{self, BufRead as _, Read};
 
-use anyhow::bail;
-use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
-use flate2::read::MultiGzDecoder;
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
 
-use super::input::{Input, Sample};
-use super::syntax::tsv::{GROUPED_HEADER, could_be_export};
-use super::warnings::Warnings;
+use super::input::Input;
 
 pub const BOM: &[u8] = b"\xef\xbb\xbf";
-const GZIP: &[u8] = b"\x1f\x8b\x08";
-/// Where a tar header has `ustar`.
-const TAR_MAGIC_OFFSET: usize = 257;
-
-/// Files that import cannot read: the magic number, and what to do instead.
-const UNSUPPORTED: &[(&[u8], &str)] = &[
-    (b"PK\x03\x04", "a ZIP archive or a spreadsheet; unpack it, or save it as CSV"),
-    (b"\xd0\xcf\x11\xe0", "an Excel workbook; save it as CSV"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd; pipe it through `zstd -dc`"),
-    (b"\xfd7zXZ\0", "compressed with xz; pipe it through `xz -dc`"),
-    (b"BZh91AY&SY", "compressed with bzip2; pipe it through `bzip2 -dc`"),
-    (b"\xff\xfe\0\0", "UTF-32; pipe it through `iconv -f UTF-32 -t UTF-8`"),
-    (b"\0\0\xfe\xff", "UTF-32; pipe it through `iconv -f UTF-32 -t UTF-8`"),
-];
 
 /// The value of `--encoding`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,150 +33,20 @@ impl Encoding {
     }
 }
 
-/// The text of a stream: decompressed, converted to UTF-8 if it is known to be something else, and
-/// without a byte order mark.
-///
-/// # Errors
-/// If the stream is a kind of file that import cannot read.
-pub fn decode(
-    mut input: Input,
-    asked: Option<Encoding>,
-    warnings: &mut Warnings,
-) -> anyhow::Result<Input> {
-    // A download can compress a compressed file again.
-    for _ in 0..2 {
-        if has_magic(&mut input, GZIP) {
-            input = Input::new(Gunzip(MultiGzDecoder::new(input)));
-        }
+/// The text of a stream, and its encoding. Without a byte order mark and `asked`, the bytes are
+/// unchanged, and the reader of each format checks that they are UTF-8.
+pub fn decode(mut input: Input, asked: Option<Encoding>) -> (Input, Option<Encoding>) {
+    let marked = encoding_rs::Encoding::for_bom(input.head().bytes);
+    let encoding = asked.or(marked.map(|(encoding, _)| Encoding::Text(encoding)));
+    match encoding {
+        Some(Encoding::Text(name)) => (Transcoder::input(input, name), encoding),
+        Some(Encoding::Bytes) | None => (input, encoding),
     }
-    // The values below this header can be anything, also UTF-16.
-    let is_export =
-        asked.is_none() && input.head().bytes.starts_with(GROUPED_HEADER.trim_ascii_end());
-    if asked == Some(Encoding::Bytes) || is_export {
-        return Ok(input);
-    }
-    if let Some((_, what)) = UNSUPPORTED.iter().find(|(magic, _)| has_magic(&mut input, magic)) {
-        bail!("the input is {what}");
-    }
-    if is_tar(&mut input) {
-        bail!("the input is a tar archive; unpack it, and import the files one by one");
-    }
-    if let Some(Encoding::Text(encoding)) = asked {
-        // The label `utf-16` stands for both byte orders.
-        let is_utf16 = |encoding| [UTF_16LE, UTF_16BE].contains(&encoding);
-        if let Some((marked, _)) = encoding_rs::Encoding::for_bom(input.head().bytes)
-            && marked != encoding
-            && !(is_utf16(marked) && is_utf16(encoding))
-        {
-            let marked = marked.name();
-            warnings.add(format!("ignored --encoding, because a byte order mark says {marked}"));
-        }
-        if ![UTF_8, UTF_16LE, UTF_16BE].contains(&encoding) && is_unmarked_utf8(input.sample()) {
-            warnings.add(format!(
-                "the input looks like UTF-8, but was read as {}; if characters are garbled, import \
-                 it again without --encoding",
-                encoding.name()
-            ));
-        }
-        return Ok(Transcoder::input(input, encoding));
-    }
-    let head = input.head();
-    if head.bytes.starts_with(BOM) {
-        if could_be_export(head) {
-            warnings.add(
-                "skipped a byte order mark at the start; if it is part of the first key, as in a \
-                 file from `coterie export`, use --encoding bytes",
-            );
-        }
-        input.consume(BOM.len());
-    } else if (head.bytes.contains(&0) || encoding_rs::Encoding::for_bom(head.bytes).is_some())
-        && let Some(encoding) = utf16(input.sample())
-    {
-        if could_be_export(input.sample()) {
-            warnings.add("read the input as UTF-16; if it is binary data, use --encoding bytes");
-        }
-        return Ok(Transcoder::input(input, encoding));
-    }
-    Ok(input)
 }
 
-/// Whether [`decode`] would change a TSV export that starts with this line.
-pub fn would_be_decoded(line: &[u8]) -> bool {
-    line.starts_with(BOM) || utf16(Sample { bytes: line, whole: true }).is_some()
-}
-
-/// Checks a regular file that is compressed, and rewinds it. The gzip checksum is at the end, so
-/// while streaming, damage shows only after damaged records were written.
-///
-/// # Errors
-/// If the file is damaged or cannot be read.
-pub fn verify_gzip(file: &mut File) -> io::Result<()> {
-    let mut input = Input::new(file.try_clone()?);
-    if has_magic(&mut input, GZIP) {
-        io::copy(&mut Gunzip(MultiGzDecoder::new(input)), &mut io::sink())?;
-    }
-    file.rewind()
-}
-
-fn has_magic(input: &mut Input, magic: &[u8]) -> bool {
-    input.head().bytes.starts_with(magic) && !could_be_export(input.sample())
-}
-
-/// A tar archive of a TSV file can have the shape of an export, but its header has no tab.
-fn is_tar(input: &mut Input) -> bool {
-    // The header pads its fields with NUL, so text does not wait for a sample.
-    input.head().bytes.contains(&0)
-        && input
-            .sample()
-            .bytes
-            .split_at_checked(TAR_MAGIC_OFFSET)
-            .is_some_and(|(fields, rest)| rest.starts_with(b"ustar") && !fields.contains(&b'\t'))
-}
-
-/// Whether the sample is UTF-8 beyond ASCII, without a byte order mark to override `--encoding`.
-fn is_unmarked_utf8(sample: Sample) -> bool {
-    let text = match str::from_utf8(sample.bytes) {
-        Ok(_) => sample.bytes,
-        // The end of the sample may have cut a character short.
-        Err(error) if !sample.whole && error.error_len().is_none() => {
-            &sample.bytes[..error.valid_up_to()]
-        }
-        Err(_) => return false,
-    };
-    !text.is_ascii() && !text.starts_with(BOM)
-}
-
-/// The byte order, if the sample is UTF-16.
-fn utf16(sample: Sample) -> Option<&'static encoding_rs::Encoding> {
-    let marked = encoding_rs::Encoding::for_bom(sample.bytes).map(|(encoding, _)| encoding);
-    let export = could_be_export(sample);
-    [UTF_16LE, UTF_16BE].into_iter().find(|&encoding| {
-        let unit = if encoding == UTF_16LE { u16::from_le_bytes } else { u16::from_be_bytes };
-        let units = || sample.bytes.as_chunks::<2>().0.iter().map(|&pair| unit(pair));
-        let ascii = || units().filter_map(|unit| u8::try_from(unit).ok()).filter(u8::is_ascii);
-        let separates = |byte: &u8| b"\t\n".contains(byte);
-        if export && ascii().filter(separates).ne(sample.bytes.iter().copied().filter(separates)) {
-            return false;
-        }
-        if let Some(marked) = marked {
-            return marked == encoding;
-        }
-        ascii().count() >= (units().count() / 8).max(3)
-            && ascii().any(|byte| b"\t,;{".contains(&byte))
-            && !ascii().any(|byte| byte < b'\t')
-    })
-}
-
-/// Names gzip in the decoder's errors.
-struct Gunzip(MultiGzDecoder<Input>);
-
-impl Read for Gunzip {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        self.0.read(out).map_err(|error| match error.raw_os_error() {
-            Some(_) => error,
-            None => io::Error::other(format!("the gzip data is truncated or damaged ({error})")),
-        })
-    }
+/// Whether the bytes start with a byte order mark.
+pub fn is_marked(bytes: &[u8]) -> bool {
+    encoding_rs::Encoding::for_bom(bytes).is_some()
 }
 
 /// Converts to UTF-8. Invalid input is an error, never a replacement character.

@@ -8,8 +8,8 @@ use anyhow::{Context as _, ensure};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::format::{self, Format};
-use super::sink::{Sink, Summary};
+use super::format;
+use super::sink::{Form, Sink, Summary};
 use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
 use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
 use crate::term::{self, Progress};
@@ -26,7 +26,7 @@ const GZIP_LEVEL: u32 = 3;
 /// replaced, only written to.
 pub async fn to_file(
     scan: FullScan,
-    format: Format,
+    form: Form,
     path: &Path,
     visibility: Visibility,
 ) -> anyhow::Result<Summary> {
@@ -40,7 +40,7 @@ pub async fn to_file(
         }
         let garbled = file.is_terminal() && format::is_gzip_name(path);
         ensure!(!garbled, "cannot write compressed data to a terminal");
-        let summary = write(scan, format, term::Escaping::new(file.try_clone()?), path).await?;
+        let summary = write(scan, form, term::Escaping::new(file.try_clone()?), path).await?;
         if file.metadata()?.is_file() {
             file.sync_all().with_context(context)?;
         }
@@ -51,7 +51,7 @@ pub async fn to_file(
     name.push(format!(".partial-{}", std::process::id()));
     let partial = PathBuf::from(name);
     let new = AtomicFile::create(partial.clone(), visibility).with_context(context)?;
-    let summary = write(scan, format, &new.file, path).await?;
+    let summary = write(scan, form, &new.file, path).await?;
     let mut staged = new.sync().with_context(context)?;
     staged.keep();
     let renamed = staged.rename(path);
@@ -69,16 +69,15 @@ pub async fn to_file(
 /// Writes the content of the file `path`, compressed if its name says so.
 async fn write(
     scan: FullScan,
-    format: Format,
+    form: Form,
     out: impl Write,
     path: &Path,
 ) -> anyhow::Result<Summary> {
     if !format::is_gzip_name(path) {
-        return run(scan, format, &mut BufWriter::with_capacity(1 << 18, out), true).await;
+        return run(scan, form, &mut BufWriter::with_capacity(1 << 18, out), true).await;
     }
     let mut gzip = GzEncoder::new(out, Compression::new(GZIP_LEVEL));
-    let summary =
-        run(scan, format, &mut BufWriter::with_capacity(1 << 18, &mut gzip), true).await?;
+    let summary = run(scan, form, &mut BufWriter::with_capacity(1 << 18, &mut gzip), true).await?;
     gzip.finish().context("cannot write the records")?;
     Ok(summary)
 }
@@ -89,11 +88,11 @@ async fn write(
 /// If the walk fails for good, or writing fails.
 pub async fn run(
     mut scan: FullScan,
-    format: Format,
+    form: Form,
     out: &mut impl Write,
     bar: bool,
 ) -> anyhow::Result<Summary> {
-    let mut sink = Sink::new(out, format);
+    let mut sink = Sink::new(out, form);
     let mut progress = None;
     let (mut begun, mut failures) = (false, 0);
     loop {
@@ -136,10 +135,10 @@ pub async fn run(
     let report = scan.take_group_report();
     if summary.registers > 0 {
         summary.changed_groups = report.changed.len() as u64;
-        report.warnings().iter().for_each(|it| term::note(format_args!("warning: {it}")));
+        summary.torn = report.warnings();
     }
     if scan.lacks_registers() {
-        term::note("warning: no registers were exported, because the nodes do not serve them");
+        term::note("note: the cluster is of a release without registers");
     }
     Ok(summary)
 }
@@ -154,6 +153,8 @@ mod tests {
     use super::*;
     use crate::client::{Client, Options, ScanOptions};
     use crate::harness::fake::FakeCluster;
+    use crate::transfer::encoding::Encoding;
+    use crate::transfer::format::Format;
     use crate::transfer::import::{self, Mode};
     use crate::transfer::options::InputOptions;
     use crate::transfer::read::Reader;
@@ -163,8 +164,10 @@ mod tests {
     async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {
         let fake = FakeCluster::start(2).await;
         let client = Client::connect(fake.addresses(), Options::default()).unwrap();
+        let options = InputOptions { encoding: Some(Encoding::Bytes), ..InputOptions::default() };
         for (format, name) in [(Format::Tsv, "a.tsv"), (Format::Ndjson, "-")] {
             fake.clear();
+            let options = InputOptions { escaped: format == Format::Tsv, ..options.clone() };
             let mut input = Vec::new();
             for i in 0..1000u16 {
                 let key = format!("key {i}\t\\\n").into_bytes();
@@ -172,12 +175,12 @@ mod tests {
                 format.encode(&Record::new(key, value), &mut input);
             }
             let source = std::io::Cursor::new(input.clone());
-            let reader = Reader::open(source, Path::new(name), &InputOptions::default()).unwrap();
+            let reader = Reader::open(source, Path::new(name), &options).unwrap();
             let imported = import::run(client.clone(), Box::new(reader), Mode::Overwrite, 16, 1);
             assert_eq!(imported.await.unwrap().written, 1000);
             let mut output = Vec::new();
             let scan = everything(&client);
-            assert_eq!(run(scan, format, &mut output, false).await.unwrap().records, 1000);
+            assert_eq!(run(scan, form(format), &mut output, false).await.unwrap().records, 1000);
             assert_eq!(sorted(&output), sorted(&input));
         }
     }
@@ -197,15 +200,19 @@ mod tests {
 
         let nowhere = Client::connect(["127.0.0.1:1"], options).unwrap();
         let scan = everything(&nowhere);
-        assert!(to_file(scan, Format::Tsv, &file, Visibility::Umask).await.is_err());
+        assert!(to_file(scan, form(Format::Tsv), &file, Visibility::Umask).await.is_err());
         assert_eq!(std::fs::read(&file).unwrap(), b"old");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
 
-        to_file(everything(&client), Format::Tsv, &link, Visibility::Umask).await.unwrap();
+        to_file(everything(&client), form(Format::Tsv), &link, Visibility::Umask).await.unwrap();
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"key\tvalue\n");
-        to_file(everything(&client), Format::Tsv, &file, Visibility::Umask).await.unwrap();
+        to_file(everything(&client), form(Format::Tsv), &file, Visibility::Umask).await.unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    fn form(format: Format) -> Form {
+        Form { format, allowed_losses: Vec::new() }
     }
 
     fn everything(client: &Client) -> FullScan {

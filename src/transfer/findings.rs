@@ -1,165 +1,63 @@
-//! What an import tells the user about input that has more than one reading.
+//! Collects what an import finds in its input, and decides whether that makes it fail.
 
+use super::doubt::Doubt;
+use super::options::InputOptions;
 use super::record::{LISTED_MAX, Place, list};
 use super::sort_order::SortColumns;
+use super::source::Remarks;
 use crate::collections::{ColdSort as _, SmallMap};
 use crate::term;
 
-/// A reason to doubt that a record was stored as its author meant it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Doubt {
-    Header,
-    SwappedHeader,
-    Escapes,
-    Quotes,
-    Apostrophe,
-    Spaces,
-    NotUtf8,
-    Bom,
-    Siblings,
-    OtherFields,
-    NoKeyColumn,
-    NoValueColumn,
-    NoGroup,
-    KeyAndGroup,
-    CqlshEscapes,
-    Backslashes,
-    Blob,
-    NullOrEmpty,
-    EtcdBase64,
-    ConsulBase64,
-    Lease,
-    Flags,
-    TtlType,
-    TtlRange,
-    TtlBeyondLimit,
-    Register,
-}
+pub const ACCEPT_GAP: &str = "to accept that, use --allow-incomplete";
+const ACCEPT_LOSS: &str = "to accept the loss, use --allow-repeated-keys";
 
-impl Doubt {
-    /// What the records have, and what was done with them.
-    #[expect(clippy::too_many_lines, reason = "a table of messages")]
-    fn words(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Header => (
-                "with column names",
-                "imported as data; use --header to skip a header row, or --no-header if it is data",
-            ),
-            Self::SwappedHeader => (
-                "with column names that put the value first",
-                "imported as data, and every key was taken from the first column; use --header for \
-                 a header row, or --no-header if it is data",
-            ),
-            Self::OtherFields => ("with other fields", "ignored"),
-            Self::NoKeyColumn => ("without the field that --key-column names", "used `key`"),
-            Self::NoValueColumn => ("without the field that --value-column names", "used `value`"),
-            Self::NoGroup => ("without a group", "used `key`"),
-            Self::KeyAndGroup => (
-                "with both an ordinary key and a group or sort key",
-                "used `key`; to import items, use --group-column group",
-            ),
-            Self::Escapes => (
-                "with backslash escapes",
-                "\\t, \\n, \\r and \\\\ were decoded; use --literal to keep backslashes",
-            ),
-            Self::Quotes => (
-                "with a quoted field",
-                "the quotes were stored; use --format tsv-quoted for TSV from a spreadsheet, or \
-                 --format csv if commas or semicolons separate the fields",
-            ),
-            Self::Apostrophe => (
-                "with a protective apostrophe",
-                "decoded as `coterie export` writes it; use --literal to keep the text",
-            ),
-            Self::Spaces => {
-                ("with spaces around a field", "the spaces were stored; use --trim to remove them")
-            }
-            Self::NotUtf8 => (
-                "with bytes that are not UTF-8",
-                "stored unchanged; to convert text, use --encoding, such as --encoding windows-1252",
-            ),
-            Self::Bom => (
-                "with a byte order mark in the key",
-                "the mark was stored; if files were concatenated, import them one by one",
-            ),
-            Self::Siblings => (
-                "with concurrent values",
-                "the input holds only the latest value; `coterie backup` keeps all siblings",
-            ),
-            Self::CqlshEscapes => (
-                "with backslashes that look like cqlsh's escapes",
-                "the backslashes were stored; if cqlsh wrote the file, use --format cqlsh",
-            ),
-            Self::Backslashes => (
-                "with backslashes that depend on cqlsh's version of Python",
-                "read as under Python 3.10 or later, where \\\\n is a line feed; use \
-                 --cqlsh-backslashes 4 to confirm, or 2 if \\\\ is one backslash",
-            ),
-            Self::Blob => (
-                "with hexadecimal text that may be a blob",
-                "stored as text; use --column-type NAME=blob for its bytes, or NAME=text to confirm",
-            ),
-            Self::NullOrEmpty => (
-                "with an empty field, which cqlsh also writes for null",
-                "stored as empty text; use --column-type NAME=text to confirm",
-            ),
-            Self::EtcdBase64 => (
-                "with etcd's fields",
-                "keys and values were stored in base64; use --format etcd to decode them",
-            ),
-            Self::ConsulBase64 => (
-                "with Consul's fields",
-                "values were stored in base64; use --format consul to decode them",
-            ),
-            Self::Lease => (
-                "with a lease or a session",
-                "stored without expiry, because the input does not say when it ends",
-            ),
-            Self::Flags => ("with Consul flags other than 0", "only the values were stored"),
-            Self::TtlType => (
-                "with a TTL attribute that is not a number",
-                "stored without expiry, because DynamoDB keeps such items",
-            ),
-            Self::TtlRange => (
-                "with a TTL that is over five years in the past, or not in Unix seconds",
-                "stored without expiry, because DynamoDB keeps such items",
-            ),
-            Self::TtlBeyondLimit => {
-                ("with an expiry that is over 100 years away", "stored without expiry")
-            }
-            Self::Register => (
-                "with a register",
-                "stored as written; --column-type, --expires-column and joined columns do not \
-                 apply to registers",
-            ),
-        }
-    }
-}
-
-/// Warnings about the file as a whole, and a count for each [`Doubt`].
-#[derive(Debug, Default)]
-pub struct Warnings {
-    file: Vec<String>,
+/// The findings about the input as a whole, and a count for each [`Doubt`] that no flag has settled.
+#[derive(Default)]
+pub struct Findings {
+    options: InputOptions,
+    remarks: Remarks,
     /// How the input shows that it lacks a part of its source.
     gaps: Vec<String>,
     /// Why distinct rows of the source may have got one key, if no repeat needs to show that.
-    pub ambiguous_key: Option<String>,
+    ambiguous_key: Option<String>,
     /// The first number that was encoded for a sort key, and its encoding.
     encoded_number: Option<[String; 2]>,
-    /// The first place, and the number of records.
-    records: SmallMap<Doubt, (Place, u64)>,
-    /// The first few names, and one more if there are others.
-    ignored_fields: Vec<String>,
-    /// The headers of a table's other columns, and whether each is the group or the sort column.
-    other_columns: Vec<(Vec<u8>, bool)>,
-    /// Whether a row had the key of an item. If not, columns named `group` and `sort` mean something else.
-    has_items: bool,
-    sort_columns: SortColumns,
+    doubts: SmallMap<Doubt, Counted>,
+    pub sort_columns: SortColumns,
 }
 
-impl Warnings {
-    pub fn add(&mut self, sentence: impl Into<String>) {
-        self.file.push(sentence.into());
+struct Counted {
+    first: Place,
+    last: Place,
+    records: u64,
+    /// The first few columns that raised the doubt, and one more if there are others.
+    columns: Vec<String>,
+}
+
+impl Findings {
+    pub fn new(options: &InputOptions) -> Self {
+        Self { options: options.clone(), ..Self::default() }
+    }
+
+    /// The input could be changed or dropped. The sentence names the flags that choose a reading.
+    pub fn fail(&mut self, sentence: impl Into<String>) {
+        self.remarks.errors.push(sentence.into());
+    }
+
+    /// The data is stored exactly, but may not serve its purpose.
+    pub fn warn(&mut self, sentence: String) {
+        self.remarks.warnings.push(sentence);
+    }
+
+    pub fn note(&mut self, sentence: impl Into<String>) {
+        self.remarks.notes.push(sentence.into());
+    }
+
+    /// Whether the records from the last one on must not be written.
+    pub fn is_in_doubt(&self) -> bool {
+        !self.remarks.errors.is_empty()
+            || (self.ambiguous_key.is_some() && !self.options.allow_repeated_keys)
+            || self.doubts.keys().any(|doubt| !doubt.is_harmless())
     }
 
     pub fn add_gap(&mut self, why: impl std::fmt::Display) {
@@ -168,94 +66,81 @@ impl Warnings {
         }
     }
 
-    pub fn has_gaps(&self) -> bool {
-        !self.gaps.is_empty()
+    pub fn gaps(&self) -> &[String] {
+        &self.gaps
     }
 
-    pub fn take_gaps(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.gaps)
+    /// Distinct rows get one key. Only the first reason is kept.
+    pub fn lose_rows(&mut self, why: &dyn Fn() -> String) {
+        self.ambiguous_key.get_or_insert_with(why);
     }
 
     pub fn observe_encoded_number(&mut self, text: &[u8], sort_key: &str) {
-        self.encoded_number.get_or_insert_with(|| [crate::term::shown(text), sort_key.to_owned()]);
+        self.encoded_number.get_or_insert_with(|| [term::shown(text), sort_key.to_owned()]);
     }
 
-    /// How to read the items, if their sort keys are not what the input has.
-    pub fn encoding_note(&self) -> Option<String> {
-        let [number, sort_key] = self.encoded_number.as_ref()?;
-        Some(format!(
-            "numbers in sort keys are encoded to keep their order, so {number} is stored as \
-             `{sort_key}`; encode yours with `numeric_sort_key` in the clients, or as in `coterie \
-             query GROUP --gte {number} --numeric`"
-        ))
-    }
-
+    /// Counts a record once, however many of its fields raise the doubt.
     pub fn count(&mut self, doubt: Doubt, place: Place) {
-        self.records.entry(doubt).or_insert((place, 0)).1 += 1;
+        self.counted(doubt, place);
     }
 
-    /// Counts one record, however many of its fields raise the same doubt.
     pub fn count_each(&mut self, mut doubts: Vec<Doubt>, place: Place) {
         doubts.cold_sort();
-        doubts.dedup();
         for doubt in doubts {
             self.count(doubt, place);
         }
     }
 
-    /// Forgets a doubt that later input has settled.
-    pub fn dismiss(&mut self, doubt: Doubt) {
-        self.records.remove(&doubt);
-    }
-
-    /// Notes a value that is stored in a sort key as it is.
-    pub fn observe_sort_column(&mut self, name: &str, text: &[u8]) {
-        self.sort_columns.observe(name, text);
-    }
-
-    pub fn add_other_column(&mut self, header: &[u8], names_items: bool) {
-        self.other_columns.push((header.to_vec(), names_items));
-    }
-
-    pub fn note_item(&mut self) {
-        self.has_items = true;
-    }
-
-    /// Counts a JSON record, if it has fields that were not imported.
-    pub fn count_ignored_fields<'a>(
-        &mut self,
-        names: impl ExactSizeIterator<Item = &'a str>,
-        place: Place,
-    ) {
-        if names.len() > 0 {
-            self.count(Doubt::OtherFields, place);
-        }
-        for name in names {
-            let known = &mut self.ignored_fields;
-            if known.len() <= LISTED_MAX && !known.iter().any(|known| known == name) {
-                known.push(name.to_owned());
-            }
+    /// Counts a record, and names the column that raises the doubt.
+    pub fn count_column(&mut self, doubt: Doubt, name: &str, place: Place) {
+        if let Some(Counted { columns, .. }) = self.counted(doubt, place)
+            && columns.len() <= LISTED_MAX
+            && !columns.iter().any(|known| known == name)
+        {
+            columns.push(name.to_owned());
         }
     }
 
-    pub fn into_sentences(mut self) -> Vec<String> {
-        if self.has_items {
-            self.other_columns.retain(|(_, names_items)| !names_items);
-        } else {
-            self.records.remove(&Doubt::KeyAndGroup);
+    /// Counts a record that has a value in a column which is not imported.
+    pub fn count_ignored(&mut self, name: &str, place: Place) {
+        self.count_column(Doubt::of_ignored(name), name, place);
+    }
+
+    fn counted(&mut self, doubt: Doubt, place: Place) -> Option<&mut Counted> {
+        if doubt.is_settled(&self.options) {
+            return None;
         }
-        if !self.other_columns.is_empty() {
-            let count = term::count(self.other_columns.len() as u64, "other column");
-            let headers = list(self.other_columns.iter().map(|(header, _)| &header[..]));
-            self.add(format!("ignored {count}: {headers}"));
+        let first = Counted { first: place, last: place, records: 1, columns: Vec::new() };
+        let counted = self.doubts.entry(doubt).or_insert(first);
+        counted.records += u64::from(std::mem::replace(&mut counted.last, place) != place);
+        Some(counted)
+    }
+
+    pub fn into_remarks(self) -> Remarks {
+        let Self { options, mut remarks, .. } = self;
+        for (doubt, Counted { first, records, columns, .. }) in self.doubts {
+            let (what, advice) = doubt.words();
+            let at = if records > 1 { "first at " } else { "" };
+            let mut names = list(columns.iter().map(String::as_bytes));
+            names.push_str(if columns.is_empty() { "" } else { ", " });
+            let records = term::count(records, "record");
+            let kind = if doubt.is_harmless() { &mut remarks.notes } else { &mut remarks.errors };
+            kind.push(format!("{records} {what} ({names}{at}{first}): {advice}"));
         }
-        let fields = list(self.ignored_fields.iter().map(String::as_bytes));
-        let counted = self.records.into_iter().map(|(doubt, (place, count))| {
-            let ((what, done), records) = (doubt.words(), term::count(count, "record"));
-            let first = if count > 1 { "first at " } else { "" };
-            let sentence = format!("{records} {what} ({first}{place}): {done}");
-            if doubt == Doubt::OtherFields { format!("{sentence} {fields}") } else { sentence }
-        });
-        self.file.into_iter().chain(counted).chain(self.sort_columns.into_warnings()).collect()
+        for gap in self.gaps {
+            remarks.fail_unless(options.allow_incomplete, gap, ACCEPT_GAP);
+        }
+        if let Some(loss) = self.ambiguous_key {
+            remarks.fail_unless(options.allow_repeated_keys, loss, ACCEPT_LOSS);
+        }
+        remarks.warnings.extend(self.sort_columns.into_sentences());
+        remarks.notes.extend(self.encoded_number.map(|[number, sort_key]| {
+            format!(
+                "numbers in sort keys are encoded to keep their order, so {number} is stored as \
+                 `{sort_key}`; encode yours with `numeric_sort_key` in the clients, or as in \
+                 `coterie query GROUP --gte {number} --numeric`"
+            )
+        }));
+        remarks
     }
 }

@@ -96,13 +96,7 @@ pub async fn run(
     failures_max: u64,
 ) -> anyhow::Result<Summary> {
     let (started, total) = (Instant::now(), input.total());
-    // `Mode::Keep` always reads, so that it also keeps most values of an import that runs beside it.
-    let starts_empty = match input.key_prefix().filter(|_| mode == Mode::Overwrite) {
-        Some(prefix) => write::is_unused(&client, prefix).await,
-        None => false,
-    };
-    let shared =
-        Arc::new(Shared { tally: Tally::new(mode, starts_empty), pending: 0.into(), failures_max });
+    let shared = Arc::new(Shared { tally: Tally::new(mode), pending: 0.into(), failures_max });
     // `Shared::pending` bounds this queue.
     let (records, queue) = mpsc::unbounded_channel();
     let reader = {
@@ -139,6 +133,9 @@ fn read(
     while tally.failed.load(Relaxed) < *failures_max {
         let (next, place) = (input.next(), input.place());
         let record = match next {
+            Ok(Some(_)) if tally.mode != Mode::Verify && input.is_in_doubt() => {
+                return Some(format!("stopped before {place}"));
+            }
             Ok(Some(Ok(record))) => record,
             Ok(Some(Err(error))) => {
                 tally.fail(place, error.to_string());

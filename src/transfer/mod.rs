@@ -1,7 +1,7 @@
 //! Getting records in and out: import and export, and their file formats.
 //!
 //! ```text
-//!   file ─▶ encoding ─▶ reader ─┬─ json ─────────────────────┬─▶ batches ─▶ client ─▶ a replica
+//!   file ─▶  unpack  ─▶ reader ─┬─ json ─────────────────────┬─▶ batches ─▶ client ─▶ a replica
 //!           gzip, UTF-16        ├─ rows ─▶ table ────────────┤   or a dry run
 //!                               └─ other stores ─▶ mapping ──┤
 //!   Redis server ─▶ redis ───────────────────────────────────┘
@@ -10,24 +10,24 @@
 //! ```
 
 mod batches;
+mod doubt;
 pub mod dry_run;
 pub mod encoding;
 pub mod export;
+mod findings;
 pub mod format;
 pub mod import;
 mod input;
 mod mapping;
 pub mod options;
 pub mod partial;
-mod precedence;
+pub mod precedence;
 mod prefix;
 pub mod read;
 mod record;
 pub mod redis;
-pub mod repeats;
 pub mod sink;
 pub mod skipped;
 mod sort_order;
 pub mod source;
 pub mod syntax;
-mod warnings;

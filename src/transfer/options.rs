@@ -83,6 +83,17 @@ pub enum Backslashes {
     Four,
 }
 
+/// What an import may leave out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Loss {
+    /// Lifetimes that the input lacks, or has in a column that --expires-column does not name.
+    Expiry,
+    /// Columns and fields other than the key and the value, such as Consul's flags.
+    Columns,
+    /// Concurrent values that the input counts but does not hold.
+    Siblings,
+}
+
 /// What the user says about the input. The reader detects the rest.
 #[derive(Args, Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "command-line switches")]
@@ -90,16 +101,19 @@ pub struct InputOptions {
     /// File format; by default, detected from the file's name and content
     #[arg(long, value_enum)]
     pub format: Option<InputFormat>,
-    /// Convert the text from this encoding, such as windows-1252; `bytes` turns detection off
+    /// The encoding of the text, such as windows-1252, or `bytes` to store any bytes unchanged
     ///
-    /// By default, UTF-16 is converted, a byte order mark is skipped, and other bytes are kept.
+    /// By default, the text is UTF-8, or UTF-16 if it starts with that byte order mark.
     #[arg(long, value_name = "NAME", value_parser = Encoding::parse)]
     pub encoding: Option<Encoding>,
-    /// Do not decode backslash escapes in TSV, or protective apostrophes in CSV
+    /// Store the backslashes, apostrophes, quotes and spaces in CSV and TSV cells as they are
     ///
     /// With DynamoDB, store each item with its type names, as in {"id":{"N":"7"}}.
     #[arg(long)]
     pub literal: bool,
+    /// Decode backslash escapes in TSV and protective apostrophes in CSV, as export writes them
+    #[arg(long, conflicts_with = "literal")]
+    pub escaped: bool,
     /// The CSV or TSV file has a header row; skip it
     #[arg(long)]
     pub header: bool,
@@ -151,12 +165,15 @@ pub struct InputOptions {
     /// Put this text before every key and every group's name, such as `users/`
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     pub prefix: Option<String>,
-    /// Accept an export that shows that it lacks some of its source's records
+    /// Accept an input that is empty, or shows that it lacks some of its source's records
     #[arg(long)]
     pub allow_incomplete: bool,
-    /// Accept that distinct rows of another store's export get one key; the last one wins
+    /// Accept that distinct rows get one key; the last one wins
     #[arg(long)]
     pub allow_repeated_keys: bool,
+    /// Accept that this part of the source's data is not imported
+    #[arg(long, value_enum, value_name = "WHAT,...", value_delimiter = ',')]
+    pub allow_loss: Vec<Loss>,
 }
 
 impl InputOptions {
@@ -211,11 +228,12 @@ impl InputOptions {
 
     /// The flags that were given but have no effect on `format`.
     pub fn unused_flags(&self, format: InputFormat) -> impl Iterator<Item = &'static str> {
-        use InputFormat::{Consul, Cqlsh, Csv, Dynamodb, Etcd, Ndjson, Tsv};
+        use InputFormat::{Consul, Cqlsh, Csv, Dynamodb, Etcd, Ndjson, Tsv, TsvQuoted};
         let is_json = matches!(format, Ndjson | Dynamodb | Etcd | Consul);
         let has_no_columns = matches!(format, Etcd | Consul);
         let flags = [
-            ("--literal", self.literal && !matches!(format, Csv | Tsv | Dynamodb)),
+            ("--literal", self.literal && !matches!(format, Csv | Tsv | TsvQuoted | Dynamodb)),
+            ("--escaped", self.escaped && !matches!(format, Csv | Tsv)),
             ("--header", self.header && is_json),
             ("--no-header", self.no_header && is_json),
             ("--columns", !self.columns.is_empty() && is_json),

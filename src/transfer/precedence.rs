@@ -1,17 +1,19 @@
 //! Decides which record stands if an input has a key several times, by the rules of its source.
 
 use rustc_hash::FxHashMap;
+use serde::Serialize;
 
-use super::record::{Place, Record};
-use super::repeats::{Repeats, Replaced};
+use super::record::Record;
+use super::sink::is_zero;
 
-/// The keys whose last version or value is remembered. It just fills a hash table of 17 MiB.
-const KNOWN_MAX: usize = 900_000;
+/// The keys whose last value or version is remembered. It just fills a hash table of 17 MiB. A repeat
+/// of a later key passes for a first record, so the import finds another value in the cluster.
+pub const KNOWN_MAX: usize = 900_000;
 
 /// How a record relates to another with the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precedence {
-    /// The later one in the input wins.
+    /// The input is a log of changes, in which the later one wins.
     Last,
     /// The one with the higher version wins, wherever it is.
     Version(u64),
@@ -24,116 +26,90 @@ pub enum Precedence {
 pub enum Occurrence {
     /// Or a repeat that an input of this size does not reveal.
     First,
-    /// It is meant to replace a value of its source.
+    /// It has the value of an earlier record, or is meant to replace it.
     Repeat,
+    /// It replaces a distinct row.
+    Conflict,
     /// An earlier record is newer.
     Outdated,
 }
 
+/// The records that had the key of an earlier one, as a summary has them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Replaced {
+    #[serde(rename = "replaced", skip_serializing_if = "is_zero")]
+    pub records: u64,
+    /// The input has more than [`KNOWN_MAX`] keys, so there may be more.
+    #[serde(rename = "replaced_is_estimate", skip_serializing_if = "std::ops::Not::not")]
+    pub is_estimate: bool,
+}
+
 #[derive(Default)]
 pub struct Occurrences {
-    repeats: Repeats,
-    /// By the identity of a key: its highest version, and the digest of its first value.
-    versions: Known,
-    values: Known,
-    has_lost_rows: bool,
-}
-
-#[derive(Default)]
-struct Known {
-    numbers: FxHashMap<u64, u64>,
-    is_full: bool,
-}
-
-impl Known {
-    /// The number for a key, which is `first` if the key is new. `None` if there is no room for it.
-    fn get_or(&mut self, identity: u64, first: u64) -> Option<&mut u64> {
-        self.is_full = self.numbers.len() >= KNOWN_MAX;
-        if self.is_full {
-            return self.numbers.get_mut(&identity);
-        }
-        Some(self.numbers.entry(identity).or_insert(first))
-    }
+    /// By the identity of a key: the fingerprint of its last record, and its highest version.
+    values: FxHashMap<u64, u64>,
+    versions: FxHashMap<u64, u64>,
+    pub replaced: Replaced,
 }
 
 impl Occurrences {
-    pub fn observe(&mut self, record: &Record, precedence: Precedence, place: Place) -> Occurrence {
-        let identity = record.identity();
-        let weight = self.repeats.weigh(identity);
-        let (is_outdated, may_lose) = match precedence {
-            Precedence::Last => (false, false),
-            Precedence::Version(version) => match self.versions.get_or(identity, version) {
-                Some(highest) => {
-                    *highest = version.max(*highest);
-                    (version < *highest, false)
-                }
-                None => (false, true),
-            },
-            Precedence::Unique => {
-                let digest = record.digest();
-                (false, self.values.get_or(identity, digest).is_none_or(|first| *first != digest))
-            }
-        };
-        if let Some(weight) = weight {
-            self.has_lost_rows |= may_lose;
-            // A log of changes is expected to repeat keys.
-            if may_lose || !record.is_change() {
-                self.repeats.count(weight, record, place);
+    pub fn observe(&mut self, record: &Record, precedence: Precedence) -> Occurrence {
+        let (identity, fingerprint) = (record.identity(), record.fingerprint());
+        if self.values.len() >= KNOWN_MAX && !self.values.contains_key(&identity) {
+            self.replaced.is_estimate = true;
+            return Occurrence::First;
+        }
+        let earlier = self.values.insert(identity, fingerprint);
+        // A log of changes is expected to repeat keys.
+        self.replaced.records += u64::from(earlier.is_some() && !record.is_change());
+        if let Precedence::Version(version) = precedence {
+            let highest = self.versions.entry(identity).or_insert(version);
+            *highest = version.max(*highest);
+            if version < *highest {
+                return Occurrence::Outdated;
             }
         }
-        match weight {
-            _ if is_outdated => Occurrence::Outdated,
-            Some(_) => Occurrence::Repeat,
-            None if record.is_change() && !self.knows_all_keys() => Occurrence::Repeat,
+        match earlier {
             None => Occurrence::First,
+            Some(other) if other != fingerprint && precedence == Precedence::Unique => {
+                Occurrence::Conflict
+            }
+            Some(_) => Occurrence::Repeat,
         }
     }
 
     /// Whether an earlier record is known to have this one's key.
     pub fn has_key_of(&self, record: &Record) -> bool {
-        self.repeats.contains(record.identity())
-    }
-
-    /// Whether the input has had a full export. Without one, changes apply to an earlier import.
-    pub fn has_full_export(&self) -> bool {
-        !self.values.numbers.is_empty()
-    }
-
-    fn knows_all_keys(&self) -> bool {
-        self.has_full_export() && !self.replaced().is_estimate
-    }
-
-    pub fn replaced(&self) -> Replaced {
-        self.repeats.replaced()
-    }
-
-    /// Whether a repeat has replaced a distinct row, or may have replaced a newer version.
-    pub fn has_lost_rows(&self) -> bool {
-        self.has_lost_rows
-    }
-
-    pub fn warning(&self) -> Option<String> {
-        let is_ordered = !self.versions.numbers.is_empty() && !self.versions.is_full;
-        self.repeats.warning(if is_ordered { "newest" } else { "last" })
+        self.values.contains_key(&record.identity())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::register::Kind;
+    use crate::transfer::record::Register;
 
     #[test]
-    fn a_repeat_whose_version_is_forgotten_counts_as_a_loss() {
+    fn a_repeat_of_a_key_that_is_not_remembered_passes_for_a_first_record() {
         let mut occurrences = Occurrences::default();
-        occurrences.versions.numbers = (0..KNOWN_MAX as u64).map(|it| (it, 0)).collect();
-        let mut observe = |version| {
-            occurrences.observe(
-                &Record::new("k", "v"),
-                Precedence::Version(version),
-                Place::line(1),
-            )
-        };
-        assert_eq!([observe(2), observe(1)], [Occurrence::First, Occurrence::Repeat]);
-        assert!(occurrences.has_lost_rows());
+        let mut observe =
+            |key, value| occurrences.observe(&Record::new(key, value), Precedence::Unique);
+        assert_eq!(observe("early", "1"), Occurrence::First);
+        occurrences.values.extend((0..KNOWN_MAX as u64).map(|it| (it, 0)));
+        let found = [("late", "1"), ("late", "2"), ("early", "2")]
+            .map(|(key, value)| occurrences.observe(&Record::new(key, value), Precedence::Unique));
+        assert_eq!(found, [Occurrence::First, Occurrence::First, Occurrence::Conflict]);
+        assert_eq!(occurrences.replaced, Replaced { records: 1, is_estimate: true });
+    }
+
+    #[test]
+    fn a_key_and_registers_of_the_same_name_are_distinct() {
+        let mut occurrences = Occurrences::default();
+        for database in [None, Some(0), Some(1)] {
+            let register = database.map(|database| Register { database, kind: Kind::String });
+            let record = Record { register, ..Record::new("k", "v") };
+            assert_eq!(occurrences.observe(&record, Precedence::Unique), Occurrence::First);
+        }
     }
 }

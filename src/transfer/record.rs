@@ -24,6 +24,8 @@ pub struct Record {
     pub value: Vec<u8>,
     /// When the value expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,
+    /// The older concurrent values of an ordinary key, the latest first.
+    pub siblings: Vec<Sibling>,
     /// `None` for an ordinary key.
     pub register: Option<Register>,
     /// Whether the key is deleted instead. Only an incremental export has such records.
@@ -32,6 +34,13 @@ pub struct Record {
     pub is_update: bool,
     /// Whether it is known to replace a value of its own source, such as an earlier record of the input.
     pub is_repeat: bool,
+}
+
+/// A concurrent value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sibling {
+    pub value: Vec<u8>,
+    pub expires_ms: Option<u64>,
 }
 
 /// What a register has beyond an ordinary key.
@@ -48,6 +57,7 @@ impl Record {
             key: key.into(),
             value: value.into(),
             expires_ms: None,
+            siblings: Vec::new(),
             register: None,
             is_deletion: false,
             is_update: false,
@@ -55,8 +65,13 @@ impl Record {
         }
     }
 
-    /// An update that has expired becomes a deletion, because skipping it would keep the old value.
-    pub fn applied_at(self, now_ms: u64) -> Self {
+    /// Leaves out the siblings that have expired. An update that has expired becomes a deletion, because
+    /// skipping it would keep the old value.
+    pub fn applied_at(mut self, now_ms: u64) -> Self {
+        self.siblings.retain(|it| it.expires_ms.is_none_or(|at| at > now_ms));
+        if self.has_expired(now_ms) && !self.siblings.is_empty() {
+            Sibling { value: self.value, expires_ms: self.expires_ms } = self.siblings.remove(0);
+        }
         if self.is_update && self.has_expired(now_ms) {
             return Self { is_deletion: true, ..Self::new(self.key, "") };
         }
@@ -75,8 +90,22 @@ impl Record {
         xxh3_64_with_seed(&self.key, seed)
     }
 
-    pub fn digest(&self) -> u64 {
-        digest(self.register.map_or(0, |register| register.kind as i32), &self.value)
+    /// The number of its type, which is 0 unless it is a register's collection.
+    pub fn kind_number(&self) -> i32 {
+        self.register.map_or(0, |register| register.kind as i32)
+    }
+
+    /// Each value with its expiry, the latest first.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<u64>)> {
+        let older = self.siblings.iter().map(|it| (&it.value[..], it.expires_ms));
+        std::iter::once((&self.value[..], self.expires_ms)).chain(older)
+    }
+
+    /// A hash of all that the record stores.
+    pub fn fingerprint(&self) -> u64 {
+        self.values().fold(self.kind_number().unsigned_abs().into(), |seed, (value, expires_ms)| {
+            xxh3_64_with_seed(value, seed ^ expires_ms.unwrap_or(0))
+        })
     }
 
     pub fn has_expired(&self, now_ms: u64) -> bool {
@@ -223,9 +252,4 @@ pub fn list<'a>(mut names: impl Iterator<Item = &'a [u8]>) -> String {
     let mut shown: Vec<String> = names.by_ref().take(LISTED_MAX).map(excerpt).collect();
     shown.extend(names.next().map(|_| "…".to_owned()));
     shown.join(", ")
-}
-
-/// A hash of a value and of the number of its type, which is 0 unless it is a register's collection.
-pub fn digest(kind: i32, value: &[u8]) -> u64 {
-    xxh3_64_with_seed(value, kind.unsigned_abs().into())
 }

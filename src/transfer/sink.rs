@@ -1,18 +1,37 @@
-//! Writes the entries of a scan in a format, and counts what the format cannot hold.
+//! Writes the entries of a scan in a format, and refuses what the format cannot hold.
 
 use std::io::{self, Write};
 
+use clap::ValueEnum;
 use serde::Serialize;
 
-use super::encoding;
 use super::format::Format;
-use super::record::{Record, Register, key_label};
+use super::read::needs_blank_line;
+use super::record::{Record, Register, Sibling, key_label};
 use super::syntax::{csv, spreadsheet, tsv};
 use crate::client::Entry;
 use crate::item::item_of;
-use crate::proto::RegisterEntry;
+use crate::proto::{self, RegisterEntry};
 use crate::protocol::register::Kind;
 use crate::term;
+
+/// What CSV and TSV cannot hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Loss {
+    /// Times of expiry.
+    Expiry,
+    /// All of a key's concurrent values but the latest.
+    Siblings,
+    /// Registers, which include all Redis keys.
+    Registers,
+}
+
+/// What to write.
+#[derive(Clone, Debug)]
+pub struct Form {
+    pub format: Format,
+    pub allowed_losses: Vec<Loss>,
+}
 
 /// What was done.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -34,57 +53,31 @@ pub struct Summary {
     /// Register groups that may not be as of one instant.
     #[serde(skip_serializing_if = "is_zero")]
     pub changed_groups: u64,
+    /// Why the registers may show half of a transaction.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub torn: Vec<String>,
     /// Registers that the format cannot hold.
     #[serde(skip_serializing_if = "is_zero")]
     pub registers_omitted: u64,
-    /// Records of TSV with a cell that a spreadsheet could run as a formula.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub with_formulas: u64,
     /// Records of CSV or TSV with a cell that a spreadsheet would reformat as a number or a date.
     #[serde(skip_serializing_if = "is_zero")]
     pub with_reformattable_text: u64,
 }
 
 impl Summary {
-    /// What the file lacks.
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if self.registers_omitted > 0 {
-            warnings.push(format!(
-                "left out {}, which this format cannot tell from ordinary keys (NDJSON and \
-                 `coterie backup` keep registers)",
-                term::count(self.registers_omitted, "register")
-            ));
-        }
-        if self.expiry_dropped > 0 {
-            warnings.push(format!(
-                "{} with a TTL; this format cannot hold expiry, so imported values will not \
-                 expire (NDJSON and `coterie backup` keep it)",
-                term::count(self.expiry_dropped, "key")
-            ));
-        }
-        if self.with_siblings > 0 {
-            warnings.push(format!(
-                "{} with concurrent values; only the latest value was exported (`coterie backup` \
-                 keeps all siblings)",
-                term::count(self.with_siblings, "key")
-            ));
-        }
-        if self.with_formulas > 0 {
-            warnings.push(format!(
-                "{} with text that a spreadsheet could run as a formula or take for a quotation; \
-                 for a spreadsheet, use --format csv",
-                term::count(self.with_formulas, "record")
-            ));
-        }
-        if self.with_reformattable_text > 0 {
-            warnings.push(format!(
-                "{} with text that a spreadsheet would reformat as a number or a date, such as \
-                 007; in a spreadsheet, open the columns as text",
-                term::count(self.with_reformattable_text, "record")
-            ));
-        }
-        warnings
+    /// The losses that the user has allowed, and advice for spreadsheets.
+    pub fn notes(&self) -> impl Iterator<Item = String> {
+        let reformatted =
+            "with text that a spreadsheet would reformat, such as 007; open the columns as text";
+        [
+            (self.registers_omitted, "register", "left out"),
+            (self.expiry_dropped, "key", "written without expiry"),
+            (self.with_siblings, "key", "written without older concurrent values"),
+            (self.with_reformattable_text, "record", reformatted),
+        ]
+        .into_iter()
+        .filter(|(count, ..)| *count > 0)
+        .map(|(count, noun, what)| format!("{} {what}", term::count(count, noun)))
     }
 }
 
@@ -92,13 +85,14 @@ impl Summary {
 pub struct Sink<W> {
     out: W,
     format: Format,
+    allowed_losses: Vec<Loss>,
     line: Vec<u8>,
     summary: Summary,
 }
 
 impl<W: Write> Sink<W> {
-    pub fn new(out: W, format: Format) -> Self {
-        Self { out, format, line: Vec::new(), summary: Summary::default() }
+    pub fn new(out: W, Form { format, allowed_losses }: Form) -> Self {
+        Self { out, format, allowed_losses, line: Vec::new(), summary: Summary::default() }
     }
 
     /// The number of records so far.
@@ -109,21 +103,37 @@ impl<W: Write> Sink<W> {
     /// Writes an ordinary key.
     ///
     /// # Errors
-    /// If writing fails.
+    /// If writing fails, or the format cannot hold the key.
     pub fn push(&mut self, entry: Entry) -> io::Result<()> {
-        self.summary.with_siblings += u64::from(entry.siblings > 0);
-        self.summary.items += u64::from(item_of(&entry.key).is_some());
-        self.write(Record::new(entry.key, entry.value), entry.expires_ms)
+        let sibling = |it: proto::Sibling| Sibling {
+            value: it.value.into(),
+            expires_ms: expiry(it.expires_ms),
+        };
+        let record = Record {
+            expires_ms: expiry(entry.expires_ms),
+            siblings: entry.all.into_iter().skip(1).map(sibling).collect(),
+            ..Record::new(entry.key, entry.value)
+        };
+        if self.format != Format::Ndjson {
+            if record.expires_ms.is_some() {
+                self.lose(Loss::Expiry, &record)?;
+            }
+            if entry.siblings > 0 {
+                self.lose(Loss::Siblings, &record)?;
+            }
+        }
+        self.summary.items += u64::from(item_of(&record.key).is_some());
+        self.write(&record)
     }
 
-    /// Writes a register, if the format can hold it.
+    /// Writes a register.
     ///
     /// # Errors
-    /// If writing fails, or this build cannot decode the register.
+    /// If writing fails, the format cannot hold the register, or this build cannot decode it.
     pub fn push_register(&mut self, entry: RegisterEntry) -> io::Result<()> {
         if self.format != Format::Ndjson {
-            self.summary.registers_omitted += 1;
-            return Ok(());
+            let register = Some(Register { database: 0, kind: Kind::String });
+            return self.lose(Loss::Registers, &Record { register, ..Record::new(entry.key, "") });
         }
         let kind =
             Kind::from_wire(entry.r#type).filter(|it| it.decode(entry.value.clone()).is_ok());
@@ -135,40 +145,54 @@ impl<W: Write> Sink<W> {
         };
         self.summary.registers += 1;
         let register = Some(Register { database, kind });
-        self.write(Record { register, ..Record::new(entry.key, entry.value) }, entry.expires_ms)
+        let expires_ms = expiry(entry.expires_ms);
+        self.write(&Record { expires_ms, register, ..Record::new(entry.key, entry.value) })
     }
 
-    fn write(&mut self, record: Record, expires_ms: u64) -> io::Result<()> {
-        let expires_ms = (expires_ms != 0).then_some(expires_ms);
+    /// Counts what the format cannot hold of a record, if the user has allowed that loss.
+    fn lose(&mut self, loss: Loss, record: &Record) -> io::Result<()> {
+        let (count, what, name) = match loss {
+            Loss::Expiry => (&mut self.summary.expiry_dropped, "the expiry of ", "expiry"),
+            Loss::Siblings => {
+                (&mut self.summary.with_siblings, "the concurrent values of ", "siblings")
+            }
+            Loss::Registers => (&mut self.summary.registers_omitted, "", "registers"),
+        };
+        *count += 1;
+        if self.allowed_losses.contains(&loss) {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "CSV and TSV cannot hold {what}{}; export to NDJSON, which holds everything, or use \
+             --allow-loss {name}",
+            record.label()
+        )))
+    }
+
+    fn write(&mut self, record: &Record) -> io::Result<()> {
         self.line.clear();
-        self.count_spreadsheet_risks(&record);
-        self.format.encode(&Record { expires_ms, ..record }, &mut self.line);
+        self.count_reformattable(record);
+        self.format.encode(record, &mut self.line);
         if self.summary.records == 0 {
             self.start()?;
         }
         self.out.write_all(&self.line)?;
         self.summary.records += 1;
         self.summary.bytes += self.line.len() as u64;
-        self.summary.expiry_dropped +=
-            u64::from(expires_ms.is_some() && self.format != Format::Ndjson);
         Ok(())
     }
 
-    /// Released importers would not undo a new protection, so these cells are only counted.
-    fn count_spreadsheet_risks(&mut self, record: &Record) {
-        let (is_tsv, item) = match self.format {
+    /// These cells are only counted, because a protection would change ordinary numbers and dates.
+    fn count_reformattable(&mut self, record: &Record) {
+        let item = match self.format {
             Format::Ndjson => return,
-            Format::Csv => (false, None),
-            Format::Tsv => (true, None),
-            Format::GroupedCsv => (false, item_of(&record.key)),
-            Format::GroupedTsv => (true, item_of(&record.key)),
+            Format::Csv | Format::Tsv => None,
+            Format::GroupedCsv | Format::GroupedTsv => item_of(&record.key),
         };
         let names = item.iter().flat_map(|item| [&item.group[..], &item.sort[..]]);
         let mut cells = names.chain([&record.key[..], &record.value[..]]);
-        self.summary.with_formulas +=
-            u64::from(is_tsv && cells.clone().any(spreadsheet::is_active));
-        // CSV has an apostrophe before a sign.
-        let is_bare = |cell: &[u8]| is_tsv || !matches!(cell, [b'+' | b'-', ..]);
+        // A sign is protected.
+        let is_bare = |cell: &[u8]| !matches!(cell, [b'+' | b'-', ..]);
         self.summary.with_reformattable_text +=
             u64::from(cells.any(|cell| is_bare(cell) && spreadsheet::is_converted(cell)));
     }
@@ -191,13 +215,16 @@ impl<W: Write> Sink<W> {
             Format::Csv => csv::HEADER,
             Format::GroupedCsv => csv::GROUPED_HEADER,
             Format::GroupedTsv => tsv::GROUPED_HEADER,
-            // Import skips a blank line, and then does not take the key for a byte order mark.
-            Format::Tsv if encoding::would_be_decoded(&self.line) => b"\n",
+            Format::Tsv if needs_blank_line(&self.line) => b"\n",
             Format::Tsv | Format::Ndjson => b"",
         };
         self.summary.bytes += start.len() as u64;
         self.out.write_all(start)
     }
+}
+
+fn expiry(expires_ms: u64) -> Option<u64> {
+    (expires_ms != 0).then_some(expires_ms)
 }
 
 /// Counts of registers are left out if they are zero, so that other stores get the released output.

@@ -52,7 +52,7 @@ impl SortColumns {
         }
     }
 
-    pub fn into_warnings(self) -> impl Iterator<Item = String> {
+    pub fn into_sentences(self) -> impl Iterator<Item = String> {
         self.0.into_iter().filter_map(|SortColumn { name, shape }| {
             let (what, effect, kind) = match shape {
                 Shape::Numbers => ("numbers", "10 sorts before 9", "number"),
@@ -60,8 +60,8 @@ impl SortColumns {
                 Shape::Aligned(_) | Shape::Text => return None,
             };
             Some(format!(
-                "the sort column {} has {what}, which were stored as text, so {effect}; use \
-                 --column-type {name}={kind} to keep their order, or {name}=text to confirm",
+                "the sort column {} has {what}, and as text, {effect}; use \
+                 --column-type {name}={kind} to keep their order, or {name}=text to store the text",
                 excerpt(name.as_bytes())
             ))
         })

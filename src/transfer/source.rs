@@ -2,11 +2,9 @@
 
 use std::io;
 
+use super::precedence::Replaced;
 use super::record::{Parsed, Place};
-use super::repeats::Replaced;
 use super::skipped::Skipped;
-
-pub const NO_RECORDS: &str = "the input contains no records";
 
 /// Where records come from. It is read on a thread of its own.
 pub trait Source: Send + 'static {
@@ -24,9 +22,9 @@ pub trait Source: Send + 'static {
         None
     }
 
-    /// What its ordinary keys and groups start with. `None` if it has only registers.
-    fn key_prefix(&self) -> Option<&[u8]> {
-        None
+    /// Whether the records from the last one on must not be written. [`Self::finish`] says why.
+    fn is_in_doubt(&self) -> bool {
+        false
     }
 
     /// Call it once, after the last record.
@@ -36,12 +34,21 @@ pub trait Source: Send + 'static {
 /// What a source adds to the summary of an import.
 #[derive(Default)]
 pub struct Remarks {
-    /// Why the input is not a complete copy of its source. They make the command fail.
+    /// Why the records may not be an exact and complete copy of the source. They make the command fail.
     pub errors: Vec<String>,
     pub warnings: Vec<String>,
     pub notes: Vec<String>,
     pub skipped: Option<Skipped>,
     pub replaced: Replaced,
-    /// The input is empty, as after a program that has failed, and no manifest says that it should be.
-    pub lacks_records: bool,
+}
+
+impl Remarks {
+    /// Adds an error, or a note if a flag has accepted the problem. `advice` names that flag.
+    pub fn fail_unless(&mut self, is_accepted: bool, problem: String, advice: &str) {
+        if is_accepted {
+            self.notes.push(problem);
+        } else {
+            self.errors.push(format!("{problem}; {advice}"));
+        }
+    }
 }

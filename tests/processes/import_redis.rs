@@ -239,6 +239,8 @@ async fn a_source_that_was_not_read_whole_fails_the_import() {
         ("db20:keys=1", None, "cannot select database 18"),
         ("master_link_status:up", Some("master_link_status:down"), "lost its master"),
         ("run_id:a", Some("run_id:b"), "restarted"),
+        ("db0:keys=1,subexpiry=1", None, "--allow-loss expiry"),
+        ("", Some("rdb_changes_since_last_save:1"), "stop its writers"),
         ("", Some("loading:1"), "still loading"),
         ("", Some("cmdstat_swapdb:calls=1"), "SWAPDB"),
     ] {

@@ -40,6 +40,7 @@ mod group_snapshots;
 mod groups;
 mod handoff;
 mod healing;
+mod import_defaults;
 mod import_redis;
 mod impostors;
 mod kills;

@@ -189,8 +189,11 @@ async fn an_export_has_the_registers_or_counts_them_and_an_import_reads_them_bac
     let (file, expected) = (path(&dir, "all.ndjson"), fill(&source).await);
     assert_says(&run(&source, &["export", &file]).await.exits(0).err, &["including 9 registers"]);
     for format in ["tsv", "csv"] {
-        let said = run(&source, &["export", "--format", format]).await.exits(0);
-        assert_says(&said.err, &["warning: left out 9 registers"]);
+        let said = run(&source, &["export", "--format", format]).await.exits(1);
+        assert_says(&said.err, &["--allow-loss registers"]);
+        let said =
+            run(&source, &["export", "--format", format, "--allow-loss=registers"]).await.exits(0);
+        assert_says(&said.err, &["9 registers left out"]);
         assert!(said.out.ends_with("ordinary\n"), "{}", said.out);
     }
     source.kill(1);

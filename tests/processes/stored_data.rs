@@ -71,16 +71,25 @@ impl Fixture {
             let read: Value = read.unwrap_or_else(|_| panic!("{key}: {said:?}"));
             assert!(includes(&read, &expected), "{key}: expected {expected}, got {read}");
         }
-        assert_eq!(export(cluster, node).await, self.export_with_expiry());
+        assert_eq!(export(cluster, node).await, self.complete_export());
     }
 
-    /// The fixture's export, with the expiry if its build left that out.
-    fn export_with_expiry(&self) -> String {
+    /// The fixture's export, with the expiry and the siblings if its build left those out.
+    fn complete_export(&self) -> String {
         let mut text = std::fs::read_to_string(self.export()).unwrap();
         for (key, read) in self.reads().iter().filter(|(key, _)| key.ends_with("/expiring")) {
             let start = format!(r#"{{"key":"{key}","value":"for 90 years""#);
             let with_expiry = format!(r#"{start},"expires_ms":{}}}"#, read["expires_ms"]);
             text = text.replace(&format!("{start}}}"), &with_expiry);
+        }
+        for (key, read) in
+            self.reads().iter().filter(|(_, read)| read["siblings"].as_u64() > Some(0))
+        {
+            let start = format!(r#"{{"key":"{key}","value":{}"#, read["value"]);
+            let all = read["all"].as_array().unwrap().iter();
+            let all: Value = all.map(|it| serde_json::json!({"value": it["value"]})).collect();
+            let with_siblings = format!(r#"{start},"siblings":{},"all":{all}}}"#, read["siblings"]);
+            text = text.replace(&format!("{start}}}"), &with_siblings);
         }
         text
     }
@@ -291,7 +300,15 @@ async fn transactions_that_were_killed_before_they_were_applied_open_complete() 
 
 /// The numbers in the items of each register group, as a node exports them.
 async fn group_counts(cluster: &Cluster, node: usize, level: &str) -> BTreeMap<String, Vec<u64>> {
-    let export = ["export", "--consistency", level, "--addr", &cluster.address(node), "--pinned"];
+    let export = [
+        "export",
+        "--consistency",
+        level,
+        "--allow-torn",
+        "--addr",
+        &cluster.address(node),
+        "--pinned",
+    ];
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for line in coterie(&export).await.exits(0).out.lines() {
         let line: Value = serde_json::from_str(line).unwrap();

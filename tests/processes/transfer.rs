@@ -25,7 +25,9 @@ fn records(count: usize, tag: &str) -> String {
         let piece = |by: usize| pieces[(number / by) % pieces.len()];
         let long = "long ".repeat(if number % 97 == 0 { 2000 } else { number % 40 });
         let key = format!("{tag} {number} {}{}", piece(1), piece(9));
-        writeln!(text, "{key}\t{}{long}{}", piece(3), piece(27)).unwrap();
+        let value = format!("{}{long}{}", piece(3), piece(27));
+        let protection = if value.starts_with('"') { "\\" } else { "" };
+        writeln!(text, "{key}\t{protection}{value}").unwrap();
     }
     text
 }
@@ -50,8 +52,9 @@ async fn what_is_imported_through_one_node_is_exported_through_another_byte_for_
     let text = records(RECORDS, "quiet");
     std::fs::write(&file, &text).unwrap();
     let file = file.to_str().unwrap();
-    let said =
-        coterie(&["import", file, "--addr", &cluster.address(0), "-o", "json"]).await.exits(0);
+    let said = coterie(&["import", file, "--escaped", "--addr", &cluster.address(0), "-o", "json"])
+        .await
+        .exits(0);
     let summary: serde_json::Value = serde_json::from_str(&said.out).unwrap();
     assert_eq!(summary["written"], RECORDS, "{summary}");
     println!("imported {RECORDS} records in {} s", summary["seconds"]);
@@ -81,7 +84,7 @@ async fn bulk_commands_slow_down_for_nodes_that_take_few_requests() {
     };
     let text = records(RECORDS / 3, "busy");
     std::fs::write(&file, &text).unwrap();
-    run(&["import", &file]).await;
+    run(&["import", &file, "--escaped"]).await;
     run(&["backup", &backup]).await;
     run(&["restore", &backup, "--overwrite"]).await;
     run(&["repair"]).await;
@@ -155,7 +158,7 @@ async fn an_import_survives_the_death_and_return_of_a_node_without_a_missing_rec
     let mut import = std::process::Command::new(PROGRAM);
     import.args(["import", "-", "--format", "tsv", "-o", "json", "--addr", &cluster.address(0)]);
     // What node 0 has coordinated tells how far it is.
-    import.arg("--pinned");
+    import.args(["--pinned", "--escaped"]);
     import.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut import = tokio::process::Command::from(import).kill_on_drop(true).spawn().unwrap();
     let pipe = import.stdin.take().unwrap().into_owned_fd().map(std::fs::File::from).unwrap();

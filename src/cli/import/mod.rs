@@ -4,7 +4,8 @@ mod redis_options;
 mod report;
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{Seek as _, SeekFrom};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,8 +17,7 @@ use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
 use crate::client::{Client, Options};
 use crate::term::{self, Output};
-use crate::transfer::encoding::verify_gzip;
-use crate::transfer::import::{Mode, run};
+use crate::transfer::import::{Mode, Summary, run};
 use crate::transfer::options::InputOptions;
 use crate::transfer::read::Reader;
 use crate::transfer::source::Source;
@@ -26,7 +26,7 @@ use crate::transfer::{dry_run, redis};
 /// Import records from a file, or from a Redis server
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The format is detected, as are gzip, UTF-16, a byte order mark and the line endings:
+The format is detected, as are gzip, a byte order mark and the line endings:
   NDJSON   {\"key\":\"…\",\"value\":\"…\"} on each line, or a JSON array of such objects; use
            key_b64 and value_b64 for data that is not UTF-8, and expires_ms for an expiry;
            an object with register or register_b64 in place of its key sets a register
@@ -42,28 +42,30 @@ has a key as well, the key is used, unless you pass --group-column or --sort-col
 item fails if its group or sort no longer matches its key. In NDJSON, register_group and sort name an
 item of a register group. Each item is written by itself, not in a transaction.
 
-Records that have already expired are skipped.
-If a key appears more than once, its last line wins, and a warning counts such lines.
-It is safe to import a file again. A warning counts the existing keys that get another value, unless
-the input is an incremental export. Give each table its own --prefix.
+Import keeps existing keys that have another value, unless you pass --overwrite. It is safe to import
+a file again. Give each table its own --prefix. Records that have already expired are skipped.
+
+If the input has more than one reading, or would lose a column, an expiry or a row, import fails and
+names the flags that choose. It checks a file before the first write, and stops a pipe at that record.
 
 --from-redis copies strings, hashes, sets, sorted sets and lists with their TTLs, and reports the
 keys that it skips. Its URL is redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for
 TLS. Without a database, it copies all 16.
 
-Exit codes: 0 every record was written, or --dry-run or --verify found no problem; 1 otherwise, also
-if an export shows that it is incomplete, or its distinct rows get one key.
+Exit codes: 0 every record was written, or --dry-run or --verify found no problem; 1 otherwise.
 
 Examples:
   coterie import records.tsv --prefix old/ --addr 127.0.0.1:7400,127.0.0.1:7410
   coterie import users.csv --prefix users/ --key-column id --value-column email
   coterie import users.csv --prefix users/ --key-column id --value-column email --verify
   coterie import chat.csv --prefix chat/ --format cqlsh --columns room,time,id,text --value-json \\
-    --group-column room --sort-column time --sort-column id --column-type id=number --dry-run
-  coterie import AWSDynamoDB --prefix orders/ --no-overwrite --group-column PK --sort-column SK
+    --group-column room --sort-column time --sort-column id --column-type id=number \\
+    --allow-loss expiry --dry-run
+  coterie import AWSDynamoDB --prefix orders/ --group-column PK --sort-column SK --expires-column ttl
   coterie import kv.json --prefix consul/ --format consul
   coterie scan users/ -o json --context old | coterie import - --prefix old/ --context new
   coterie import --from-redis redis://cache.example.com:6379 --prefix cache:")]
+#[expect(clippy::struct_excessive_bools, reason = "command-line switches")]
 pub struct ImportArgs {
     /// Input file, the directory of a DynamoDB table's exports, or `-` for standard input
     #[arg(required_unless_present_any = ["from_redis", "dry_run"])]
@@ -80,8 +82,11 @@ pub struct ImportArgs {
     /// Give the same flags as for the import. Keys that only the cluster has are not reported.
     #[arg(long, conflicts_with = "dry_run")]
     verify: bool,
-    /// Keep existing keys that have another value, and then exit with 1
+    /// Replace existing keys that have another value or expiry, and apply the input's deletions
     #[arg(long)]
+    overwrite: bool,
+    /// Keep such keys, and then exit with 1; this is the default
+    #[arg(long, conflicts_with = "overwrite")]
     no_overwrite: bool,
     /// The cluster's value limit that a dry run assumes
     #[arg(long, value_name = "SIZE", default_value = "1MiB", requires = "dry_run")]
@@ -136,22 +141,26 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
     };
     let client = args.target.client(options)?.throttled(args.timeout);
     let input: Box<dyn Source> = match (file, server) {
-        (Some(file), _) => Box::new(file.reader(&args.input)?),
+        (Some(file), _) => {
+            if let Some(refusal) = check(&file, &args)? {
+                match args.output {
+                    Output::Json => exit::told(term::json(&refusal))?,
+                    Output::Text => report::print_refusal(&refusal),
+                }
+                return Ok(Exit::Error);
+            }
+            Box::new(file.reader(&args.input)?)
+        }
         (None, Some(server)) => {
             let value_bytes_max = value_bytes_max(&client, args.timeout).await?;
-            Box::new(redis::Keys::open(
-                &server,
-                args.input.prefix(),
-                value_bytes_max,
-                args.timeout,
-            )?)
+            Box::new(redis::Keys::open(&server, &args.input, value_bytes_max, args.timeout)?)
         }
         (None, None) => unreachable!("clap requires a file or a server"),
     };
-    let mode = match (args.verify, args.no_overwrite) {
+    let mode = match (args.verify, args.overwrite) {
         (true, _) => Mode::Verify,
-        (false, true) => Mode::Keep,
-        (false, false) => Mode::Overwrite,
+        (false, true) => Mode::Overwrite,
+        (false, false) => Mode::Keep,
     };
     let summary = run(client, input, mode, args.in_flight, args.failures_max).await?;
     exit::told(match args.output {
@@ -159,6 +168,16 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
         Output::Text => report::print_import(&summary),
     })?;
     Ok(if summary.is_complete() { Exit::Ok } else { Exit::Error })
+}
+
+/// Reads all of an input that can be read twice. Returns a summary if none of it should be written.
+fn check(file: &Opened, args: &ImportArgs) -> anyhow::Result<Option<Summary>> {
+    if args.verify || matches!(file, Opened::Stream { start: None, .. }) {
+        return Ok(None);
+    }
+    // Only the cluster knows its limit.
+    let report = dry_run::Report::of(file.reader(&args.input)?, usize::MAX);
+    Ok(report.forbids_import(args.failures_max).then(|| Summary::of_refusal(report)))
 }
 
 fn dry_run_file(path: &Path, args: &ImportArgs) -> anyhow::Result<Exit> {
@@ -172,8 +191,9 @@ fn dry_run_file(path: &Path, args: &ImportArgs) -> anyhow::Result<Exit> {
 }
 
 fn dry_run_redis(server: &redis::Server, args: &ImportArgs) -> anyhow::Result<Exit> {
-    let keys =
-        redis::Keys::open(server, args.input.prefix(), args.value_bytes as usize, args.timeout)?;
+    // The writers are still running.
+    let options = InputOptions { allow_incomplete: true, ..args.input.clone() };
+    let keys = redis::Keys::open(server, &options, args.value_bytes as usize, args.timeout)?;
     let report = redis::Report::of(keys);
     exit::told(match args.output {
         Output::Json => term::json(&report),
@@ -191,14 +211,19 @@ async fn value_bytes_max(client: &Client, patience: Duration) -> anyhow::Result<
 
 /// An input that exists. Nothing has been read from a pipe yet, so a bad address is reported at once.
 enum Opened<'a> {
-    Stream(Box<dyn Read + Send>, &'a Path),
+    Stream {
+        file: File,
+        name: &'a Path,
+        /// Where a regular file starts. A pipe cannot be read again.
+        start: Option<u64>,
+    },
     Directory(&'a Path),
 }
 
 impl<'a> Opened<'a> {
     fn open(path: &'a Path) -> anyhow::Result<Self> {
         if path == Path::new("-") {
-            return Ok(Self::Stream(Box::new(std::io::stdin()), path));
+            return Self::stream(std::io::stdin().as_fd().try_clone_to_owned()?.into(), path);
         }
         if path.to_str().and_then(redis::split_scheme).is_some() {
             let advice = "to import from a Redis server, use --from-redis URL";
@@ -207,18 +232,22 @@ impl<'a> Opened<'a> {
         if path.is_dir() {
             return Ok(Self::Directory(path));
         }
-        let name = path.display();
-        let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
-        if path.is_file() {
-            verify_gzip(&mut file)
-                .with_context(|| format!("cannot read {name}; nothing was imported"))?;
-        }
-        Ok(Self::Stream(Box::new(file), path))
+        let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+        Self::stream(file, path)
     }
 
-    fn reader(self, options: &InputOptions) -> anyhow::Result<Reader> {
+    fn stream(mut file: File, name: &'a Path) -> anyhow::Result<Self> {
+        let start = file.metadata()?.is_file().then(|| file.stream_position()).transpose()?;
+        Ok(Self::Stream { file, name, start })
+    }
+
+    fn reader(&self, options: &InputOptions) -> anyhow::Result<Reader> {
         match self {
-            Self::Stream(source, path) => Reader::open(source, path, options),
+            Self::Stream { file, name, start } => {
+                let mut file = file.try_clone()?;
+                start.map(|start| file.seek(SeekFrom::Start(start))).transpose()?;
+                Reader::open(file, name, options)
+            }
             Self::Directory(path) => Reader::open_directory(path, options),
         }
     }

@@ -35,7 +35,7 @@ const ONLY_FOR_FILES: [&str; 22] = [
     "trim",
     "cqlsh_backslashes",
     "allow_empty_values",
-    "allow_incomplete",
+    "escaped",
     "allow_repeated_keys",
 ];
 

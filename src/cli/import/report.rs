@@ -1,13 +1,10 @@
 //! The text that `coterie import` prints at its end.
 
-use crate::cli::exit::{Coded, Exit};
 use crate::term;
 use crate::transfer::dry_run::Report;
 use crate::transfer::import::Summary;
-use crate::transfer::repeats::Replaced;
 use crate::transfer::sink::including;
 use crate::transfer::skipped::Skipped;
-use crate::transfer::source::NO_RECORDS;
 
 /// The differences that `--verify` prints. Its JSON has more.
 const DIFFERENCES_SHOWN_MAX: usize = 100;
@@ -35,14 +32,16 @@ pub fn print_import(summary: &Summary) -> anyhow::Result<()> {
             including(summary.registers),
         ))?;
     }
-    print_notes(summary.expired, summary.deleted, summary.replaced);
+    print_notes(summary.expired, summary.deleted);
     summary.skipped.iter().for_each(Skipped::print);
     print_remarks([&summary.notes, &summary.warnings, &summary.errors], summary.stopped.as_deref());
     print_failures(summary.failed, &summary.failures);
-    if summary.lacks_records && summary.errors.is_empty() {
-        return Err(no_records());
-    }
     Ok(())
+}
+
+pub fn print_refusal(summary: &Summary) {
+    print_failures(summary.failed, &summary.failures);
+    print_remarks([&[], &[], &summary.errors], summary.stopped.as_deref());
 }
 
 pub fn print_dry_run(report: &Report) -> anyhow::Result<()> {
@@ -52,25 +51,19 @@ pub fn print_dry_run(report: &Report) -> anyhow::Result<()> {
             r"the records are shown with escapes: \\ is one backslash, and \n is a line feed",
         );
     }
-    print_notes(report.expired, report.deleted, report.replaced);
+    print_notes(report.expired, report.deleted);
     print_remarks([&report.notes, &report.warnings, &report.errors], report.stopped.as_deref());
     print_failures(report.failed, &report.failures);
-    if report.lacks_records && report.errors.is_empty() {
-        return Err(no_records());
-    }
     Ok(())
 }
 
-fn print_notes(expired: u64, deleted: u64, replaced: Replaced) {
+fn print_notes(expired: u64, deleted: u64) {
     if expired > 0 {
         let records = term::count(expired, "record");
         term::note(format_args!("skipped {records} that had already expired"));
     }
     if deleted > 0 {
         term::note(format_args!("the records include {}", term::count(deleted, "deletion")));
-    }
-    if replaced.is_estimate && replaced.records == 0 {
-        term::note("found no repeated key, but an input of this size is only sampled for them");
     }
 }
 
@@ -97,8 +90,4 @@ fn print_failures(failed: u64, first: &[String]) {
     if more > 0 {
         term::note(format_args!("  and {} more", term::grouped(more)));
     }
-}
-
-fn no_records() -> anyhow::Error {
-    Coded::error(Exit::Error, NO_RECORDS)
 }

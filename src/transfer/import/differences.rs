@@ -2,49 +2,48 @@
 //!
 //! An input can have a key several times, so a later record can settle an earlier difference.
 
-use rustc_hash::FxHashMap;
+use rustc_hash::FxHashSet;
 
 use crate::collections::{ColdSort as _, SmallMap};
 use crate::transfer::record::Place;
 
-/// The keys that a later record can settle. It just fills a hash table of 17 MiB.
+/// The keys that a later record can settle. It just fills a hash table of 9 MiB.
 const FOLLOWED_MAX: usize = 900_000;
 /// The differences that are described. All are counted.
 const DESCRIBED_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub struct Differences {
-    /// By the identity of a key, the digest of the cluster's value.
-    followed: FxHashMap<u64, u64>,
+    /// The identities of the keys.
+    followed: FxHashSet<u64>,
     unfollowed: u64,
     described: SmallMap<u64, (Place, String)>,
 }
 
 impl Differences {
     /// Adds a key, or replaces what is known of it.
-    pub fn add(&mut self, identity: u64, digest: u64, describe: &dyn Fn() -> (Place, String)) {
-        if self.followed.len() >= FOLLOWED_MAX && !self.followed.contains_key(&identity) {
+    pub fn add(&mut self, identity: u64, describe: &dyn Fn() -> (Place, String)) {
+        if self.followed.len() >= FOLLOWED_MAX && !self.followed.contains(&identity) {
             self.unfollowed += 1;
             return;
         }
-        self.followed.insert(identity, digest);
+        self.followed.insert(identity);
         if self.described.remove(&identity).is_some() || self.described.len() < DESCRIBED_MAX {
             self.described.insert(identity, describe());
         }
     }
 
     pub fn settle(&mut self, identity: u64) {
-        if self.followed.remove(&identity).is_some() {
+        if self.followed.remove(&identity) {
             self.described.remove(&identity);
         }
     }
 
-    /// The digest of the value that the cluster had, if this key differs.
-    pub fn get(&self, identity: u64) -> Option<u64> {
-        self.followed.get(&identity).copied()
+    pub fn contains(&self, identity: u64) -> bool {
+        self.followed.contains(&identity)
     }
 
-    /// Whether [`Self::get`] knows every key that differs. If not, the count may be too high.
+    /// Whether [`Self::contains`] knows every key that differs. If not, the count may be too high.
     pub fn is_exact(&self) -> bool {
         self.unfollowed == 0
     }

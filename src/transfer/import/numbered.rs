@@ -22,6 +22,6 @@ impl Numbered {
     }
 
     pub fn bytes(&self) -> u64 {
-        (self.record.key.len() + self.record.value.len()) as u64
+        (self.record.key.len() + self.record.values().map(|(it, _)| it.len()).sum::<usize>()) as u64
     }
 }

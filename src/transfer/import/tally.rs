@@ -12,11 +12,12 @@ use crate::client::{Error, Overload as _};
 use crate::collections::ColdSort as _;
 use crate::sync::lock;
 use crate::term;
+use crate::transfer::dry_run::Report;
+use crate::transfer::precedence::Replaced;
 use crate::transfer::record::{Place, key_label};
-use crate::transfer::repeats::Replaced;
 use crate::transfer::sink::is_zero;
 use crate::transfer::skipped::Skipped;
-use crate::transfer::source::{NO_RECORDS, Remarks};
+use crate::transfer::source::Remarks;
 
 /// Failures that are named at the end; all are counted.
 const NAMED_MAX: usize = 10;
@@ -25,9 +26,9 @@ const NAMED_MAX: usize = 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     /// Write them, and count the other values that they replace.
-    #[default]
     Overwrite,
     /// Write those whose keys have no other value.
+    #[default]
     Keep,
     /// Compare them with the cluster.
     Verify,
@@ -50,7 +51,7 @@ pub struct Summary {
     /// Existing keys whose other values were replaced.
     #[serde(skip_serializing_if = "is_zero")]
     pub overwritten: u64,
-    /// Existing keys whose other values `--no-overwrite` has kept.
+    /// Existing keys whose other values were kept.
     #[serde(skip_serializing_if = "is_zero")]
     pub kept: u64,
     #[serde(flatten)]
@@ -75,7 +76,7 @@ pub struct Summary {
     /// Why the result is not a complete copy, even if no record has failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<String>,
-    /// Where the input may have been meant differently, and the flag for that.
+    /// Where the data is stored exactly, but may not serve its purpose.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -83,8 +84,6 @@ pub struct Summary {
     /// Only in an import from Redis.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped: Option<Skipped>,
-    #[serde(skip)]
-    pub lacks_records: bool,
 }
 
 /// The result of `--verify`.
@@ -97,6 +96,13 @@ pub struct Verification {
 }
 
 impl Summary {
+    /// The summary of an import that the check of its input has stopped before the first write.
+    pub fn of_refusal(report: Report) -> Self {
+        let Report { failed, failures, errors, stopped, replaced, .. } = report;
+        let stopped = stopped.map(|why| why + "; ").unwrap_or_default() + "nothing was imported";
+        Self { failed, failures, errors, replaced, stopped: Some(stopped), ..Self::default() }
+    }
+
     /// Whether the cluster has everything that the input has.
     pub fn is_complete(&self) -> bool {
         self.failed == 0
@@ -111,8 +117,6 @@ impl Summary {
 #[derive(Default)]
 pub struct Tally {
     pub mode: Mode,
-    /// Whether no ordinary key had the input's prefix, so that none needs to be read.
-    pub starts_empty: bool,
     /// Records that were written, or compared.
     pub done: AtomicU64,
     registers: AtomicU64,
@@ -124,14 +128,14 @@ pub struct Tally {
     /// Whether the cluster stayed overloaded for the whole timeout.
     pub overloaded: AtomicBool,
     pub differences: Mutex<Differences>,
-    /// Why the import has stopped looking for existing values.
+    /// Why existing values could not be read.
     pub unchecked: OnceLock<String>,
     failures: Mutex<Vec<(Place, String)>>,
 }
 
 impl Tally {
-    pub fn new(mode: Mode, starts_empty: bool) -> Self {
-        Self { mode, starts_empty, ..Self::default() }
+    pub fn new(mode: Mode) -> Self {
+        Self { mode, ..Self::default() }
     }
 
     pub fn count_write(&self, bytes: u64, is_deletion: bool, is_register: bool) {
@@ -190,32 +194,27 @@ impl Tally {
             warnings: remarks.warnings,
             notes: remarks.notes,
             skipped: remarks.skipped,
-            lacks_records: remarks.lacks_records,
             ..Summary::default()
         };
         let count = differences.count();
         let keys = term::count(count, "existing key");
         let example = summary.differences.first().map(|it| format!(" (such as {it})"));
-        let keys = format!("{keys} with another value{}", example.unwrap_or_default());
+        let keys = format!("{keys} with another value or expiry{}", example.unwrap_or_default());
         match self.mode {
             Mode::Verify => {
                 let compared = std::mem::take(&mut summary.written);
                 summary.verification = Some(Verification { compared, different: count });
                 summary.notes.clear();
-                summary.errors.extend(summary.lacks_records.then(|| NO_RECORDS.to_owned()));
             }
             Mode::Overwrite | Mode::Keep if count == 0 => {}
             Mode::Overwrite => {
                 summary.overwritten = count;
-                summary.warnings.push(format!(
-                    "replaced {keys}; --prefix keeps inputs apart, and --no-overwrite keeps \
-                     existing values"
-                ));
+                summary.notes.push(format!("replaced {keys}"));
             }
             Mode::Keep => {
                 summary.kept = count;
                 summary.errors.push(format!(
-                    "did not replace {keys}; choose another --prefix, or leave out --no-overwrite"
+                    "did not replace {keys}; choose another --prefix, or use --overwrite"
                 ));
             }
         }
@@ -224,10 +223,15 @@ impl Tally {
                 "so many keys differ that one which the input repeats may count several times";
             summary.notes.push(note.to_owned());
         }
-        let unchecked = self.unchecked.get().filter(|_| summary.written > 0);
-        summary.warnings.extend(unchecked.map(|why| {
-            format!("cannot read existing values, so some may have been replaced unnoticed: {why}")
-        }));
+        match self.unchecked.get() {
+            Some(why) if self.mode == Mode::Keep => summary.errors.push(format!(
+                "cannot check for existing values: {why}; --overwrite needs no read access"
+            )),
+            Some(why) if summary.written > 0 => {
+                summary.notes.push(format!("cannot count the values that were replaced: {why}"));
+            }
+            Some(_) | None => {}
+        }
         summary
     }
 }

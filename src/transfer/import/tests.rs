@@ -17,7 +17,12 @@ async fn import_text(fake: &FakeCluster, text: &str, format: InputFormat) -> Sum
 async fn run_text(fake: &FakeCluster, text: &str, format: InputFormat, mode: Mode) -> Summary {
     let client = Client::connect(fake.addresses(), Options::default()).unwrap();
     let key_column = Vec::from_iter((format == InputFormat::Dynamodb).then(|| "id".to_owned()));
-    let options = InputOptions { format: Some(format), key_column, ..InputOptions::default() };
+    let options = InputOptions {
+        format: Some(format),
+        key_column,
+        allow_repeated_keys: true,
+        ..InputOptions::default()
+    };
     let input = Reader::open(Cursor::new(text.to_owned()), Path::new("-"), &options).unwrap();
     run(client, Box::new(input), mode, 8, 3).await.unwrap()
 }
@@ -34,7 +39,7 @@ async fn only_other_values_from_outside_the_input_count_as_overwritten() {
         (1, &["line 5: key `other`".to_owned()][..])
     );
     assert!(
-        first.is_complete() && first.warnings[1].starts_with("replaced 1 existing key"),
+        first.is_complete() && first.notes[1].starts_with("replaced 1 existing key"),
         "{first:?}"
     );
     let again = import_text(&fake, text, InputFormat::Tsv).await;
@@ -62,7 +67,9 @@ async fn a_change_after_a_full_export_keeps_a_value_that_the_export_does_not_hav
     let summary = run_text(&fake, &text, InputFormat::Dynamodb, Mode::Keep).await;
     assert!(summary.kept == 1 && fake.value(b"foreign").is_some() && fake.value(b"own").is_none());
     let summary = run_text(&fake, changes, InputFormat::Dynamodb, Mode::Keep).await;
-    assert!(summary.is_complete() && summary.notes.len() == 1 && fake.value(b"foreign").is_none());
+    assert!(summary.kept == 1 && fake.value(b"foreign").is_some(), "{summary:?}");
+    let summary = run_text(&fake, changes, InputFormat::Dynamodb, Mode::Overwrite).await;
+    assert!(summary.is_complete() && fake.value(b"foreign").is_none());
 }
 
 #[tokio::test]
@@ -74,6 +81,23 @@ async fn the_last_record_of_a_key_wins_even_if_it_has_expired() {
         let summary = run_text(&fake, text, InputFormat::Ndjson, mode).await;
         assert!(summary.is_complete() && fake.value(b"k").is_none(), "{summary:?}");
     }
+}
+
+#[tokio::test]
+async fn a_key_with_the_same_value_keeps_its_lifetime() {
+    let fake = FakeCluster::start(1).await;
+    fake.put(b"k", "v".into());
+    let text = r#"{"key":"k","value":"v","expires_ms":4000000000000}"#;
+    let summary = run_text(&fake, text, InputFormat::Ndjson, Mode::Keep).await;
+    assert_eq!((summary.written, summary.kept), (0, 1));
+}
+
+#[tokio::test]
+async fn a_stream_stops_before_its_first_doubtful_record() {
+    let fake = FakeCluster::start(1).await;
+    let summary = import_text(&fake, "a\t1\r\nb\tC:\\temp\r\nc\t3\r\n", InputFormat::Tsv).await;
+    assert_eq!((summary.written, summary.stopped.as_deref()), (1, Some("stopped before line 2")));
+    assert!(summary.errors[0].contains("--literal") && fake.value(b"b").is_none(), "{summary:?}");
 }
 
 #[tokio::test]

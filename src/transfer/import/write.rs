@@ -1,194 +1,194 @@
-//! Writes batches of records, and notices the values that they replace.
+//! Writes batches of records, and keeps or counts the values that are already there.
 //!
-//! Ordinary keys are read first, so a concurrent writer can still slip in between. A register is written on
-//! the condition that it does not exist, which returns its value if it does.
+//! An ordinary key is read first. Unless the import overwrites, the write carries the context of that read,
+//! so a value that is written in between survives as a sibling. A register is written on the condition that
+//! it does not exist, which returns its value if it does.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::numbered::Numbered;
-use super::stored::{Found, Stored, load_of, read_keys, read_register};
+use super::stored::{Found, Stored, read_keys, read_register};
 use super::tally::{Mode, Tally};
-use crate::client::{Client, Error, ErrorKind, ScanOptions, SetEntry};
+use crate::client::registers::Load;
+use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry, Written};
+use crate::protocol::context::Context;
 use crate::sync::lock;
 use crate::term;
 use crate::transfer::record::{Record, Register};
 
-/// An import reads every key instead, if a scan takes longer.
-const SCAN_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// Whether a scan shows that no ordinary key or group has this prefix.
-pub async fn is_unused(client: &Client, prefix: &[u8]) -> bool {
-    let prefix = Bytes::copy_from_slice(prefix);
-    let (began, timeout) = (Instant::now(), Some(SCAN_TIME_MAX));
-    let mut scan =
-        client.scan(ScanOptions { prefix, keys_only: true, timeout, ..ScanOptions::default() });
-    while began.elapsed() < SCAN_TIME_MAX {
-        match Box::pin(scan.next()).await {
-            Ok(None) => return true,
-            Ok(Some(page)) if page.entries.is_empty() => {}
-            Ok(Some(_)) | Err(_) => break,
-        }
-    }
-    false
-}
-
 pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
-    let now_ms = term::now_ms();
-    let checks: Vec<bool> = batch.iter().map(|it| needs_check(tally, &it.record, now_ms)).collect();
-    let checked = batch.iter().zip(&checks).filter(|(_, is_checked)| **is_checked);
-    let names = checked.map(|(it, _)| Bytes::copy_from_slice(&it.record.key)).collect();
-    let mut found = read_keys(client, names).await.into_iter();
+    let keeps = tally.mode == Mode::Keep;
+    let skips_read = !keeps && tally.unchecked.get().is_some();
+    let names =
+        batch.iter().filter(|_| !skips_read).map(|it| Bytes::copy_from_slice(&it.record.key));
+    let mut found = read_keys(client, names.collect(), keeps).await.into_iter();
 
     let now_ms = term::now_ms();
-    let (mut about, mut entries) =
-        (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-    for (mut it, is_checked) in batch.into_iter().zip(checks) {
-        let found = is_checked.then(|| found.next()).flatten().unwrap_or(Ok(None));
+    let mut writes = Vec::with_capacity(batch.len());
+    for mut it in batch {
         it.record = it.record.applied_at(now_ms);
-        match may_write(tally, &it, found, now_ms) {
-            Ok(true) => {
-                about.push((it.place, it.bytes(), it.record.is_deletion));
-                entries.push(entry(it.record, now_ms));
+        let found = found.next().unwrap_or_else(|| Ok(Stored::default()));
+        match admit(tally, &it, found, now_ms) {
+            // A strict read leaves what it returns on a majority.
+            Some(stored) if keeps && stored.is_copy_of(&it.record) => {
+                tally.count_write(it.bytes(), false, false)
             }
-            Ok(false) => {}
-            Err(error) => tally.fail_request(&it, &error),
+            Some(stored) if keeps => writes.push((it, stored.context)),
+            Some(_) => writes.push((it, Bytes::new())),
+            None => {}
         }
     }
-    for ((place, bytes, is_deletion), result) in
-        about.into_iter().zip(client.set_many(entries).await)
-    {
+    let entries: Vec<SetEntry> =
+        writes.iter().map(|(it, context)| oldest(&it.record, context)).collect();
+    for ((it, context), mut result) in writes.into_iter().zip(client.set_many(entries).await) {
+        // Only a write of one value shows whether the key has others.
+        let is_concurrent =
+            keeps && result.as_ref().is_ok_and(|it| Context::is_partial(&it.context));
+        if !it.record.siblings.is_empty()
+            && let Ok(first) = result
+        {
+            result = Box::pin(write_siblings(client, &it.record, &context, first)).await;
+        }
         match result {
-            Ok(_) => tally.count_write(bytes, is_deletion, false),
-            Err(error) => tally.fail_at(place, String::new(), &error),
+            Ok(_) if is_concurrent => tally.fail(it.place, written_meanwhile(&it.record)),
+            Ok(_) => tally.count_write(it.bytes(), it.record.is_deletion, false),
+            Err(error) => tally.fail_request(&it, &error),
         }
     }
 }
 
 pub async fn register(client: &Client, tally: &Tally, it: Numbered, register: Register) {
-    let registers = client.registers();
-    let mut is_check = needs_check(tally, &it.record, term::now_ms());
-    let mut found = Ok(None);
+    let (registers, keeps) = (client.registers(), tally.mode == Mode::Keep);
+    let mut version = (keeps || tally.unchecked.get().is_none()).then_some(0);
     let error = loop {
-        let now_ms = term::now_ms();
-        match may_write(tally, &it, found, now_ms) {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => break error,
-        }
-        let mut load = load_of(&it.record, register, now_ms);
-        load.version = is_check.then_some(0);
-        found = match registers.load(&load, registers.timeout()).await {
-            Ok(Some(response)) if is_check && !response.succeeded => {
+        let load = Load {
+            database: register.database,
+            name: Bytes::copy_from_slice(&it.record.key),
+            kind: register.kind,
+            value: Bytes::copy_from_slice(&it.record.value),
+            ttl: time_left(it.record.expires_ms),
+            version,
+        };
+        let found = match registers.load(&load, registers.timeout()).await {
+            Ok(Some(response)) if version.is_some() && !response.succeeded => {
                 // The response has the value only of a string.
                 match response.state.filter(|state| !state.value.is_empty()) {
                     Some(state) => Ok(Stored::of_register(&state, 0)),
                     None => read_register(client, &it.record, register).await,
                 }
             }
-            Ok(Some(_)) => {
-                tally.count_write(it.bytes(), false, true);
-                return;
-            }
+            Ok(Some(_)) => return tally.count_write(it.bytes(), false, true),
             Ok(None) => {
                 tally.expired.fetch_add(1, Relaxed);
                 return;
             }
             // The condition needs the read role.
-            Err(error) if is_check && error.is_denial() => Err(error),
+            Err(error) if version.is_some() && error.is_denial() => Err(error),
             Err(error) => break error,
         };
-        is_check = false;
+        let Some(stored) = admit(tally, &it, found, term::now_ms()) else { return };
+        if stored.is_copy_of(&it.record) {
+            // A write would only change the version, which is a lock's fencing token.
+            return tally.count_write(it.bytes(), false, true);
+        }
+        version = keeps.then_some(stored.version);
     };
     tally.fail_request(&it, &error);
 }
 
-/// Whether a record could replace a value that is not from its own source.
-fn needs_check(tally: &Tally, record: &Record, now_ms: u64) -> bool {
-    let has_nothing_to_replace = tally.starts_empty && record.register.is_none();
-    if (record.is_change() && record.is_repeat)
-        || record.has_expired(now_ms)
-        || has_nothing_to_replace
-    {
-        return false;
-    }
-    match tally.mode {
-        Mode::Overwrite => !record.is_repeat && tally.unchecked.get().is_none(),
-        // The key's first record may have left another value in place without a trace.
-        Mode::Keep | Mode::Verify => {
-            !record.is_repeat
-                || tally.failed.load(Relaxed) > 0
-                || !lock(&tally.differences).is_exact()
-        }
-    }
-}
-
-/// Decides on a record, given what a check has found, and counts it if it is not to be written.
-///
-/// # Errors
-/// If the check has failed, and existing values must be kept.
-fn may_write(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Result<bool, Error> {
+/// Decides on a record, given what its key holds. Returns that if the record is to be written, and counts
+/// the record otherwise.
+fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stored> {
     let (record, identity) = (&it.record, it.record.identity());
     if record.has_expired(now_ms) {
         tally.expired.fetch_add(1, Relaxed);
-        return Ok(false);
+        return None;
     }
     let stored = match found {
         Ok(stored) => stored,
-        Err(error) if tally.mode == Mode::Keep => return Err(error),
-        // The write fails for the same reason.
-        Err(error) if error.kind() == ErrorKind::Invalid => None,
-        // A user with only the write role can import, and so can a cluster without a read quorum.
-        Err(error) => {
+        // A user with only the write role can overwrite, and so can a cluster without a read quorum.
+        Err(error) if tally.mode == Mode::Overwrite && error.kind() != ErrorKind::Invalid => {
             tally.unchecked.get_or_init(|| error.to_string());
-            None
+            return Some(Stored::default());
+        }
+        Err(error) => {
+            if error.is_denial() {
+                tally.unchecked.get_or_init(|| error.to_string());
+            }
+            tally.fail_request(it, &error);
+            return None;
         }
     };
+    if stored.is_absent() && !record.is_repeat {
+        return Some(stored);
+    }
     let mut differences = lock(&tally.differences);
-    // A write replaces the siblings too, whatever the latest value is.
-    let found =
-        stored.map(|stored| if stored.has_siblings { !stored.digest } else { stored.digest });
-    let Some(existing) = differences.get(identity).or(found) else { return Ok(true) };
-    if existing == record.digest() && !record.is_deletion {
+    // After a failure, or beyond what is remembered, the key's first record may have left another value.
+    let is_own = record.is_repeat
+        && !differences.contains(identity)
+        && differences.is_exact()
+        && tally.failed.load(Relaxed) == 0;
+    if is_own || stored.difference(record).is_none() {
         differences.settle(identity);
-        return Ok(true);
+        return Some(stored);
     }
-    differences.add(identity, existing, &|| (it.place, record.label()));
-    Ok(tally.mode == Mode::Overwrite)
+    differences.add(identity, &|| (it.place, record.label()));
+    (tally.mode == Mode::Overwrite).then_some(stored)
 }
 
-/// The write of a record that has not expired.
-fn entry(record: Record, now_ms: u64) -> SetEntry {
-    if record.is_deletion {
-        return SetEntry::delete(record.key);
-    }
-    let ttl = record.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
-    SetEntry { ttl, ..SetEntry::set(record.key, record.value) }
+/// The write of a record's oldest value.
+fn oldest(record: &Record, context: &Bytes) -> SetEntry {
+    entry(record, record.siblings.len(), context)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::transfer::record::Place;
-
-    #[test]
-    fn a_record_is_written_with_the_time_that_it_has_left() {
-        let ttl = |expires_ms| {
-            let it = Numbered::new(Place::line(1), Record { expires_ms, ..Record::new("k", "v") });
-            let is_written = may_write(&Tally::default(), &it, Ok(None), 1000).unwrap();
-            is_written.then(|| entry(it.record, 1000).ttl)
-        };
-        assert_eq!(ttl(None), Some(None));
-        assert_eq!(ttl(Some(1001)), Some(Some(Duration::from_millis(1))));
-        assert_eq!((ttl(Some(1000)), ttl(Some(999))), (None, None));
+/// Writes the values after the `first`, in their order. Each write is strict, so it gets a later timestamp.
+async fn write_siblings(
+    client: &Client,
+    record: &Record,
+    read: &Bytes,
+    first: Written,
+) -> Result<Written, Error> {
+    // Without a read, the first write provides the context, so its value has to be written again.
+    let (context, count) = match record.siblings.len() {
+        older if read.is_empty() => (first.context.clone(), older + 1),
+        older => (read.clone(), older),
+    };
+    let (mut last, options) =
+        (first, BatchOptions { strict: Some(true), ..BatchOptions::default() });
+    for index in (0..count).rev() {
+        last =
+            client.set_many_with(vec![entry(record, index, &context)], &options).await.remove(0)?;
     }
+    Ok(last)
+}
 
-    #[test]
-    fn an_update_that_expires_before_it_is_written_deletes_the_key() {
-        let update = Record { expires_ms: Some(1000), is_update: true, ..Record::new("k", "v") };
-        let value = |now_ms| entry(update.clone().applied_at(now_ms), now_ms).value;
-        assert!(value(999).is_some() && value(1000).is_none());
+/// The write of one of a record's values, counted from the latest.
+fn entry(record: &Record, index: usize, context: &Bytes) -> SetEntry {
+    let (value, expires_ms) = record.values().nth(index).expect("the record has this value");
+    // A resumed import repeats a write that its read has missed. With the same ID, it leaves no sibling.
+    let request_id = (!context.is_empty())
+        .then(|| xxh3_128_with_seed(context, record.fingerprint() ^ index as u64).to_le_bytes());
+    SetEntry {
+        key: Bytes::copy_from_slice(&record.key),
+        value: (!record.is_deletion).then(|| Bytes::copy_from_slice(value)),
+        context: context.clone(),
+        ttl: time_left(expires_ms),
+        request_id,
     }
+}
+
+fn time_left(expires_ms: Option<u64>) -> Option<Duration> {
+    expires_ms.map(|at| Duration::from_millis(at.saturating_sub(term::now_ms())))
+}
+
+fn written_meanwhile(record: &Record) -> String {
+    format!(
+        "another client wrote {} at the same time, and its value remains as a sibling; see \
+         `coterie get --all-siblings`",
+        record.label()
+    )
 }

@@ -2,13 +2,15 @@
 
 use super::value::{Column, Value};
 use crate::number::Decimal;
+use crate::transfer::doubt::Doubt;
 use crate::transfer::record::{LineError, excerpt};
-use crate::transfer::warnings::Doubt;
 
 /// The years 2001 to 5138. A number outside is a duration, or is in another unit.
 const EXPIRES_MS: std::ops::Range<u64> = 1_000_000_000_000..100_000_000_000_000;
 /// DynamoDB does not delete an item whose TTL is further in the past: five years.
 const DYNAMODB_AGE_MS_MAX: u64 = 1_826 * 86_400_000;
+/// An ordinary number that lies further ahead, such as a telephone number, is not taken for a time.
+const SOON_MS: u64 = 10 * 365 * 86_400_000;
 
 /// The rule for files whose source is not known: Unix seconds, and 0 or nothing for no expiry.
 ///
@@ -46,6 +48,11 @@ pub fn of_dynamodb(value: &Value, now_ms: u64) -> Result<Option<u64>, Doubt> {
         Some(expires_ms) if effective.contains(&expires_ms) => Ok(Some(expires_ms)),
         Some(_) | None => Err(Doubt::TtlRange),
     }
+}
+
+/// Whether DynamoDB would delete an item within some years, if this were its TTL attribute.
+pub fn is_upcoming(value: &Value, now_ms: u64) -> bool {
+    matches!(of_dynamodb(value, now_ms), Ok(Some(at)) if (now_ms..now_ms + SOON_MS).contains(&at))
 }
 
 fn millis(seconds: &[u8]) -> Option<u64> {

@@ -5,4 +5,4 @@ mod join;
 mod record_of;
 pub mod value;
 
-pub use self::record_of::{Mapping, is_expiry, position};
+pub use self::record_of::{Mapping, position};

@@ -4,10 +4,10 @@ use super::expiry;
 use super::join::Join;
 use super::value::{Column, Value, json_object};
 use crate::term;
-use crate::transfer::input::Input;
+use crate::transfer::doubt::{Doubt, is_expiry};
+use crate::transfer::findings::Findings;
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Parsed, Place, Record, excerpt, item_key, list};
-use crate::transfer::warnings::Warnings;
 
 /// It sorts before all printable text, and every output format shows it as `\t`.
 const SEPARATOR: &str = "\t";
@@ -19,23 +19,11 @@ pub struct Mapping {
     sort: Join,
     /// The columns that flags describe, but that no row has had. `None` before the first row.
     unseen: Option<Vec<String>>,
-    /// The first column that looks like an expiry, but that no flag names.
-    ignored_expiry: Option<String>,
     /// A column that the caller takes the expiry from.
     own_expiry: Option<&'static str>,
-    /// `None` for any other source.
-    dynamodb: Option<DynamoDb>,
-}
-
-/// DynamoDB declares each value's type, so its strings of digits already sorted as text. It also has its own
-/// rules for expiry.
-struct DynamoDb {
-    now_ms: u64,
-    /// Whether the input has the TTL attribute in the case that the flag gives. If so, that name in another
-    /// case is another attribute.
-    has_exact_ttl: bool,
-    /// Whether such an attribute has been taken for it.
-    has_used_other_case: bool,
+    /// The time, if the source is DynamoDB. It has its own rules for expiry, and declares each value's
+    /// type, so its strings of digits already sorted as text.
+    dynamodb_now_ms: Option<u64>,
 }
 
 impl Mapping {
@@ -46,9 +34,8 @@ impl Mapping {
             group: Join::new(&options.group_column, "group", separator, false),
             sort: Join::new(&options.sort_column, "sort", separator, true),
             unseen: None,
-            ignored_expiry: None,
             own_expiry: None,
-            dynamodb: None,
+            dynamodb_now_ms: None,
             options: options.clone(),
         }
     }
@@ -59,28 +46,15 @@ impl Mapping {
     }
 
     pub fn for_dynamodb(options: &InputOptions) -> Self {
-        let now_ms = term::now_ms();
-        let dynamodb = Some(DynamoDb { now_ms, has_exact_ttl: false, has_used_other_case: false });
-        Self { dynamodb, ..Self::new(options) }
-    }
-
-    /// Looks for DynamoDB's TTL attribute before the first item is read.
-    pub fn look_ahead(&mut self, input: &mut Input) {
-        if let Some((dynamodb, name)) =
-            self.dynamodb.as_mut().zip(self.options.expires_column.as_ref())
-        {
-            let field = format!("\"{name}\":");
-            let mut windows = input.sample().bytes.windows(field.len());
-            dynamodb.has_exact_ttl |= windows.any(|window| window == field.as_bytes());
-        }
+        Self { dynamodb_now_ms: Some(term::now_ms()), ..Self::new(options) }
     }
 
     /// Notes if the flags leave out one of the columns that the source names as its key.
-    pub fn check_key(&self, key: &[Column], warnings: &mut Warnings) {
+    pub fn check_key(&self, key: &[Column], findings: &mut Findings) {
         let used = self.required(names(key));
         let used = &used[..used.len() - usize::from(self.value_column().is_some())];
         if let Some(name) = names(key).find(|name| position(used.iter().copied(), name).is_none()) {
-            warnings.ambiguous_key.get_or_insert_with(|| {
+            findings.lose_rows(&|| {
                 format!(
                     "the table's key includes {}, so distinct items can get one name; add it with \
                      --sort-column or --key-column",
@@ -109,13 +83,14 @@ impl Mapping {
         &mut self,
         mut row: Vec<Column>,
         place: Place,
-        warnings: &mut Warnings,
+        findings: &mut Findings,
     ) -> Parsed {
         let described = || self.options.described_columns().map(str::to_owned).collect();
-        let unseen = self.unseen.get_or_insert_with(described);
-        unseen.retain(|name| position(names(&row), name).is_none());
+        let mut unseen: Vec<String> = self.unseen.take().unwrap_or_else(described);
+        unseen.retain(|name| self.described(&row, name).is_none());
+        self.unseen = Some(unseen);
         self.convert(&mut row)?;
-        let key = self.key(&row, warnings)?;
+        let key = self.key(&row, findings)?;
         let value = match self.value_column() {
             Some(name) => {
                 bytes(name, find(&row, name, "--value-column, or use --value-json")?)?.into()
@@ -130,37 +105,31 @@ impl Mapping {
         if !self.options.names_columns() && !self.options.value_json {
             let mut used = self.required(names(&row));
             used.extend(self.options.expires_column.as_deref());
-            let is_ignored = |name: &&str| position(used.iter().copied(), name).is_none();
-            let ignored: Vec<&str> = names(&row).filter(is_ignored).collect();
-            warnings.count_ignored_fields(ignored.into_iter(), place);
+            let is_ignored = |it: &&Column| {
+                it.value != Value::Null && position(used.iter().copied(), &it.name).is_none()
+            };
+            row.iter().filter(is_ignored).for_each(|it| findings.count_ignored(&it.name, place));
         }
-        Ok(Record { expires_ms: self.expiry(&row, place, warnings)?, ..Record::new(key, value) })
+        Ok(Record { expires_ms: self.expiry(&row, place, findings)?, ..Record::new(key, value) })
     }
 
     /// The record that deletes a row, of which only the key is known.
     ///
     /// # Errors
     /// As for [`Self::record`].
-    pub fn deletion(&mut self, mut row: Vec<Column>, warnings: &mut Warnings) -> Parsed {
+    pub fn deletion(&mut self, mut row: Vec<Column>, findings: &mut Findings) -> Parsed {
         self.convert(&mut row)?;
-        Ok(Record { is_deletion: true, ..Record::new(self.key(&row, warnings)?, "") })
+        Ok(Record { is_deletion: true, ..Record::new(self.key(&row, findings)?, "") })
     }
 
-    pub fn finish(&self, warnings: &mut Warnings) {
+    pub fn finish(&self, findings: &mut Findings) {
         for warning in [&self.key, &self.group, &self.sort].into_iter().flat_map(Join::warnings) {
-            warnings.add(warning);
+            findings.warn(warning);
         }
         if let Some(unseen) = self.unseen.as_ref().filter(|unseen| !unseen.is_empty()) {
             let names = list(unseen.iter().map(String::as_bytes));
-            warnings
-                .add(format!("no record has {names}; check --column-type and --expires-column"));
-        }
-        if let Some(name) = &self.ignored_expiry {
-            warnings.add(format!(
-                "{} looks like an expiry, but the records will not expire; if it holds Unix \
-                 seconds, name it with --expires-column",
-                excerpt(name.as_bytes())
-            ));
+            findings
+                .fail(format!("no record has {names}; check --column-type and --expires-column"));
         }
     }
 
@@ -187,7 +156,7 @@ impl Mapping {
         Ok(())
     }
 
-    fn key(&mut self, row: &[Column], warnings: &mut Warnings) -> Result<Vec<u8>, LineError> {
+    fn key(&mut self, row: &[Column], findings: &mut Findings) -> Result<Vec<u8>, LineError> {
         if !self.is_item(names(row)) {
             return join(&mut self.key, row, "--key-column, or --group-column and --sort-column");
         }
@@ -198,57 +167,52 @@ impl Mapping {
             parts.push(match value {
                 Value::Ordered { sort_key, text, is_number } => {
                     if *is_number {
-                        warnings.observe_encoded_number(text, sort_key);
+                        findings.observe_encoded_number(text, sort_key);
                     }
                     sort_key.as_bytes()
                 }
                 _ => scalar(name, value)?,
             });
-            let is_typed = self.dynamodb.is_some() || self.options.has_type(name);
+            let is_typed = self.dynamodb_now_ms.is_some() || self.options.has_type(name);
             if matches!(value, Value::Text(_) | Value::Json(_)) && !is_typed {
-                warnings.observe_sort_column(name, scalar(name, value)?);
+                findings.sort_columns.observe(name, scalar(name, value)?);
             }
         }
         item_key(&group, &self.sort.join(&parts))
     }
 
+    /// The column that a flag describes. DynamoDB expires only the attribute with the exact name.
+    fn described<'a>(&self, row: &'a [Column<'a>], name: &str) -> Option<&'a Column<'a>> {
+        let is_ttl =
+            self.dynamodb_now_ms.is_some() && self.options.expires_column.as_deref() == Some(name);
+        position(names(row), name).map(|at| &row[at]).filter(|it| !is_ttl || it.name == name)
+    }
+
     fn expiry(
-        &mut self,
+        &self,
         row: &[Column],
         place: Place,
-        warnings: &mut Warnings,
+        findings: &mut Findings,
     ) -> Result<Option<u64>, LineError> {
         let Some(name) = &self.options.expires_column else {
-            if self.ignored_expiry.is_none() {
-                let is_own =
-                    |name: &str| self.own_expiry.is_some_and(|it| it.eq_ignore_ascii_case(name));
-                let ignored = names(row).find(|name| is_expiry(name) && !is_own(name));
-                self.ignored_expiry = ignored.map(str::to_owned);
+            for column in row.iter().filter(|it| self.may_be_expiry(it)) {
+                findings.count_column(Doubt::Expiry, &column.name, place);
             }
             return Ok(None);
         };
-        let Some(column) = position(names(row), name).map(|at| &row[at]) else { return Ok(None) };
-        let Some(dynamodb) = &mut self.dynamodb else { return expiry::of_file(column) };
-        let is_exact = column.name == *name;
-        dynamodb.has_exact_ttl |= is_exact;
-        if dynamodb.has_exact_ttl && !is_exact {
-            return Ok(None);
-        }
-        if std::mem::replace(&mut dynamodb.has_used_other_case, !is_exact) && is_exact {
-            return Err(LineError(format!(
-                "the item has `{name}`, but that name in another case was taken for the TTL of \
-                 earlier items, which DynamoDB keeps; import again with this item first"
-            )));
-        }
-        let expires_ms = expiry::of_dynamodb(&column.value, dynamodb.now_ms);
-        Ok(expires_ms.inspect_err(|doubt| warnings.count(*doubt, place)).unwrap_or(None))
+        let Some(column) = self.described(row, name) else { return Ok(None) };
+        let Some(now_ms) = self.dynamodb_now_ms else { return expiry::of_file(column) };
+        let expires_ms = expiry::of_dynamodb(&column.value, now_ms);
+        Ok(expires_ms.inspect_err(|doubt| findings.count(*doubt, place)).unwrap_or(None))
     }
-}
 
-/// Whether another program may keep an expiry in this column. Ignoring it makes the value permanent.
-pub fn is_expiry(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    name.contains("expir") || name.starts_with("ttl") || name.ends_with("ttl")
+    /// DynamoDB's export does not name the TTL attribute, which can have any name.
+    fn may_be_expiry(&self, Column { name, value }: &Column) -> bool {
+        let is_own = self.own_expiry.is_some_and(|it| it.eq_ignore_ascii_case(name));
+        let is_set = value.bytes().is_some_and(|it| !matches!(it, b"" | b"0"));
+        (is_set && !is_own && is_expiry(name))
+            || self.dynamodb_now_ms.is_some_and(|now_ms| expiry::is_upcoming(value, now_ms))
+    }
 }
 
 /// Where a name is, or else the same name in another case.

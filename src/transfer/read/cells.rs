@@ -1,11 +1,10 @@
 //! Decodes the cells of CSV and TSV, and notes what may have been meant differently.
 
 use super::rows::Row;
-use crate::transfer::encoding::Encoding;
+use crate::transfer::doubt::Doubt;
 use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::LineError;
 use crate::transfer::syntax::{cqlsh, csv, tsv};
-use crate::transfer::warnings::Doubt;
 
 /// The bytes in a column.
 ///
@@ -20,24 +19,24 @@ pub fn field(
 ) -> Result<Vec<u8>, LineError> {
     let (cell, is_tsv) = (row.cell(column), format == InputFormat::Tsv);
     let decodes_csv = format == InputFormat::Csv && !options.literal;
-    let decoded = if is_tsv && !options.literal && cell.contains(&b'\\') {
+    let is_escaped = is_tsv && !options.literal && cell.contains(&b'\\');
+    let decoded = if is_escaped {
         Some(tsv::unescape(cell)?)
     } else {
         decodes_csv.then(|| csv::unprotect(cell)).flatten()
     };
+    let is_path =
+        matches!(cell, [drive, b':', b'\\', b't' | b'n' | b'r', ..] if drive.is_ascii_alphabetic());
     let is_padded = cell.starts_with(b" ") || cell.ends_with(b" ");
     doubts.extend(applying([
-        (if is_tsv { Doubt::Escapes } else { Doubt::Apostrophe }, decoded.is_some()),
+        (if is_path { Doubt::WindowsPath } else { Doubt::Escapes }, is_escaped),
+        (Doubt::Apostrophe, !is_tsv && decoded.is_some()),
         (Doubt::Quotes, is_tsv && cell.starts_with(b"\"")),
-        (Doubt::Spaces, !is_tsv && is_padded && !row.is_quoted(column)),
-        (Doubt::NotUtf8, is_not_utf8(cell, options)),
+        (Doubt::Spaces, is_padded && !row.is_quoted(column)),
+        (Doubt::NotUtf8, str::from_utf8(cell).is_err()),
         (Doubt::CqlshEscapes, decodes_csv && cqlsh::looks_escaped(written(row, column))),
     ]));
     Ok(decoded.unwrap_or_else(|| cell.to_vec()))
-}
-
-pub fn is_not_utf8(cell: &[u8], options: &InputOptions) -> bool {
-    options.encoding != Some(Encoding::Bytes) && str::from_utf8(cell).is_err()
 }
 
 pub fn written(row: &Row, column: usize) -> cqlsh::Cell<'_> {

@@ -6,12 +6,12 @@ use std::io;
 use super::manifest::{DataFile, Listing};
 use super::records::Records;
 use super::stores::DynamoDb;
-use crate::transfer::encoding;
+use super::unpack;
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Input;
 use crate::transfer::options::InputOptions;
 use crate::transfer::precedence::Precedence;
 use crate::transfer::record::{Parsed, Place};
-use crate::transfer::warnings::Warnings;
 
 pub struct Directory {
     files: std::vec::IntoIter<DataFile>,
@@ -50,44 +50,44 @@ impl Directory {
         }
     }
 
-    fn start(&mut self, file: DataFile, warnings: &mut Warnings) -> io::Result<()> {
+    fn start(&mut self, file: DataFile) -> io::Result<()> {
         // Every queued record has its place, so the name lives as long as the command does.
         let name = file.path.file_name().unwrap_or_default().to_string_lossy();
         self.name = Some(name.into_owned().leak());
         self.in_file = Items { expected: file.items, found: 0 };
-        let input = encoding::decode(Input::new(File::open(&file.path)?), None, warnings);
-        self.items.continue_with(input.map_err(io::Error::other)?);
+        let (input, _) = unpack::text(File::open(&file.path)?, None).map_err(io::Error::other)?;
+        self.items.continue_with(input);
         Ok(())
     }
 }
 
 impl Records for Directory {
-    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+    fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         loop {
-            if let Some(parsed) = self.items.next(warnings)? {
+            if let Some(parsed) = self.items.next(findings)? {
                 self.in_file.found += 1;
                 self.in_all.found += 1;
                 return Ok(Some(parsed));
             }
             if let Some((expected, found)) = self.in_file.take_mismatch() {
                 let name = crate::term::shown(self.name.unwrap_or_default().as_bytes());
-                warnings.add_gap(format!(
+                findings.add_gap(format!(
                     "the manifest counts {expected} items in {name}, but it has {found}; download \
                      it again"
                 ));
             }
             let Some(file) = self.files.next() else {
                 if let Some((expected, found)) = self.in_all.take_mismatch()
-                    && !warnings.has_gaps()
+                    && findings.gaps().is_empty()
                 {
-                    warnings.add_gap(format!(
+                    findings.add_gap(format!(
                         "the summary counts {expected} items, but the data files have {found}; \
                          download the export again"
                     ));
                 }
                 return Ok(None);
             };
-            self.start(file, warnings)?;
+            self.start(file)?;
         }
     }
 
@@ -103,7 +103,7 @@ impl Records for Directory {
         }
     }
 
-    fn finish(&self, warnings: &mut Warnings) {
-        self.items.finish(warnings);
+    fn finish(&self, findings: &mut Findings) {
+        self.items.finish(findings);
     }
 }

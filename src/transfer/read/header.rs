@@ -8,12 +8,11 @@ use super::layout::{self, DELIMITERS};
 use super::rows::{Dialect, Row};
 use super::table::sep_line;
 use crate::collections::ColdSort as _;
-use crate::term;
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Sample;
 use crate::transfer::mapping::{Mapping, position};
 use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::list;
-use crate::transfer::warnings::Warnings;
 
 const ADVICE: &str = "name the key with --key-column, or --group-column and --sort-column, once for \
                       each column, and the value with --value-column or --value-json";
@@ -38,7 +37,7 @@ impl Header {
         dialect: Dialect,
         format: InputFormat,
         options: &InputOptions,
-        warnings: &mut Warnings,
+        findings: &mut Findings,
     ) -> anyhow::Result<Self> {
         let hint = sep_line(sample.bytes);
         let delimiters = match options.delimiter.or(hint) {
@@ -55,7 +54,7 @@ impl Header {
         let mut candidates: Vec<_> = delimiters.into_iter().map(candidate).collect();
         if options.columns.is_empty() && !options.no_header {
             if let Some(header) =
-                candidates.iter().find_map(|it| Self::named(it, options, warnings))
+                candidates.iter().find_map(|it| Self::named(it, options, findings))
             {
                 return Ok(header);
             }
@@ -73,8 +72,8 @@ impl Header {
                 line: hint.is_some().into(),
             });
         };
-        let names = given_names(first, options, warnings)?;
-        let is_header = is_header(first, &names, options, warnings)?;
+        let names = given_names(first, options)?;
+        let is_header = is_header(first, &names, options)?;
         Ok(Self { dialect: *dialect, names, line: first.line - u64::from(!is_header) })
     }
 
@@ -82,18 +81,11 @@ impl Header {
     fn named(
         (dialect, rows): &Candidate,
         options: &InputOptions,
-        warnings: &mut Warnings,
+        findings: &mut Findings,
     ) -> Option<Self> {
         let index = rows.iter().position(|row| missing(&cell_names(row), options).is_empty())?;
         let row = &rows[index];
-        if index > 0 {
-            let skipped = term::count(index as u64, "row");
-            warnings.add(format!(
-                "skipped {skipped} above the header row in line {}; if there is no header row, use \
-                 --columns",
-                row.line
-            ));
-        }
+        layout::check_skipped(&rows[..index], row, options, findings);
         let width = row.used_width();
         let is_padded = width > 1 && (1..width).all(|at| row.cell(at).starts_with(b" "));
         let dialect = Dialect { trim: dialect.trim || is_padded, ..*dialect };
@@ -148,12 +140,7 @@ fn check_described(row: &Row, options: &InputOptions) -> anyhow::Result<()> {
 }
 
 /// Whether to skip the first row of a table whose columns have these names.
-fn is_header(
-    first: &Row,
-    names: &[String],
-    options: &InputOptions,
-    warnings: &mut Warnings,
-) -> anyhow::Result<bool> {
+fn is_header(first: &Row, names: &[String], options: &InputOptions) -> anyhow::Result<bool> {
     if options.no_header {
         return Ok(false);
     }
@@ -173,20 +160,16 @@ fn is_header(
         );
     }
     if places.enumerate().any(|(at, place)| place.is_some_and(|place| place != at)) {
-        warnings.add(format!(
+        bail!(
             "--columns has another order than the header row in line {line} ({found}); omit \
              --columns to use the row's names"
-        ));
+        );
     }
     Ok(true)
 }
 
 /// The names of a table whose rows do not give them: those of `--columns`, or `key` and `value`.
-fn given_names(
-    first: &Row,
-    options: &InputOptions,
-    warnings: &mut Warnings,
-) -> anyhow::Result<Vec<String>> {
+fn given_names(first: &Row, options: &InputOptions) -> anyhow::Result<Vec<String>> {
     let (line, cells) = (first.line, list(first.cells()));
     if !options.columns.is_empty() {
         let missing = missing(&options.columns, options);
@@ -204,13 +187,7 @@ fn given_names(
         );
     }
     if !options.header && !options.no_header {
-        if layout::looks_like_header(first.cell(0), first.cell(1), true) {
-            bail!(
-                "line {line} looks like a header row ({cells}); use --header to skip it, or \
-                 --no-header to import it"
-            );
-        }
-        warnings.add(layout::NO_HEADER);
+        layout::refuse_names(first)?;
     }
     Ok(pair)
 }

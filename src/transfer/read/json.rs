@@ -6,13 +6,14 @@ use serde::de::IgnoredAny;
 
 use super::lines::{self, RECORD_BYTES_MAX};
 use super::records::Records;
+use crate::transfer::doubt::Doubt;
 use crate::transfer::encoding::BOM;
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Input;
 use crate::transfer::mapping::Mapping;
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{Parsed, Place, Record};
 use crate::transfer::syntax::ndjson::{self, Decoded};
-use crate::transfer::warnings::{Doubt, Warnings};
 
 /// The records of NDJSON, of JSON arrays, or of objects that span lines.
 pub struct Json {
@@ -49,21 +50,21 @@ impl Json {
         }
     }
 
-    fn decode(&mut self, warnings: &mut Warnings) -> Parsed {
+    fn decode(&mut self, findings: &mut Findings) -> Parsed {
         let text = without_bom(&self.text);
         let skips_mapping = self.mapping.is_some() && ndjson::holds_register(text, &self.options);
         if let Some(mapping) = self.mapping.as_mut().filter(|_| !skips_mapping) {
             let row = ndjson::row(text, &self.options)?;
-            let record = mapping.record(row.columns, self.place, warnings)?;
-            warnings.count_each(Vec::from_iter(row.doubt), self.place);
+            let record = mapping.record(row.columns, self.place, findings)?;
+            findings.count_each(row.doubts, self.place);
             return Ok(Record { expires_ms: record.expires_ms.or(row.expires_ms), ..record });
         }
         let Decoded { record, mut doubts, ignored, sort } = ndjson::decode(text, &self.options)?;
         doubts.extend(skips_mapping.then_some(Doubt::Register));
-        warnings.count_each(doubts, self.place);
-        warnings.count_ignored_fields(ignored.iter().map(AsRef::as_ref), self.place);
+        findings.count_each(doubts, self.place);
+        ignored.iter().for_each(|name| findings.count_ignored(name, self.place));
         if let Some(sort) = sort {
-            warnings.observe_sort_column(self.options.item_column_names()[1], &sort);
+            findings.sort_columns.observe(self.options.item_column_names()[1], &sort);
         }
         Ok(record)
     }
@@ -106,11 +107,11 @@ impl Json {
 }
 
 impl Records for Json {
-    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+    fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         if !(if self.by_line { self.read_line()? } else { self.read_value()? }) {
             return Ok(None);
         }
-        let parsed = self.decode(warnings);
+        let parsed = self.decode(findings);
         if self.by_line { Ok(Some(parsed)) } else { stop_if_invalid(parsed, &self.text).map(Some) }
     }
 
@@ -118,8 +119,8 @@ impl Records for Json {
         self.place
     }
 
-    fn finish(&self, warnings: &mut Warnings) {
-        self.mapping.iter().for_each(|mapping| mapping.finish(warnings));
+    fn finish(&self, findings: &mut Findings) {
+        self.mapping.iter().for_each(|mapping| mapping.finish(findings));
     }
 }
 

@@ -1,24 +1,22 @@
 //! Finds a table's delimiter, header row and columns from its first rows.
 //!
-//! A choice that could change the data is either reported or refused with the flag that settles it.
+//! A choice that could change the data is refused, with the flag that settles it.
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 
 use super::rows::{Dialect, Row, Rows};
 use crate::collections::ColdSort as _;
 use crate::term;
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Sample;
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{excerpt, list};
-use crate::transfer::syntax::tsv;
-use crate::transfer::warnings::Warnings;
 
 /// Rows that are inspected. A title block is shorter than this.
 const ROWS_MAX: usize = 50;
 /// Delimiters that are recognized by a header row. The first three are also guessed without one.
 pub const DELIMITERS: [u8; 4] = *b",;\t|";
-pub const NO_HEADER: &str = "found no header row with `key` and `value`, so every row was read as a \
-                             record; use --header to skip the first row, or --no-header to confirm";
 /// Common headers of a key column and of a value column.
 const USUAL_NAMES: [&[&str]; 2] = [
     &["key", "keys", "id", "name", "setting", "property", "parameter"],
@@ -26,7 +24,7 @@ const USUAL_NAMES: [&[&str]; 2] = [
 ];
 
 /// Where the records are in a table.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Layout {
     /// Rows that start on or before this line are not records.
     pub header_line: u64,
@@ -35,6 +33,8 @@ pub struct Layout {
     pub naming: Naming,
     /// Cells beyond this many must be empty.
     pub width: usize,
+    /// The columns that are not imported: the index, the header, and the doubt that a value raises.
+    pub others: Vec<(usize, String, Doubt)>,
 }
 
 /// What names the record of a row.
@@ -48,19 +48,23 @@ pub enum Naming {
 
 impl Layout {
     /// Key and value, without a header.
-    pub const PAIRS: Self =
-        Self { header_line: 0, columns: [0, 1], naming: Naming::Key { item: [None; 2] }, width: 2 };
+    pub const PAIRS: Self = Self {
+        header_line: 0,
+        columns: [0, 1],
+        naming: Naming::Key { item: [None; 2] },
+        width: 2,
+        others: Vec::new(),
+    };
 
-    /// The layout of the table that starts with `rows`, which are those of `sample`.
+    /// The layout of the table that starts with `rows`.
     ///
     /// # Errors
     /// If the table is ambiguous, or lacks a column that the user named.
     pub fn find(
-        sample: Sample,
         rows: &[Row],
         dialect: Dialect,
         options: &InputOptions,
-        warnings: &mut Warnings,
+        findings: &mut Findings,
     ) -> anyhow::Result<Self> {
         if rows.is_empty() {
             return Ok(Self::PAIRS);
@@ -74,15 +78,6 @@ impl Layout {
         let first = first.unwrap_or(0);
         let (index, columns) = match named {
             Some(header) if options.has_header() => header,
-            // `key` and `value` are valid keys, and a TSV export has no header. A header that puts
-            // the value first is followed if it can be, because every record would be reversed.
-            Some((index, columns))
-                if !dialect.quoted
-                    && rows[..=index].iter().all(is_pair)
-                    && (columns == [0, 1] || index > first || tsv::has_export_order(sample)) =>
-            {
-                return Ok(Self::PAIRS);
-            }
             Some((index, _)) if index > first => bail!(
                 "line {} looks like a header row, but line {} above it looks like a record; use \
                  --header to skip everything above the header, or --no-header to import every row",
@@ -92,28 +87,27 @@ impl Layout {
             Some(header) => header,
             None if !options.has_header() => {
                 if first > 0 && is_pair(&rows[0]) && filled(&rows[0]) == 1 && !options.no_header {
-                    warnings.add(format!(
-                        "line {} has no value and may be a title, but was read as a record; use \
-                         --header to skip a title and a header row, or --no-header to confirm",
+                    bail!(
+                        "line {} has no value and may be a title; use --header to skip a title and \
+                         a header row, or --no-header to import every row",
                         rows[0].line
-                    ));
+                    );
                 }
-                return headerless(&rows[first], dialect, options, warnings);
+                return headerless(&rows[first], dialect, options);
             }
             None if !options.names_columns()
                 && rows[first].width() > 1
                 && rows[first].used_width() <= 2 =>
             {
-                return Ok(unnamed_header(rows, first, warnings));
+                return unnamed_header(rows, first, options, findings);
             }
             None => bail!(missing_columns(&rows[first], options)),
         };
         let header = &rows[index];
         let naming = columns_of(header, options).map_or(Self::PAIRS.naming, |(_, naming)| naming);
-        let (mut used, mut beside) = (columns.to_vec(), [None; 2]);
-        match naming {
-            Naming::Key { item } => beside = item,
-            Naming::Item { sort, .. } => used.push(sort),
+        let mut used = columns.to_vec();
+        if let Naming::Item { sort, .. } = naming {
+            used.push(sort);
         }
         for &column in &used {
             let name = header.cell(column).trim_ascii();
@@ -121,26 +115,56 @@ impl Layout {
                 bail!("line {}: several columns are named {}", header.line, excerpt(name));
             }
         }
-        let (skipped, line) = (term::count(index as u64, "row"), header.line);
-        if index > 0 {
-            warnings.add(format!(
-                "skipped {skipped} above the header row in line {line}; use --no-header to import \
-                 every row"
-            ));
-        } else if !dialect.quoted && is_pair(header) && !options.has_header() {
-            warnings.add(format!(
-                "took line {line} ({}) as the header row; use --header to confirm, or --no-header \
-                 to import every row",
-                list(header.cells())
-            ));
-        }
-        if !options.names_columns() {
-            for column in (0..header.used_width()).filter(|column| !used.contains(column)) {
-                warnings.add_other_column(header.cell(column), beside.contains(&Some(column)));
-            }
-        }
-        Ok(Self { header_line: header.line, columns, naming, width: header.used_width().max(2) })
+        check_skipped(&rows[..index], header, options, findings);
+        let other = |column| {
+            let name = String::from_utf8_lossy(header.cell(column).trim_ascii()).into_owned();
+            let doubt = Doubt::of_ignored(&name);
+            (!used.contains(&column) && !doubt.is_settled(options)).then_some((column, name, doubt))
+        };
+        let (header_line, width) = (header.line, header.used_width().max(2));
+        Ok(Self {
+            header_line,
+            columns,
+            naming,
+            width,
+            others: (0..width).filter_map(other).collect(),
+        })
     }
+}
+
+/// Reports the rows above a header row. One that is as wide as the table may be a record, as after `sort`.
+pub fn check_skipped(above: &[Row], header: &Row, options: &InputOptions, findings: &mut Findings) {
+    let is_record = |row: &&Row| !is_title(row) && row.width() >= header.used_width();
+    if let Some(record) = above.iter().find(is_record).filter(|_| !options.header) {
+        findings.fail(format!(
+            "line {} is the header row, but line {} above it looks like a record; use --header to \
+             skip everything above the header",
+            header.line, record.line
+        ));
+    } else if !above.is_empty() {
+        let rows = term::count(above.len() as u64, "title row");
+        findings.note(format!("skipped {rows} above the header row in line {}", header.line));
+    }
+}
+
+/// Refuses a first row of two cells that could both be the names of columns.
+///
+/// # Errors
+/// For a row such as `sku,price`, but not for `a1,3.50` or `user/1,Ada`.
+pub fn refuse_names(row: &Row) -> anyhow::Result<()> {
+    let is_name = |cell: &[u8]| {
+        let text = String::from_utf8_lossy(cell);
+        let text = text.trim_start_matches(['#', '_', ' ']);
+        text.starts_with(char::is_alphabetic)
+            && text.chars().all(|c| c.is_alphanumeric() || " _-.()".contains(c))
+    };
+    ensure!(
+        !is_name(row.cell(0)) || !is_name(row.cell(1)),
+        "line {} may be a header row ({}); use --header to skip it, or --no-header to import it",
+        row.line,
+        list(row.cells())
+    );
+    Ok(())
 }
 
 /// The first rows of a sample.
@@ -223,12 +247,12 @@ pub fn looks_swapped(left: &[u8], right: &[u8], first: bool) -> bool {
 }
 
 /// Whether a row could be a line of a TSV export.
-pub fn is_pair(row: &Row) -> bool {
+fn is_pair(row: &Row) -> bool {
     row.width() == 2 && !row.cell(0).is_empty()
 }
 
 /// Whether a row could be a title or a comment above a table.
-pub fn is_title(row: &Row) -> bool {
+fn is_title(row: &Row) -> bool {
     filled(row) < 2 || row.cell(0).starts_with(b"#")
 }
 
@@ -238,59 +262,36 @@ fn filled(row: &Row) -> usize {
 
 /// The layout of two columns whose header, which the user has announced, does not name them.
 /// `rows[first]` is the first row with several cells that is not empty.
-fn unnamed_header(rows: &[Row], first: usize, warnings: &mut Warnings) -> Layout {
-    let row = &rows[first];
-    let (left, right) = (row.cell(0), row.cell(1));
-    let has_names = looks_like_header(left, right, true) || looks_swapped(left, right, true);
-    // An empty row is either the header or padding above it. Only the second guess can lose a record.
-    let empty_row = row.empty_row_above.filter(|_| !has_names);
-    let (header_line, cells) = (empty_row.unwrap_or(row.line), list(row.cells()));
-    let skipped = term::count(first as u64, "row");
-    let above = if first > 0 { format!(" and skipped {skipped} above it") } else { String::new() };
-    if empty_row.is_some() {
-        warnings.add(format!(
-            "took the empty line {header_line} as the header row{above}, and line {} ({cells}) as \
-             a record; if that is the header, name its columns with --key-column and --value-column",
-            row.line
-        ));
-    } else if is_named(left, b"value")
-        || is_named(right, b"key")
-        || looks_swapped(left, right, true)
-    {
-        warnings.add(format!(
-            "took line {header_line} ({cells}) as the header row{above}, and keys from its first \
-             column; to swap the columns, name them with --key-column and --value-column"
-        ));
-    } else if header_line > 1 || filled(row) < 2 {
-        warnings.add(format!(
-            "took line {header_line} ({cells}) as the header row{above}; use --no-header to import \
-             every row"
-        ));
-    }
-    Layout { header_line, ..Layout::PAIRS }
-}
-
-fn headerless(
-    row: &Row,
-    dialect: Dialect,
+fn unnamed_header(
+    rows: &[Row],
+    first: usize,
     options: &InputOptions,
-    warnings: &mut Warnings,
+    findings: &mut Findings,
 ) -> anyhow::Result<Layout> {
-    if !dialect.quoted || options.no_header {
-        return Ok(Layout::PAIRS);
-    }
-    if row.used_width() > 2 {
-        bail!(missing_columns(row, options));
-    }
-    if looks_like_header(row.cell(0), row.cell(1), true) {
+    let row = &rows[first];
+    let (left, right, cells) = (row.cell(0), row.cell(1), list(row.cells()));
+    ensure!(
+        !is_named(left, b"value") && !is_named(right, b"key") && !looks_swapped(left, right, true),
+        "the header row in line {} ({cells}) may put the value first; name the columns with \
+         --key-column and --value-column",
+        row.line
+    );
+    if let Some(empty) = row.empty_row_above.filter(|_| !looks_like_header(left, right, true)) {
         bail!(
-            "line {} looks like a header row ({}); use --header to skip it, or --no-header to \
-             import it",
-            row.line,
-            list(row.cells())
+            "the header row is the empty line {empty}, or line {} ({cells}); use --no-header if it is \
+             the empty one, or name the columns with --key-column and --value-column",
+            row.line
         );
     }
-    warnings.add(NO_HEADER);
+    check_skipped(&rows[..first], row, options, findings);
+    Ok(Layout { header_line: row.line, ..Layout::PAIRS })
+}
+
+fn headerless(row: &Row, dialect: Dialect, options: &InputOptions) -> anyhow::Result<Layout> {
+    if dialect.quoted && !options.no_header {
+        ensure!(row.used_width() <= 2, missing_columns(row, options));
+        refuse_names(row)?;
+    }
     Ok(Layout::PAIRS)
 }
 

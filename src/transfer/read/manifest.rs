@@ -9,7 +9,7 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
@@ -17,9 +17,9 @@ use serde::Deserialize;
 
 use super::periods::{self, Period};
 use crate::collections::{ColdSort as _, InsertAll as _};
-use crate::transfer::encoding::{BOM, verify_gzip};
+use crate::transfer::encoding::BOM;
+use crate::transfer::findings::Findings;
 use crate::transfer::record::list;
-use crate::transfer::warnings::Warnings;
 
 const MANIFEST: &str = "manifest-files.json";
 const SUMMARY: &str = "manifest-summary.json";
@@ -59,20 +59,20 @@ struct Summary {
     export_to_time: Option<String>,
 }
 
-/// Lists files that exist and have the right checksums. Whatever is missing becomes a gap of `warnings`.
+/// Lists the files that exist. Whatever is missing becomes a gap.
 ///
 /// # Errors
-/// If a file is damaged, or the directory holds no export, or exports that do not belong together.
-pub fn find(directory: &Path, warnings: &mut Warnings) -> anyhow::Result<Listing> {
-    let exports = find_exports(directory, warnings)?;
+/// If a manifest is damaged, or the directory holds no export, or exports that do not belong together.
+pub fn find(directory: &Path, findings: &mut Findings) -> anyhow::Result<Listing> {
+    let exports = find_exports(directory, findings)?;
     let mut listing = Listing { files: Vec::new(), items: Some(0), is_ordered: true };
     for export in exports {
         let has_manifest = export.join(MANIFEST).is_file();
         let counted = summary(&export)?.item_count;
         let mut files = if has_manifest {
-            listed(&export, counted, warnings)?
+            listed(&export, counted, findings)?
         } else {
-            unlisted(&export, counted, warnings)?
+            unlisted(&export, counted, findings)?
         };
         files.cold_sort_by(|a, b| a.path.cmp(&b.path));
         let items = counted.or(total_items(files.iter().map(|file| file.items)));
@@ -82,14 +82,12 @@ pub fn find(directory: &Path, warnings: &mut Warnings) -> anyhow::Result<Listing
     }
     for DataFile { path, .. } in &listing.files {
         ensure!(!path.to_string_lossy().ends_with(".ion.gz"), ION);
-        let checked = File::open(path).and_then(|mut file| verify_gzip(&mut file));
-        checked.with_context(|| format!("cannot read {}; nothing was imported", path.display()))?;
     }
     Ok(listing)
 }
 
 /// This directory, the one above `data`, or those below it in the order of their periods.
-fn find_exports(directory: &Path, warnings: &mut Warnings) -> anyhow::Result<Vec<PathBuf>> {
+fn find_exports(directory: &Path, findings: &mut Findings) -> anyhow::Result<Vec<PathBuf>> {
     let has_manifest =
         |path: &PathBuf| [MANIFEST, SUMMARY].iter().any(|it| path.join(it).is_file());
     let above = directory.ends_with("data").then(|| directory.join(".."));
@@ -105,23 +103,23 @@ fn find_exports(directory: &Path, warnings: &mut Warnings) -> anyhow::Result<Vec
         if has_manifest(&export) {
             exports.push(export);
         } else if is_begun && !export.ends_with("AWSDynamoDB") {
-            warnings.add_gap(format!("{} has no {MANIFEST}; download it again", export.display()));
+            findings.add_gap(format!("{} has no {MANIFEST}; download it again", export.display()));
         }
     }
     let Some(first) = exports.first() else { return Ok(vec![directory.to_owned()]) };
     if let Some(path) = stray_shared_file(first)? {
-        warnings.add_gap(format!(
+        findings.add_gap(format!(
             "no {MANIFEST} lists {}; download the directory of its export",
             path.display()
         ));
     }
-    if exports.len() == 1 { Ok(exports) } else { in_order(directory, exports, warnings) }
+    if exports.len() == 1 { Ok(exports) } else { in_order(directory, exports, findings) }
 }
 
 fn in_order(
     directory: &Path,
     exports: Vec<PathBuf>,
-    warnings: &mut Warnings,
+    findings: &mut Findings,
 ) -> anyhow::Result<Vec<PathBuf>> {
     let (mut tables, mut periods) = (Vec::new(), Vec::new());
     for export in &exports {
@@ -140,14 +138,14 @@ fn in_order(
         directory.display(),
         list(exports.iter().filter_map(|it| Some(it.file_name()?.as_encoded_bytes())))
     );
-    Ok(periods::in_order(periods, warnings))
+    Ok(periods::in_order(periods, findings))
 }
 
 /// The files of an export with a manifest. Its summary has `counted` items.
 fn listed(
     export: &Path,
     counted: Option<u64>,
-    warnings: &mut Warnings,
+    findings: &mut Findings,
 ) -> anyhow::Result<Vec<DataFile>> {
     let manifest = read_manifest(export)?;
     // A manifest that was cut at the end of a line is still valid JSON.
@@ -163,7 +161,7 @@ fn listed(
         }),
     };
     if let Some(why) = cut {
-        warnings.add_gap(format!("{why}; download the manifests again"));
+        findings.add_gap(format!("{why}; download the manifests again"));
     }
     let (mut files, mut missing) = (Vec::new(), Vec::new());
     for Entry { item_count, data_file_s3_key } in manifest {
@@ -180,7 +178,7 @@ fn listed(
     if !missing.is_empty() {
         let names = list(missing.iter().map(|name| name.as_encoded_bytes()));
         let manifest = export.join(MANIFEST);
-        warnings.add_gap(format!("{} lists files that are missing: {names}", manifest.display()));
+        findings.add_gap(format!("{} lists files that are missing: {names}", manifest.display()));
     }
     Ok(files)
 }
@@ -212,20 +210,20 @@ fn unowned(data: &Path, owners: &[PathBuf]) -> anyhow::Result<Option<PathBuf>> {
 fn unlisted(
     export: &Path,
     counted: Option<u64>,
-    warnings: &mut Warnings,
+    findings: &mut Findings,
 ) -> anyhow::Result<Vec<DataFile>> {
     let mut paths = entries(export)?;
     paths.extend(entries(&export.join("data"))?);
     paths.retain(|path| is_data(path));
     let is_export =
-        warnings.has_gaps() || [SUMMARY, STARTED].iter().any(|it| export.join(it).exists());
+        !findings.gaps().is_empty() || [SUMMARY, STARTED].iter().any(|it| export.join(it).exists());
     ensure!(
         is_export || !paths.is_empty(),
         "{} is a directory without a DynamoDB export; to load a backup, use `coterie restore`",
         export.display()
     );
-    if (counted.is_none() || paths.is_empty()) && !warnings.has_gaps() {
-        warnings.add_gap(format!(
+    if (counted.is_none() || paths.is_empty()) && findings.gaps().is_empty() {
+        findings.add_gap(format!(
             "found no {MANIFEST} in {}, so data files may be missing; import the directory that \
              has the manifests",
             export.display()

@@ -10,14 +10,14 @@ use super::records::Records;
 use super::rows::{Dialect, Fault, Row, Rows};
 use super::table::BAD_QUOTE;
 use super::{cells, layout, lines};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Input;
 use crate::transfer::mapping::value::{Column, Value, blob};
 use crate::transfer::mapping::{Mapping, position};
-use crate::transfer::options::{Backslashes, InputFormat, InputOptions};
-use crate::transfer::precedence::Precedence;
+use crate::transfer::options::{InputFormat, InputOptions, Loss};
 use crate::transfer::record::{LineError, Parsed, Place, excerpt};
 use crate::transfer::syntax::cqlsh::Unescaper;
-use crate::transfer::warnings::{Doubt, Warnings};
 
 const BAD_CQLSH_QUOTE: &str = "a quote that cqlsh would have written as \\\"; if quotes are doubled, \
                                use --format csv";
@@ -56,7 +56,7 @@ impl MappedTable {
         mut input: Input,
         format: InputFormat,
         options: &InputOptions,
-        warnings: &mut Warnings,
+        findings: &mut Findings,
     ) -> anyhow::Result<Self> {
         let dialect = Dialect {
             delimiter: b',',
@@ -65,7 +65,7 @@ impl MappedTable {
             trim: options.trim,
             line_end: lines::line_end(&mut input),
         };
-        let header = Header::find(input.sample(), dialect, format, options, warnings)?;
+        let header = Header::find(input.sample(), dialect, format, options, findings)?;
         let mut seen = BTreeSet::new();
         if options.value_json
             && let Some(name) = header.names.iter().find(|name| !seen.insert(*name))
@@ -76,6 +76,14 @@ impl MappedTable {
         let mut cqlsh = Unescaper::new(header.dialect.delimiter, options.cqlsh_backslashes);
         for row in layout::first_rows(input.sample(), header.dialect) {
             (0..row.width()).for_each(|column| cqlsh.learn(cells::written(&row, column)));
+        }
+        let names_expiry =
+            options.expires_column.is_some() || options.allow_loss.contains(&Loss::Expiry);
+        if format == InputFormat::Cqlsh && !names_expiry {
+            findings.fail(
+                "cqlsh does not export TTLs, so the rows would never expire; if the table has none, \
+                 use --allow-loss expiry, or else name a column of yours with --expires-column",
+            );
         }
         let mapping = Mapping::new(options);
         Ok(Self {
@@ -107,27 +115,29 @@ impl MappedTable {
         }
     }
 
-    fn record(&mut self, warnings: &mut Warnings) -> Parsed {
+    fn record(&mut self, findings: &mut Findings) -> Parsed {
         self.check()?;
         let place = self.place();
         let (mut columns, mut doubts) = (Vec::new(), Vec::new());
         for (at, (name, &role)) in self.header.names.iter().zip(&self.roles).enumerate() {
+            if role == Role::Unused && !self.row.cell(at).is_empty() {
+                findings.count_ignored(name, place);
+            }
             let value = self.decoder.value(&self.row, at, name, role, &mut doubts)?;
             columns.push(Column { name: name.into(), value });
         }
         let is_name = |(cell, name): (&[u8], &String)| cell == name.as_bytes();
-        if !self.decoder.options.no_header && self.row.cells().zip(&self.header.names).all(is_name)
-        {
+        if self.row.cells().zip(&self.header.names).all(is_name) {
             doubts.push(Doubt::Header);
         }
-        let record = self.mapping.record(columns, place, warnings)?;
-        warnings.count_each(doubts, place);
+        let record = self.mapping.record(columns, place, findings)?;
+        findings.count_each(doubts, place);
         Ok(record)
     }
 }
 
 impl Records for MappedTable {
-    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+    fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         while self.rows.read(&mut self.row)? {
             if self.row.fault == Some(Fault::RunawayQuote) {
                 return Err(io::Error::other(self.bad_quote()));
@@ -136,7 +146,7 @@ impl Records for MappedTable {
                 continue;
             }
             if self.row.is_cut {
-                warnings.add_gap(format!(
+                findings.add_gap(format!(
                     "{} lacks the line break that cqlsh writes after every row, so the file may be \
                      truncated; copy or export it again",
                     self.place()
@@ -144,7 +154,7 @@ impl Records for MappedTable {
             }
             // A part of a value would stand in the way of the next import.
             if !self.row.is_cut || self.decoder.options.allow_incomplete {
-                return Ok(Some(self.record(warnings)));
+                return Ok(Some(self.record(findings)));
             }
         }
         Ok(None)
@@ -154,23 +164,12 @@ impl Records for MappedTable {
         Place::line(self.row.line)
     }
 
-    fn precedence(&self) -> Precedence {
-        if self.decoder.format == InputFormat::Cqlsh {
-            Precedence::Unique
-        } else {
-            Precedence::Last
-        }
-    }
-
-    fn finish(&self, warnings: &mut Warnings) {
-        self.mapping.finish(warnings);
-        if self.header.dialect.escaped
-            && let Some(warning) = self.decoder.cqlsh.warning()
-        {
-            warnings.add(warning);
-        }
-        if self.decoder.cqlsh.known() == Some(Backslashes::Four) {
-            warnings.dismiss(Doubt::Backslashes);
+    fn finish(&self, findings: &mut Findings) {
+        self.mapping.finish(findings);
+        if self.header.dialect.escaped {
+            // Cassandra orders a partition by the types of its clustering columns.
+            let unordered = std::mem::take(&mut findings.sort_columns).into_sentences();
+            unordered.chain(self.decoder.cqlsh.contradiction()).for_each(|it| findings.fail(it));
         }
     }
 }
@@ -200,7 +199,7 @@ impl Decoder {
         let is_suspect = is_untyped && role == Role::Stored;
         doubts.extend(cells::applying([
             (Doubt::Backslashes, is_guess),
-            (Doubt::NotUtf8, cells::is_not_utf8(&text, options)),
+            (Doubt::NotUtf8, str::from_utf8(&text).is_err()),
             (Doubt::Blob, is_suspect && text.starts_with(b"0x") && blob(&text).is_some()),
             (Doubt::NullOrEmpty, is_suspect && text.is_empty()),
         ]));

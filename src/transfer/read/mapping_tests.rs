@@ -16,7 +16,7 @@ use crate::transfer::record::Record;
 /// The values, in the order of their keys.
 fn in_order(command: &str, text: &str) -> Vec<String> {
     let mut outcome = read(command, text);
-    assert_eq!([outcome.errors, outcome.warnings].concat(), [""; 0]);
+    assert_eq!([outcome.errors, outcome.remarks].concat(), [""; 0]);
     outcome.records.sort_by(|a, b| a.key.cmp(&b.key));
     outcome.records.into_iter().map(|record| String::from_utf8(record.value).unwrap()).collect()
 }
@@ -65,11 +65,15 @@ fn a_separator_that_the_values_contain_is_reported() {
         command,
         &format!("{text}x/y,2,w\n"),
         &[("x/1", "v"), ("x/y/2", "w")],
-        "--separator",
+        "note: --separator",
     );
     let command = "- --sort-column a --sort-column b --separator #";
     let outcome = read(command, "group,a,b,value\ng,x y,1,v\ng,x,2,w\n");
-    assert_outcome(outcome, &[item("g", "x y#1", "v"), item("g", "x#2", "w")], "out of order");
+    assert_outcome(
+        outcome,
+        &[item("g", "x y#1", "v"), item("g", "x#2", "w")],
+        "note: out of order",
+    );
 }
 
 #[test]
@@ -79,8 +83,8 @@ fn numbers_that_sort_as_text_are_stored_unchanged_with_a_warning() {
     };
     let csv = |[a, b]: [&str; 2]| format!("group,sort,value\ng,{a},v\ng,{b},v\n");
     for (sorts, message) in [
-        (["9", "10"], "--column-type sort=number"),
-        (["-1", "-2"], "--column-type sort=number"),
+        (["9", "10"], "note: --column-type sort=number"),
+        (["-1", "-2"], "note: --column-type sort=number"),
         (["10", "11.5"], ""),
         (["9", "true"], ""),
     ] {
@@ -98,7 +102,7 @@ fn numbers_that_sort_as_text_are_stored_unchanged_with_a_warning() {
 fn time_uuids_sort_by_their_time() {
     let text = "group,sort,value\ng,00000000-0001-11ee-8000-000000000000,late\n\
                 g,ffffffff-0000-11ee-8000-000000000000,early\n";
-    assert!(read("-", text).warnings[0].contains("sort=timeuuid"));
+    assert!(read("-", text).remarks[0].contains("sort=timeuuid"));
     assert_eq!(in_order("- --column-type sort=timeuuid", text), ["early", "late"]);
 }
 
@@ -111,7 +115,7 @@ fn a_whole_row_becomes_a_json_value() {
         command,
         "Users\nid, say, no,\n7, \"a \"\"b\"\"\n\", ,\n,,\n",
         &row,
-        "skipped 1 row",
+        "note: skipped 1 title row",
     );
     let row = [("7", r#"{"id":7,"n":1.50,"o":{"a":[]},"no":null}"#)];
     assert_reads(command, r#"[{"id": 7, "n": 1.50, "o": {"a": [ ]}, "no": null}]"#, &row, "");
@@ -138,7 +142,7 @@ fn a_header_row_that_differs_from_the_listed_columns_is_not_imported_silently() 
     let (command, text) = ("- --key-column id --value-column bio", "id,name,bio\n1,ann,hi\n");
     let swapped = format!("{command} --columns name,id,bio");
     assert_reads(&swapped, text, &[], "differs from --columns");
-    assert_reads(&format!("{swapped} --header"), text, &[("ann", "hi")], "another order");
+    assert_reads(&format!("{swapped} --header"), text, &[], "another order");
     assert_reads(&format!("{swapped} --no-header"), text, &[("name", "bio"), ("ann", "hi")], "");
     let renamed = format!("{command} --columns id,user,bio");
     assert_reads(&renamed, text, &[], "differs from --columns");
@@ -152,11 +156,11 @@ fn a_whole_row_expires_at_its_own_expires_ms_without_a_warning() {
     let expiring = Record { expires_ms: Some(4_000_000_000_500), ..Record::new("1", row) };
     assert_outcome(read(command, row), &[expiring], "");
     let table = read(command, "id,expires_ms\n1,4000000000500\n");
-    assert!(table.warnings[0].contains("will not expire"), "{table:?}");
+    assert!(table.errors[0].contains("--allow-loss expiry"), "{table:?}");
 }
 
 #[test]
-fn registers_are_stored_as_written_beside_typed_columns() {
+fn typed_columns_do_not_pass_over_registers_silently() {
     for line in
         [r#"{"register":"r","value":"1"}"#, r#"{"register_group":"g","sort":"9","value":"1"}"#]
     {
@@ -198,11 +202,12 @@ fn an_expiry_is_kept_or_reported() {
 }
 
 #[test]
-fn a_row_that_replaces_an_earlier_one_is_reported() {
-    let expected = [item("g", "a", "1"), item("g", "a", "2")];
-    let warning =
-        "1 record with the key of an earlier record (such as line 3: item `a` of group `g`)";
-    assert_outcome(read("-", "group,sort,value\ng,a,1\ng,a,2\n"), &expected, warning);
+fn a_row_replaces_an_earlier_one_only_on_request() {
+    let (text, expected) =
+        ("group,sort,value\ng,a,1\ng,a,2\n", [item("g", "a", "1"), item("g", "a", "2")]);
+    assert_outcome(read("-", text), &expected, "line 3 replaces an earlier record of item `a`");
+    assert_outcome(read("- --allow-repeated-keys", text), &expected, "note: line 3 replaces");
+    assert_reads("-", "key,value\na,1\na,1\n", &[("a", "1"), ("a", "1")], "");
 }
 
 #[test]

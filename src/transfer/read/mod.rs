@@ -12,6 +12,7 @@ mod mapped_table;
 #[cfg(test)]
 mod mapping_tests;
 mod objects;
+mod origin;
 mod periods;
 mod reader;
 #[cfg(test)]
@@ -22,5 +23,7 @@ mod rows;
 mod store_tests;
 mod stores;
 mod table;
+mod unpack;
 
+pub(super) use self::origin::needs_blank_line;
 pub use self::reader::Reader;

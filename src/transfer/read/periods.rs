@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use humantime::{format_rfc3339_seconds, parse_rfc3339};
+use humantime::{format_rfc3339_millis, parse_rfc3339};
 
 use crate::collections::ColdSort as _;
-use crate::transfer::warnings::Warnings;
+use crate::transfer::findings::Findings;
 
 /// An export, and the time whose changes it holds. A full export has no start, and sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -29,22 +29,30 @@ impl Period {
 }
 
 /// The exports to apply. One that ends before those before it would bring old values back, and is left out.
-pub fn in_order(mut periods: Vec<Period>, warnings: &mut Warnings) -> Vec<PathBuf> {
+///
+/// Each must start where the one before it ends. An export has no line for an item that was created and
+/// deleted within its period, so after an overlap, the earlier export's copy of that item would stay.
+pub fn in_order(mut periods: Vec<Period>, findings: &mut Findings) -> Vec<PathBuf> {
     periods.cold_sort();
     let (mut exports, mut reached) = (Vec::new(), None);
-    for Period { start, end, export } in periods {
-        if reached >= Some(end) {
-            continue;
-        }
+    while !periods.is_empty() {
+        let adjoining = periods.iter().rposition(|it| it.start == reached);
+        let Period { start, end, export } = periods.remove(adjoining.unwrap_or(0));
         if let Some((reached, start)) =
-            reached.zip(start).filter(|(reached, start)| reached < start)
+            reached.zip(start).filter(|(reached, start)| reached != start)
         {
-            let [from, to] = [reached, start].map(format_rfc3339_seconds);
-            warnings.add_gap(format!(
-                "no export has the changes from {from} to {to}; export that period"
-            ));
+            let [from, to, until] = [reached, start, end].map(format_rfc3339_millis);
+            findings.add_gap(if reached < start {
+                format!("no export has the changes from {from} to {to}; export that period")
+            } else {
+                format!(
+                    "the export from {to} overlaps the one before it, so it may lack deletions; \
+                     export the period from {from} to {until}"
+                )
+            });
         }
         reached = Some(end);
+        periods.retain(|it| it.end > end);
         exports.push(export);
     }
     exports

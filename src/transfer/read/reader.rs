@@ -12,28 +12,25 @@ use super::records::Records;
 use super::rows::Dialect;
 use super::stores::{Consul, DynamoDb, Etcd};
 use super::table::{self, Table};
-use super::{envelope, header, layout, lines, manifest};
+use super::{envelope, header, layout, lines, manifest, unpack};
 use crate::api::TTL_MS_MAX;
 use crate::term;
-use crate::transfer::encoding;
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::{ACCEPT_GAP, Findings};
 use crate::transfer::format::Format;
 use crate::transfer::input::Input;
 use crate::transfer::options::{InputFormat, InputOptions};
-use crate::transfer::precedence::{Occurrence, Occurrences, Precedence};
+use crate::transfer::precedence::{KNOWN_MAX, Occurrence, Occurrences};
 use crate::transfer::prefix::prefixed;
 use crate::transfer::record::{Parsed, Place, Record};
 use crate::transfer::source::{Remarks, Source};
 use crate::transfer::syntax::tsv;
-use crate::transfer::warnings::{Doubt, Warnings};
-
-const ACCEPT_GAP: &str = "to accept that, use --allow-incomplete";
-const ACCEPT_LOSS: &str = "to accept the loss, use --allow-repeated-keys";
 
 /// The records of a file, a pipe or a directory.
 pub struct Reader {
     records: Box<dyn Records>,
     total: Option<u64>,
-    warnings: Warnings,
+    findings: Findings,
     occurrences: Occurrences,
     options: InputOptions,
     started_ms: u64,
@@ -45,7 +42,10 @@ pub struct Reader {
 struct Seen {
     /// A record, or an error.
     anything: bool,
+    /// The records of a full export, and the changes of an incremental one.
+    values: bool,
     changes: bool,
+    end: bool,
 }
 
 impl Reader {
@@ -58,27 +58,30 @@ impl Reader {
         name: &Path,
         options: &InputOptions,
     ) -> anyhow::Result<Self> {
-        let mut warnings = Warnings::default();
-        let mut input = encoding::decode(Input::new(source), options.encoding, &mut warnings)?;
-        let format = options.format.unwrap_or_else(|| {
-            let format = detect(&mut input, name, options);
-            let is_json = format == InputFormat::Ndjson;
-            is_json.then(|| envelope::detect(&mut input, options)).flatten().unwrap_or(format)
+        let mut findings = Findings::new(options);
+        let (mut input, encoding) = unpack::text(source, options.encoding)?;
+        let options = &InputOptions { encoding, ..options.clone() };
+        let format = options.format.unwrap_or_else(|| match detect(&mut input, name, options) {
+            InputFormat::Ndjson => {
+                envelope::detect(&mut input, options).unwrap_or(InputFormat::Ndjson)
+            }
+            InputFormat::Tsv if has_quoted_header(&mut input, options) => InputFormat::TsvQuoted,
+            format => format,
         });
         if matches!(options.format, None | Some(InputFormat::Dynamodb)) {
             ensure!(!is_ion(input.head().bytes), manifest::ION);
         }
-        note_unused_flags(format, options, &mut warnings);
+        refuse_unused_flags(format, options)?;
         let is_mapped = format == InputFormat::Cqlsh || options.maps_tables();
         let records: Box<dyn Records> = match format {
             InputFormat::Ndjson => Box::new(Json::open(input, options)),
             InputFormat::Dynamodb => Box::new(DynamoDb::open(input, options)),
             InputFormat::Etcd => Box::new(Etcd::open(input, options)?),
             InputFormat::Consul => Box::new(Consul::open(input)),
-            _ if is_mapped => Box::new(MappedTable::open(input, format, options, &mut warnings)?),
-            _ => Box::new(Table::open(input, format, options, &mut warnings)?),
+            _ if is_mapped => Box::new(MappedTable::open(input, format, options, &mut findings)?),
+            _ => Box::new(Table::open(input, format, options, &mut findings)?),
         };
-        Ok(Self::new(records, warnings, options))
+        Ok(Self::new(records, findings, options))
     }
 
     /// Checks the files of a DynamoDB export, or of several of one table.
@@ -91,21 +94,21 @@ impl Reader {
             "{} is a directory, which only --format dynamodb reads",
             path.display()
         );
-        let mut warnings = Warnings::default();
-        let listing = manifest::find(path, &mut warnings)?;
-        if warnings.has_gaps() && !options.allow_incomplete {
-            bail!("{}; nothing was imported; {ACCEPT_GAP}", warnings.take_gaps().join("; "));
+        let mut findings = Findings::new(options);
+        let listing = manifest::find(path, &mut findings)?;
+        if !findings.gaps().is_empty() && !options.allow_incomplete {
+            bail!("{}; nothing was imported; {ACCEPT_GAP}", findings.gaps().join("; "));
         }
-        note_unused_flags(InputFormat::Dynamodb, options, &mut warnings);
+        refuse_unused_flags(InputFormat::Dynamodb, options)?;
         let total = listing.items;
         let records = Box::new(Directory::open(listing, options));
-        Ok(Self { total, ..Self::new(records, warnings, options) })
+        Ok(Self { total, ..Self::new(records, findings, options) })
     }
 
-    fn new(records: Box<dyn Records>, warnings: Warnings, options: &InputOptions) -> Self {
+    fn new(records: Box<dyn Records>, findings: Findings, options: &InputOptions) -> Self {
         let (occurrences, started_ms) = (Occurrences::default(), term::now_ms());
         let (options, seen) = (options.clone(), Seen::default());
-        Self { records, total: None, warnings, occurrences, options, started_ms, seen }
+        Self { records, total: None, findings, occurrences, options, started_ms, seen }
     }
 
     /// Applies the rules of expiry, as of the start of the import.
@@ -114,12 +117,11 @@ impl Reader {
             return record;
         }
         if record.expires_ms.take_if(|at| *at > self.started_ms + TTL_MS_MAX).is_some() {
-            self.warnings.count(Doubt::TtlBeyondLimit, self.records.place());
+            self.findings.count(Doubt::TtlBeyondLimit, self.records.place());
         }
         // The last record of a key wins even if it has expired.
-        record.is_update |= record.has_expired(self.started_ms)
-            && self.records.precedence() == Precedence::Last
-            && self.occurrences.has_key_of(&record);
+        record.is_update |=
+            record.has_expired(self.started_ms) && self.occurrences.has_key_of(&record);
         record.applied_at(self.started_ms)
     }
 }
@@ -127,18 +129,25 @@ impl Reader {
 impl Source for Reader {
     fn next(&mut self) -> io::Result<Option<Parsed>> {
         loop {
-            let next = self.records.next(&mut self.warnings);
+            let next = self.records.next(&mut self.findings);
             self.seen.anything |= !matches!(next, Ok(None));
+            self.seen.end = matches!(next, Ok(None));
             let Some(parsed) = next? else { return Ok(None) };
-            self.seen.changes |= parsed.as_ref().is_ok_and(Record::is_change);
+            let is_change = parsed.as_ref().is_ok_and(Record::is_change);
+            *(if is_change { &mut self.seen.changes } else { &mut self.seen.values }) = true;
             let mut record = match parsed.and_then(|it| prefixed(it, self.options.prefix())) {
                 Ok(record) => self.with_lifetime(record),
                 Err(error) => return Ok(Some(Err(error))),
             };
             if !record.has_expired(self.started_ms) {
-                match self.occurrences.observe(&record, self.records.precedence(), self.place()) {
-                    Occurrence::First => {}
-                    Occurrence::Repeat => record.is_repeat = true,
+                let occurrence = self.occurrences.observe(&record, self.records.precedence());
+                record.is_repeat = occurrence != Occurrence::First;
+                match occurrence {
+                    Occurrence::First | Occurrence::Repeat => {}
+                    Occurrence::Conflict => {
+                        let place = self.place();
+                        self.findings.lose_rows(&|| conflict(&record, place));
+                    }
                     Occurrence::Outdated => continue,
                 }
             }
@@ -146,8 +155,8 @@ impl Source for Reader {
         }
     }
 
-    fn key_prefix(&self) -> Option<&[u8]> {
-        Some(self.options.prefix())
+    fn is_in_doubt(&self) -> bool {
+        self.findings.is_in_doubt()
     }
 
     fn place(&self) -> Place {
@@ -159,39 +168,47 @@ impl Source for Reader {
     }
 
     fn finish(&mut self) -> Remarks {
-        let mut warnings = std::mem::take(&mut self.warnings);
-        self.records.finish(&mut warnings);
-        let (gaps, mut notes) = (warnings.take_gaps(), Vec::from_iter(warnings.encoding_note()));
-        if self.seen.changes && !self.occurrences.has_full_export() {
-            let note = "the input has only changes, which apply unconditionally; they are a complete \
-                        copy only after an import of the exports before them";
-            notes.push(note.to_owned());
+        let mut findings = std::mem::take(&mut self.findings);
+        if self.seen.end {
+            self.records.finish(&mut findings);
         }
-        let mut losses = Vec::from_iter(warnings.ambiguous_key.take());
-        let (mut errors, mut warnings) = (Vec::new(), warnings.into_sentences());
-        let repeats = if self.occurrences.has_lost_rows() { &mut losses } else { &mut warnings };
-        repeats.extend(self.occurrences.warning());
-        for (problems, is_accepted, advice) in [
-            (gaps, self.options.allow_incomplete, ACCEPT_GAP),
-            (losses, self.options.allow_repeated_keys, ACCEPT_LOSS),
-        ] {
-            for problem in problems {
-                if is_accepted {
-                    warnings.push(problem);
-                } else {
-                    errors.push(format!("{problem}; {advice}"));
-                }
-            }
+        if self.seen.changes && !self.seen.values {
+            findings.note(
+                "the input has only changes, which make a complete copy only after an import of \
+                 the exports before them",
+            );
         }
-        let lacks_records = !self.seen.anything && self.total != Some(0);
-        let replaced = self.occurrences.replaced();
-        Remarks { errors, warnings, notes, replaced, lacks_records, skipped: None }
+        let replaced = self.occurrences.replaced;
+        if replaced.is_estimate {
+            let keys = term::grouped(KNOWN_MAX as u64);
+            findings.note(format!(
+                "only the first {keys} keys were checked for repeats; a repeat of a later key \
+                 counts as an existing key"
+            ));
+        }
+        let mut remarks = Remarks { replaced, ..findings.into_remarks() };
+        // A program that has failed leaves an empty file. Only a manifest can say that it is right.
+        if !self.seen.anything && self.total != Some(0) && remarks.errors.is_empty() {
+            let problem = "the input contains no records".to_owned();
+            remarks.fail_unless(self.options.allow_incomplete, problem, ACCEPT_GAP);
+        }
+        remarks
     }
 }
 
-fn note_unused_flags(format: InputFormat, options: &InputOptions, warnings: &mut Warnings) {
-    for flag in options.unused_flags(format) {
-        warnings.add(format!("ignored {flag}, which does not apply to {}", format.name()));
+fn conflict(record: &Record, place: Place) -> String {
+    format!(
+        "{place} replaces an earlier record of {}; if the rows are distinct, repeat --sort-column or \
+         --key-column for each column that tells them apart",
+        record.label()
+    )
+}
+
+/// A flag without effect shows that the input is not what the user expects.
+fn refuse_unused_flags(format: InputFormat, options: &InputOptions) -> anyhow::Result<()> {
+    match options.unused_flags(format).next() {
+        Some(flag) => bail!("{flag} does not apply to {}; omit it, or use --format", format.name()),
+        None => Ok(()),
     }
 }
 
@@ -245,6 +262,13 @@ fn detect_by_rows(input: &mut Input, options: &InputOptions) -> InputFormat {
         // Its errors name `--format`.
         None => InputFormat::Ndjson,
     }
+}
+
+fn has_quoted_header(input: &mut Input, options: &InputOptions) -> bool {
+    let line_end = lines::line_end(input);
+    let dialect = Dialect { delimiter: b'\t', quoted: true, escaped: false, trim: false, line_end };
+    let rows = layout::first_rows(input.head(), dialect);
+    rows.first().is_some_and(|row| row.is_quoted(0) && layout::columns_of(row, options).is_some())
 }
 
 /// A key such as `{user}:1` or `[draft]` does not start like JSON.

@@ -34,7 +34,7 @@ fn etcds_response_is_detected_and_decoded() {
         assert_reads("-", text, &pairs, "");
     }
     assert_reads("- --format etcd", &format!("[{ETCD_HOST},{ETCD_EMPTY}]"), &pairs, "");
-    assert_reads("-", &format!("{{{ETCD_HEADER}}}"), &[], "");
+    assert_reads("-", &format!("{{{ETCD_HEADER}}}"), &[], "no records");
     let binary = read("-", etcd(&[r#"{"key":"AP8=","mod_revision":2,"value":"/wA="}"#], ""));
     assert_outcome(binary, &[Record::new(b"\0\xff", b"\xff\0")], "");
 }
@@ -60,13 +60,13 @@ fn only_etcds_records_are_decoded_as_such() {
     assert_reads("-", &format!("{response}{plain}"), &host, "no `mod_revision`");
     let consul = r#"[{"key":"test","flags":0,"value":"aGk="}]"#;
     assert_reads("- --format etcd", consul, &[], "--format consul");
-    assert_reads("- --value-json", &response, &host, "ignored --value-json");
+    assert_reads("- --value-json", &response, &[], "--value-json does not apply");
 }
 
 #[test]
 fn etcds_count_is_refused() {
     assert_reads("-", &format!("{{{ETCD_HEADER},\"count\":4}}"), &[], "--count-only");
-    assert_reads("-", &format!("{{{ETCD_HEADER},\"count\":0}}"), &[], "");
+    assert_reads("-", &format!("{{{ETCD_HEADER},\"count\":0}}"), &[], "no records");
 }
 
 #[test]
@@ -92,10 +92,11 @@ fn consuls_export_is_decoded_on_request() {
 }
 
 #[test]
-fn json_that_earlier_releases_import_is_stored_unchanged() {
+fn json_is_stored_unchanged_on_request() {
     let columns = "- --key-column key --value-column value";
     let consul = r#"[{"key":"host","flags":0,"value":"ZGI="}]"#;
     assert_reads(columns, consul, &[("host", "ZGI=")], "--format consul");
+    assert_reads(&format!("{columns} --format ndjson"), consul, &[("host", "ZGI=")], "");
     assert_reads(columns, ETCD_HOST, &[("aG9zdA==", "ZGI=")], "--format etcd");
     assert_reads(columns, r#"{"Item":{"a":{"S":"x"}},"key":1,"value":2}"#, &[("1", "2")], "");
     let page = r#"{"Items":[{"a":{"S":"x"}}],"Count":1}"#;
@@ -225,10 +226,14 @@ fn the_directory_of_an_export_is_checked_against_its_manifest() {
         "error: the input is incomplete: the manifest counts 1 items in b.json.gz",
     );
     fs::write(&second, &gzip(b"{}")[..12]).unwrap();
-    assert_outcome(read_directory(&export), &[], "nothing was imported");
+    assert_outcome(read_directory(&export), &both[..1], "truncated or damaged");
     fs::remove_file(&second).unwrap();
     assert_outcome(read_directory(&export), &[], "lists files that are missing: `b.json.gz`");
-    assert_outcome(read_directory_with(&export, " --allow-incomplete"), &both[..1], "incomplete");
+    assert_outcome(
+        read_directory_with(&export, " --allow-incomplete"),
+        &both[..1],
+        "note: incomplete",
+    );
 
     let incremental = root.path().join("AWSDynamoDB/02");
     write_export(&incremental, &root.path().join("AWSDynamoDB/data"));
@@ -240,7 +245,11 @@ fn the_directory_of_an_export_is_checked_against_its_manifest() {
         &[],
         "refused: the input is incomplete: found no manifest",
     );
-    assert_outcome(read_directory_with(&shared, " --allow-incomplete"), &both, "found no manifest");
+    assert_outcome(
+        read_directory_with(&shared, " --allow-incomplete"),
+        &both,
+        "note: found no manifest",
+    );
 }
 
 #[test]
@@ -313,8 +322,14 @@ fn the_exports_of_a_table_apply_in_the_order_of_their_periods() {
     add("full", "t", None, 2);
     add("before", "t", Some(1), 2);
     add("after", "t", Some(4), 5);
-    assert_outcome(read_directory(root.path()), &[], "from 2026-03-02T00:00:00Z to 2026-03-04");
-    add("between", "t", Some(1), 4);
+    assert_outcome(read_directory(root.path()), &[], "from 2026-03-02T00:00:00.000Z to 2026-03-04");
+    add("overlapping", "t", Some(1), 4);
+    assert_outcome(
+        read_directory(root.path()),
+        &[],
+        "export the period from 2026-03-02T00:00:00.000Z to",
+    );
+    add("between", "t", Some(2), 4);
     assert_outcome(read_directory(root.path()), &records(&["full", "between", "after"]), "");
     add("foreign", "u", Some(5), 6);
     assert_outcome(read_directory(root.path()), &[], "several DynamoDB exports");
@@ -329,7 +344,7 @@ fn every_count_of_a_page_or_a_response_is_compared() {
     {
         assert_reads(command, &page(counts), &item, "error: the input is incomplete");
         let accepted = read(&format!("{command} --allow-incomplete"), page(counts));
-        assert!(accepted.errors.is_empty() && accepted.warnings.len() == 1, "{accepted:?}");
+        assert!(accepted.errors.is_empty() && accepted.remarks.len() == 1, "{accepted:?}");
     }
     let both = [("host", "db"), ("empty", "")];
     assert_reads("-", &etcd(&[ETCD_HOST], r#","count":"2""#), &both[..1], "its count is 2");
@@ -362,7 +377,7 @@ fn only_a_manifest_can_say_that_there_are_no_records() {
     {
         let mut reader = reader.unwrap();
         assert!(reader.next().unwrap().is_none());
-        assert_eq!(reader.finish().lacks_records, lacks);
+        assert_eq!(reader.finish().errors.len(), usize::from(lacks));
     }
 }
 
@@ -395,21 +410,26 @@ fn an_item_expires_only_if_dynamodb_would_delete_it() {
         (number(now + year), Some(now + year), ""),
         (number(now - 4 * year), Some(now - 4 * year), ""),
         (number(0), None, ""),
-        (number(9_999_999_999), None, "100 years"),
-        (number(now - 6 * year), None, "five years"),
-        (number(3600), None, "five years"),
-        (number(now * 1000), None, "not in Unix seconds"),
-        (r#"{"N":"-1"}"#.to_owned(), None, "five years"),
-        (format!(r#"{{"S":"{}"}}"#, now - 60), None, "not a number"),
-        (r#"{"BOOL":true}"#.to_owned(), None, "not a number"),
+        (number(9_999_999_999), None, "note: 100 years"),
+        (number(now - 6 * year), None, "note: five years"),
+        (number(3600), None, "note: five years"),
+        (number(now * 1000), None, "note: not in Unix seconds"),
+        (r#"{"N":"-1"}"#.to_owned(), None, "note: five years"),
+        (format!(r#"{{"S":"{}"}}"#, now - 60), None, "note: not a number"),
+        (r#"{"BOOL":true}"#.to_owned(), None, "note: not a number"),
     ] {
         let expected = Record { expires_ms: expires.map(|it| it * 1000), ..Record::new("a", "a") };
         assert_outcome(read(command, line("a", "ttl", &ttl)), &[expected], message);
     }
     let (other, exact) = (line("a", "TTL", &number(now - 60)), line("b", "ttl", &number(0)));
     assert_reads(command, &(other.clone() + &exact), &[("a", "a"), ("b", "b")], "");
-    let late = read(command, other + &" ".repeat(1 << 16) + &exact);
-    assert!(late.errors[0].contains("in another case"), "{late:?}");
+    assert_reads(command, &other, &[("a", "a")], "no record has `ttl`");
+    for name in ["ttl", "purgeAt"] {
+        let (unnamed, text) =
+            ("- --key-column id --value-column id", line("a", name, &number(now + 60)));
+        assert_reads(unnamed, &text, &[("a", "a")], "--expires-column");
+        assert_reads(&format!("{unnamed} --allow-loss expiry"), &text, &[("a", "a")], "");
+    }
 }
 
 #[test]
@@ -425,15 +445,17 @@ fn an_older_change_does_not_replace_a_newer_one() {
     let older =
         ETCD_HOST.replace("\"mod_revision\":2", "\"mod_revision\":1").replace("ZGI=", "eA==");
     let text = etcd(&[ETCD_HOST], "") + &etcd(&[&older], "");
-    assert_reads("-", &text, &[("host", "db")], "the newest one wins");
+    assert_reads("-", &text, &[("host", "db")], "");
 }
 
 #[test]
 fn distinct_rows_of_an_export_must_not_share_a_key() {
     let line = |text| format!(r#"{{"Item":{{"id":{{"S":"a"}},"v":{{"S":"{text}"}}}}}}"#);
     let dynamodb = ("- --key-column id --value-column v", line("1") + &line("2"));
-    for (command, text) in [&dynamodb, &("- --format cqlsh", "key,value\na,1\na,2\n".to_owned())] {
-        assert_reads(command, text, &[("a", "1"), ("a", "2")], "error: 1 record with the key");
+    for (command, text) in
+        [&dynamodb, &("- --allow-loss expiry --format cqlsh", "key,value\na,1\na,2\n".to_owned())]
+    {
+        assert_reads(command, text, &[("a", "1"), ("a", "2")], "replaces an earlier record");
         assert!(read(&format!("{command} --allow-repeated-keys"), text).errors.is_empty());
     }
     assert!(read(dynamodb.0, line("1").repeat(2)).errors.is_empty(), "one row twice loses nothing");
@@ -458,16 +480,25 @@ fn cqlshs_escapes_are_decoded_under_every_python() {
             rows.clone().map(|(at, it)| format!("{at},{}\r\n", it[version])).collect();
         let expected: Vec<_> = rows.map(|(at, it)| Record::new(at.to_string(), it[0])).collect();
         let text = lines.concat();
-        assert_outcome(read("- --format cqlsh", format!("key,value\r\n{text}")), &expected, "");
-        assert_outcome(read("- --format cqlsh --no-header", &text), &expected, "");
-        assert_outcome(read("- --format cqlsh", &text), &expected, "--no-header");
+        assert_outcome(
+            read("- --allow-loss expiry --format cqlsh", format!("key,value\r\n{text}")),
+            &expected,
+            "",
+        );
+        assert_outcome(
+            read("- --allow-loss expiry --format cqlsh --no-header", &text),
+            &expected,
+            "",
+        );
+        assert_outcome(read("- --allow-loss expiry --format cqlsh", &text), &expected, "");
     }
 }
 
 #[test]
 fn an_escaped_quote_in_cqlshs_json_proves_the_version() {
     let json = r#"{"a":"\"hi\"","b":1}"#;
-    let decode = |cell| read("- --format cqlsh", format!("key,value\r\nk,{cell}\r\n"));
+    let decode =
+        |cell| read("- --allow-loss expiry --format cqlsh", format!("key,value\r\nk,{cell}\r\n"));
     let expected = [Record::new("k", json)];
     assert_outcome(decode(r#""{\"a\":\"\\\"hi\\\"\",\"b\":1}""#), &expected, "");
     assert_eq!(decode(r#""{\"a\":\"\\\\\"hi\\\\\"\",\"b\":1}""#).records, expected);
@@ -476,7 +507,7 @@ fn an_escaped_quote_in_cqlshs_json_proves_the_version() {
 #[test]
 fn cqlshs_ambiguous_cells_are_reported_with_the_flag_that_settles_them() {
     let check = |flags: &str, cell: &str, value: &str, message| {
-        let command = format!("- --format cqlsh{flags}");
+        let command = format!("- --allow-loss expiry --format cqlsh{flags}");
         assert_reads(&command, &format!("key,value\r\nk,{cell}\r\n"), &[("k", value)], message);
     };
     check("", r#""a,\\n""#, "a,\n", "--cqlsh-backslashes");
@@ -488,31 +519,51 @@ fn cqlshs_ambiguous_cells_are_reported_with_the_flag_that_settles_them() {
     check(" --column-type value=text", "", "", "");
     check("", "\"a\r\nb\"", "a\r\nb", "");
     let requoted = "\"key\",\"value\"\n\"k\",\"a\\\\nb\"\n";
-    assert_reads("- --format cqlsh", requoted, &[("k", "a\nb")], "--cqlsh-backslashes");
-    assert_reads("- --format cqlsh", "key, value\nk, v\n", &[("k", "v")], "");
+    assert_reads(
+        "- --allow-loss expiry --format cqlsh",
+        requoted,
+        &[("k", "a\nb")],
+        "--cqlsh-backslashes",
+    );
+    assert_reads("- --allow-loss expiry --format cqlsh", "key, value\nk, v\n", &[("k", "v")], "");
     for cell in [r#""a""b""#, r"C:\Users", "a\"b\""] {
-        assert_reads("- --format cqlsh", &format!("key,value\nk,{cell}\n"), &[], "--format csv");
+        assert_reads(
+            "- --allow-loss expiry --format cqlsh",
+            &format!("key,value\nk,{cell}\n"),
+            &[],
+            "--format csv",
+        );
     }
 }
 
 #[test]
 fn one_odd_cell_does_not_silently_change_how_cqlshs_file_is_read() {
-    let (command, path, odd) = ("- --format cqlsh", r"a,C:\\\\temp", r"b,x\ny");
+    let (command, path, odd) = ("- --allow-loss expiry --format cqlsh", r"a,C:\\\\temp", r"b,x\ny");
     let late = read(command, format!("key,value\n{path}\n{odd}\n"));
     assert_eq!(late.records, [Record::new("a", r"C:\temp")]);
     assert!(late.errors[0].starts_with("line 3"), "{late:?}");
-    assert!(late.warnings[0].contains("--cqlsh-backslashes 4 to confirm"), "{late:?}");
+    assert!(late.errors[1].contains("--cqlsh-backslashes 2 or 4"), "{late:?}");
     let early = format!("key,value\n{odd}\n{path}\n");
     let pairs = [("b", "x\ny"), ("a", r"C:\\temp")];
-    assert_reads(command, &early, &pairs, "--cqlsh-backslashes 2 to confirm");
+    assert_reads(command, &early, &pairs, "--cqlsh-backslashes 2 or 4");
     assert_reads(&format!("{command} --cqlsh-backslashes 2"), &early, &pairs, "");
 }
 
 #[test]
 fn cqlshs_file_that_ends_inside_a_row_is_reported() {
     let text = "key,value\r\nk,hel";
-    assert_reads("- --format cqlsh", text, &[], "error: the input is incomplete: line 2");
-    assert_reads("- --format cqlsh --allow-incomplete", text, &[("k", "hel")], "truncated");
+    assert_reads(
+        "- --allow-loss expiry --format cqlsh",
+        text,
+        &[],
+        "error: the input is incomplete: line 2",
+    );
+    assert_reads(
+        "- --allow-loss expiry --format cqlsh --allow-incomplete",
+        text,
+        &[("k", "hel")],
+        "note: truncated",
+    );
 }
 
 #[test]
@@ -531,11 +582,24 @@ fn cqlshs_csv_that_is_read_as_ordinary_csv_names_the_format() {
 #[test]
 fn cqlshs_rows_without_a_header_need_their_column_names() {
     let text = "7|Ada||True\r\n";
-    assert_reads("- --format cqlsh --key-column id --value-json", text, &[], "--columns");
-    let command = "- --format cqlsh --columns id,name,mail,admin --key-column id --value-json \
+    assert_reads(
+        "- --allow-loss expiry --format cqlsh --key-column id --value-json",
+        text,
+        &[],
+        "--columns",
+    );
+    let command = "- --allow-loss expiry --format cqlsh --columns id,name,mail,admin --key-column id --value-json \
                    --column-type id=number,admin=boolean";
     let row = [("7", r#"{"id":7,"name":"Ada","mail":null,"admin":true}"#)];
     assert_reads(command, text, &row, "");
     assert_reads(command, &format!("id|name|mail|admin\r\n{text}"), &row, "");
     assert_reads(command, "7,Ada\r\n", &[], "expected 4 fields, but found 2");
+}
+
+#[test]
+fn cqlshs_file_lacks_lifetimes_and_the_types_that_order_its_rows() {
+    assert_reads("- --format cqlsh", "key,value\r\nk,v\r\n", &[("k", "v")], "does not export TTLs");
+    let outcome =
+        read("- --allow-loss expiry --format cqlsh", "group,sort,value\r\ng,9,a\r\ng,10,b\r\n");
+    assert_outcome(outcome, &[item("g", "9", "a"), item("g", "10", "b")], "sort=number");
 }

@@ -7,6 +7,7 @@ use anyhow::ensure;
 use super::json::stop_if_invalid;
 use super::objects::Objects;
 use super::records::Records;
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Input;
 use crate::transfer::mapping::Mapping;
 use crate::transfer::options::InputOptions;
@@ -15,7 +16,6 @@ use crate::transfer::record::{LineError, Parsed, Place, Record, list};
 use crate::transfer::syntax::Fields;
 use crate::transfer::syntax::base64_pairs::{self, ETCD_RECORDS};
 use crate::transfer::syntax::dynamodb::{self, Change, Document, PageEnd};
-use crate::transfer::warnings::Warnings;
 
 /// The items of an export or a scan.
 pub struct DynamoDb {
@@ -28,10 +28,9 @@ pub struct DynamoDb {
 }
 
 impl DynamoDb {
-    pub fn open(mut input: Input, options: &InputOptions) -> Self {
+    pub fn open(input: Input, options: &InputOptions) -> Self {
         let value_json = options.value_column.is_none();
-        let mut mapping = Mapping::for_dynamodb(&InputOptions { value_json, ..options.clone() });
-        mapping.look_ahead(&mut input);
+        let mapping = Mapping::for_dynamodb(&InputOptions { value_json, ..options.clone() });
         Self {
             objects: Objects::new(input, Some(dynamodb::ITEMS)),
             mapping,
@@ -43,19 +42,18 @@ impl DynamoDb {
     }
 
     /// Goes on with the next file of the same export.
-    pub fn continue_with(&mut self, mut input: Input) {
-        self.mapping.look_ahead(&mut input);
+    pub fn continue_with(&mut self, input: Input) {
         self.objects = Objects::new(input, Some(dynamodb::ITEMS));
     }
 
     /// `None` for an object that is no item.
-    fn decode(&mut self, warnings: &mut Warnings) -> Result<Option<Record>, LineError> {
+    fn decode(&mut self, findings: &mut Findings) -> Result<Option<Record>, LineError> {
         let document = Document::parse(self.objects.text())?;
         let (item, change) = match document {
             Document::Item(item) => (item, None),
             Document::Change(change) => (change.image.unwrap_or(change.keys), Some(change)),
             Document::PageEnd(end) => {
-                self.end_page(end, warnings);
+                self.end_page(end, findings);
                 return Ok(None);
             }
         };
@@ -72,12 +70,12 @@ impl DynamoDb {
             )));
         }
         if let Some(Change { keys, image, .. }) = change {
-            self.mapping.check_key(&dynamodb::attributes(keys)?, warnings);
+            self.mapping.check_key(&dynamodb::attributes(keys)?, findings);
             if image.is_none() {
-                return self.mapping.deletion(row, warnings).map(Some);
+                return self.mapping.deletion(row, findings).map(Some);
             }
         }
-        let mut record = self.mapping.record(row, self.objects.place(), warnings)?;
+        let mut record = self.mapping.record(row, self.objects.place(), findings)?;
         record.is_update = change.is_some();
         if self.keeps_types {
             record.value = dynamodb::typed_json(item)?;
@@ -85,19 +83,19 @@ impl DynamoDb {
         Ok(Some(record))
     }
 
-    fn end_page(&mut self, end: PageEnd, warnings: &mut Warnings) {
+    fn end_page(&mut self, end: PageEnd, findings: &mut Findings) {
         let PageEnd { has_token, count, scanned, .. } = end;
         let (found, place) = (self.objects.elements_of_object(), self.place());
         // The AWS CLI's count includes the items that --max-items has left to another call.
         let is_split = self.last_page.replace(end).is_some_and(|it| it.has_token) || has_token;
         if let Some(count) = count.filter(|&count| count != found && !is_split) {
-            warnings.add_gap(format!(
+            findings.add_gap(format!(
                 "the page up to {place} has {found} items, but its Count is {count}"
             ));
         } else if let Some((count, scanned)) =
             count.zip(scanned).filter(|(count, scanned)| count < scanned)
         {
-            warnings.add_gap(format!(
+            findings.add_gap(format!(
                 "the page up to {place} has {count} of the {scanned} items that were scanned; scan \
                  again without a filter"
             ));
@@ -106,9 +104,9 @@ impl DynamoDb {
 }
 
 impl Records for DynamoDb {
-    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+    fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         while self.objects.advance()? {
-            match self.decode(warnings).transpose() {
+            match self.decode(findings).transpose() {
                 // Every other item would fail in the same way.
                 Some(Err(error)) if !self.names_key => return Err(io::Error::other(error)),
                 Some(parsed) => return stop_if_invalid(parsed, self.objects.text()).map(Some),
@@ -126,10 +124,10 @@ impl Records for DynamoDb {
         self.precedence
     }
 
-    fn finish(&self, warnings: &mut Warnings) {
-        self.mapping.finish(warnings);
+    fn finish(&self, findings: &mut Findings) {
+        self.mapping.finish(findings);
         if self.last_page.as_ref().is_some_and(|it| it.has_more) {
-            warnings.add_gap(
+            findings.add_gap(
                 "its last page says that the table has more items; scan again without --max-items, \
                  --limit and --no-paginate",
             );
@@ -172,23 +170,23 @@ impl Etcd {
             is_detected: options.format.is_none(),
             rest: None,
             last_key: Vec::new(),
-            precedence: Precedence::Last,
+            precedence: Precedence::Unique,
         })
     }
 
     /// A response counts all keys from its first to the end of the range, whatever its limit.
-    fn end_response(&mut self, count: Option<u64>, has_more: bool, warnings: &mut Warnings) {
+    fn end_response(&mut self, count: Option<u64>, has_more: bool, findings: &mut Findings) {
         let (found, place) = (self.objects.elements_of_object(), self.place());
         let count = count.unwrap_or(found);
         let is_continued =
             |rest: &Rest| [rest.keys, rest.keys.saturating_add(rest.overlap)].contains(&count);
         if let Some(Rest { keys, .. }) = self.rest.take().filter(|rest| !is_continued(rest)) {
-            warnings.add_gap(format!(
+            findings.add_gap(format!(
                 "the response up to {place} counts {count} keys, but the one before it has left \
                  {keys}; run `etcdctl get` again without --limit"
             ));
         } else if !has_more && count != found {
-            warnings.add_gap(format!(
+            findings.add_gap(format!(
                 "the response up to {place} has {found} keys, but its count is {count}"
             ));
         }
@@ -198,13 +196,13 @@ impl Etcd {
 }
 
 impl Records for Etcd {
-    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+    fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         while self.objects.advance()? {
             let fields = Fields::parse(self.objects.text()).map_err(io::Error::other)?;
             let Some(has_more) = base64_pairs::etcd_page_end(&fields) else {
                 self.precedence =
-                    fields.number("mod_revision").map_or(Precedence::Last, Precedence::Version);
-                let parsed = base64_pairs::etcd(&fields, self.is_detected, self.place(), warnings);
+                    fields.number("mod_revision").map_or(Precedence::Unique, Precedence::Version);
+                let parsed = base64_pairs::etcd(&fields, self.is_detected, self.place(), findings);
                 if let Ok(Record { key, .. }) = &parsed {
                     self.last_key.clone_from(key);
                     self.rest.iter_mut().for_each(|it| it.overlap += u64::from(*key <= it.after));
@@ -218,7 +216,7 @@ impl Records for Etcd {
                 ));
             }
             let count = fields.number("count");
-            self.end_response(count, has_more, warnings);
+            self.end_response(count, has_more, findings);
         }
         Ok(None)
     }
@@ -231,9 +229,9 @@ impl Records for Etcd {
         self.precedence
     }
 
-    fn finish(&self, warnings: &mut Warnings) {
+    fn finish(&self, findings: &mut Findings) {
         if self.rest.is_some() {
-            warnings.add_gap(
+            findings.add_gap(
                 "its last response says that etcd has more keys; run `etcdctl get` again without \
                  --limit",
             );
@@ -251,19 +249,15 @@ impl Consul {
 }
 
 impl Records for Consul {
-    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+    fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         if !self.0.advance()? {
             return Ok(None);
         }
         let fields = Fields::parse(self.0.text()).map_err(io::Error::other)?;
-        Ok(Some(base64_pairs::consul(&fields, self.place(), warnings)))
+        Ok(Some(base64_pairs::consul(&fields, self.place(), findings)))
     }
 
     fn place(&self) -> Place {
         self.0.place()
-    }
-
-    fn precedence(&self) -> Precedence {
-        Precedence::Unique
     }
 }

@@ -5,14 +5,17 @@ use std::io;
 use super::cells::{self, applying};
 use super::layout::{self, Layout, Naming};
 use super::lines;
+use super::origin::{Origin, has_ring_order};
 use super::records::Records;
 use super::rows::{Dialect, Fault, Row, Rows};
 use crate::item::item_of;
+use crate::transfer::doubt::Doubt;
 use crate::transfer::encoding::{BOM, Encoding};
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Input;
 use crate::transfer::options::{InputFormat, InputOptions};
 use crate::transfer::record::{LineError, Parsed, Place, Record, check_item, item_key};
-use crate::transfer::warnings::{Doubt, Warnings};
+use crate::transfer::syntax::tsv;
 
 pub const BAD_QUOTE: &str = "a quoted field does not end with a quote; write a quote inside a field \
                              as \"\", or use --format cqlsh if it is written as \\\"";
@@ -24,7 +27,9 @@ pub struct Table {
     format: InputFormat,
     layout: Layout,
     options: InputOptions,
-    first: bool,
+    origin: Origin,
+    /// The key of the last record.
+    previous_key: Option<Vec<u8>>,
 }
 
 impl Table {
@@ -36,7 +41,7 @@ impl Table {
         mut input: Input,
         format: InputFormat,
         options: &InputOptions,
-        warnings: &mut Warnings,
+        findings: &mut Findings,
     ) -> anyhow::Result<Self> {
         let (quoted, line_end) = (format != InputFormat::Tsv, lines::line_end(&mut input));
         let mut dialect =
@@ -52,29 +57,28 @@ impl Table {
                 };
             dialect.trim |= !options.no_header && layout::is_padded(sample, dialect, options);
         }
-        // TSV that starts with a record needs no sample, so a slow producer is not kept waiting.
-        let starts_with_record = !quoted && !options.has_header() && {
-            let head = layout::first_rows(input.head(), dialect);
-            head.first().is_some_and(|row| {
-                let is_swapped = layout::looks_swapped(row.cell(0), row.cell(1), false);
-                layout::is_pair(row) && !layout::is_title(row) && !is_swapped
-            })
-        };
-        let mut layout = Layout::PAIRS;
-        if !starts_with_record {
-            let sample = input.sample();
-            let mut rows = layout::first_rows(sample, dialect);
-            rows.retain(|row| hint.is_none() || row.line > 1);
-            layout = Layout::find(sample, &rows, dialect, options, warnings)?;
-            layout.header_line = layout.header_line.max(hint.is_some().into());
+        let sample = input.sample();
+        let mut origin = Origin::of(sample, dialect);
+        if matches!(options.encoding, Some(Encoding::Text(_))) {
+            origin = origin.min(Origin::EditedExport);
         }
+        let mut rows = layout::first_rows(sample, dialect);
+        rows.retain(|row| hint.is_none() || row.line > 1);
+        // `key` and `value` are a valid record, and a TSV export has a header only with group columns.
+        let is_pairs = origin >= Origin::ShortExport && !quoted && tsv::could_be_export(sample);
+        let mut layout = if is_pairs && !options.has_header() {
+            Layout::PAIRS
+        } else {
+            Layout::find(&rows, dialect, options, findings)?
+        };
+        layout.header_line = layout.header_line.max(hint.is_some().into());
         let (rows, row) = (Rows::new(input, dialect), Row::default());
-        Ok(Self { rows, row, format, layout, options: options.clone(), first: true })
+        Ok(Self { rows, row, format, layout, options: options.clone(), origin, previous_key: None })
     }
 
     fn check(&self) -> Result<(), LineError> {
-        let (row, Layout { header_line, columns: [key, value], naming, width }) =
-            (&self.row, self.layout);
+        let (row, &Layout { header_line, columns: [key, value], naming, width, .. }) =
+            (&self.row, &self.layout);
         let last = match naming {
             Naming::Key { .. } => key.max(value),
             Naming::Item { sort, .. } => key.max(value).max(sort),
@@ -113,26 +117,33 @@ impl Table {
         }))
     }
 
-    fn record(&self, warnings: &mut Warnings) -> Parsed {
+    fn record(&self, findings: &mut Findings) -> Parsed {
         let (row, [first, value]) = (&self.row, self.layout.columns);
         let is_empty = |column| row.cell(column).is_empty();
         let mut doubts = Vec::new();
         let key = match self.layout.naming {
-            Naming::Key { item } => self.key(first, item, &mut doubts, warnings)?,
+            Naming::Key { item } => self.key(first, item, &mut doubts)?,
             Naming::Item { sort, key: Some(key) } if is_empty(first) && is_empty(sort) => {
-                doubts.push(Doubt::NoGroup);
-                self.key(key, [None; 2], &mut doubts, warnings)?
+                self.key(key, [None; 2], &mut doubts)?
             }
             Naming::Item { sort, .. } => {
                 doubts.extend(layout::columns_of(row, &self.options).map(|_| Doubt::Header));
                 let (group, sort) =
                     (self.field(first, &mut doubts)?, self.field(sort, &mut doubts)?);
-                warnings.observe_sort_column(self.options.item_column_names()[1], &sort);
+                findings.sort_columns.observe(self.options.item_column_names()[1], &sort);
                 item_key(&group, &sort)?
             }
         };
         let record = Record::new(key, self.field(value, &mut doubts)?);
-        warnings.count_each(doubts, self.place());
+        doubts.retain(|doubt| !self.origin.explains(*doubt));
+        findings.count_each(doubts, self.place());
+        for (column, name, doubt) in self.layout.others.iter().filter(|it| !is_empty(it.0)) {
+            let names_item =
+                matches!(self.layout.naming, Naming::Key { item } if item.contains(&Some(*column)));
+            if !names_item || item_of(&record.key).is_none() {
+                findings.count_column(*doubt, name, self.place());
+            }
+        }
         Ok(record)
     }
 
@@ -142,15 +153,13 @@ impl Table {
         column: usize,
         item: [Option<usize>; 2],
         doubts: &mut Vec<Doubt>,
-        warnings: &mut Warnings,
     ) -> Result<Vec<u8>, LineError> {
-        let (row, options, doubts_before) = (&self.row, &self.options, doubts.len());
+        let (row, doubts_before) = (&self.row, doubts.len());
         let key = self.field(column, doubts)?;
         let has_name = item.iter().flatten().any(|&column| !row.cell(column).is_empty());
         if let Some(name) = item_of(&key) {
             // A misread key would not decode.
             doubts.truncate(doubts_before);
-            warnings.note_item();
             if has_name {
                 let [group, sort] = item.map(|it| it.map(|column| self.field(column, &mut vec![])));
                 check_item(&name, &[group.transpose()?, sort.transpose()?])?;
@@ -163,14 +172,22 @@ impl Table {
             ));
         }
         let (cell, value) = (row.cell(column), row.cell(self.layout.columns[1]));
-        let suspects = !options.no_header;
-        doubts.extend(applying([
-            (Doubt::Header, suspects && layout::looks_like_header(cell, value, self.first)),
-            (Doubt::SwappedHeader, suspects && layout::looks_swapped(cell, value, self.first)),
-            (Doubt::Bom, options.encoding != Some(Encoding::Bytes) && cell.starts_with(BOM)),
-            (Doubt::KeyAndGroup, has_name),
-        ]));
+        let is_first = self.previous_key.is_none() && self.layout.header_line == 0;
+        let header = applying([
+            (Doubt::Header, layout::looks_like_header(cell, value, is_first)),
+            (Doubt::SwappedHeader, layout::looks_swapped(cell, value, is_first)),
+        ]);
+        doubts.extend(header.filter(|_| !self.is_exported(&key, is_first)));
+        doubts.extend(cell.starts_with(BOM).then_some(Doubt::Bom));
         Ok(key)
+    }
+
+    /// Whether a row that looks like a header stands where export would have put its key. The header of a
+    /// second export that was appended to the file does not.
+    fn is_exported(&self, key: &[u8], is_first: bool) -> bool {
+        let keys: Vec<Vec<u8>> = self.previous_key.iter().cloned().chain([key.to_vec()]).collect();
+        self.origin >= (if is_first { Origin::Export } else { Origin::ShortExport })
+            && has_ring_order(&keys)
     }
 
     /// The bytes in a column.
@@ -180,14 +197,16 @@ impl Table {
 }
 
 impl Records for Table {
-    fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+    fn next(&mut self, findings: &mut Findings) -> io::Result<Option<Parsed>> {
         while self.rows.read(&mut self.row)? {
             if self.row.fault == Some(Fault::RunawayQuote) {
                 return Err(io::Error::other(BAD_QUOTE));
             }
             if self.row.line > self.layout.header_line {
-                let parsed = self.check().and_then(|()| self.record(warnings));
-                self.first &= parsed.is_err();
+                let parsed = self.check().and_then(|()| self.record(findings));
+                if let Ok(record) = &parsed {
+                    self.previous_key.get_or_insert_default().clone_from(&record.key);
+                }
                 return Ok(Some(parsed));
             }
         }

@@ -37,14 +37,12 @@ impl Report {
     pub fn of(mut keys: Keys) -> Self {
         let mut report = Self::default();
         report.add_usage(&keys.survey.info);
-        if keys.survey.field_ttls() > 0 {
-            report.problems.push("TTLs on hash fields".to_owned());
-        }
         if let Err(error) = report.add_keys(&mut keys) {
             report.problems.push(error.to_string());
         }
         let remarks = keys.finish();
-        report.warnings.extend(remarks.warnings);
+        report.problems.extend(remarks.errors);
+        report.warnings.extend(remarks.notes);
         Self { skipped: remarks.skipped.unwrap_or_default(), ..report }
     }
 

@@ -13,6 +13,9 @@ use super::server::Server;
 use super::survey::{Survey, select};
 use crate::collections::SmallMap;
 use crate::protocol::register::RegisterKey;
+use crate::term;
+use crate::transfer::findings::ACCEPT_GAP;
+use crate::transfer::options::{InputOptions, Loss};
 use crate::transfer::record::{LineError, Parsed, Place, Record, Register, key_label};
 use crate::transfer::skipped::Skipped;
 use crate::transfer::source::{Remarks, Source};
@@ -37,14 +40,15 @@ pub struct Keys {
     /// It goes before each name, as a Redis library's key prefix does.
     prefix: Vec<u8>,
     skipped: Skipped,
-    warnings: Vec<String>,
+    remarks: Remarks,
+    allows_changes: bool,
 }
 
 impl Keys {
     /// Connects, and refuses a server that cannot be copied whole.
     pub fn open(
         server: &Server,
-        prefix: &[u8],
+        options: &InputOptions,
         value_bytes_max: usize,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
@@ -58,6 +62,17 @@ impl Keys {
                 server.url.address()
             )
         })?;
+        let mut remarks = Remarks { notes: survey.notes(), ..Remarks::default() };
+        if let keys @ 1.. = survey.field_ttls() {
+            remarks.fail_unless(
+                options.allow_loss.contains(&Loss::Expiry),
+                format!(
+                    "{} with TTLs on hash fields, which Coterie lacks",
+                    term::count(keys, "key")
+                ),
+                "use --allow-loss expiry to copy those fields without expiry",
+            );
+        }
         Ok(Self {
             fetcher: Fetcher { connection, value_bytes_max },
             seen: SmallMap::new(),
@@ -67,9 +82,10 @@ impl Keys {
             wanted: Vec::new(),
             results: Vec::new(),
             retypes: 0,
-            prefix: prefix.to_vec(),
+            prefix: options.prefix().to_vec(),
             skipped: Skipped { databases: survey.beyond.clone(), ..Skipped::default() },
-            warnings: survey.warnings(),
+            remarks,
+            allows_changes: options.allow_incomplete,
             survey,
         })
     }
@@ -116,7 +132,8 @@ impl Keys {
         let after = Survey::of(&mut self.fetcher.connection, self.survey.only)
             .map_err(|error| incomplete(format!("the source failed its final check: {error}")))?;
         if self.survey.changes(&after) > 0 {
-            self.warnings.push("the source changed during the scan; stop its writers".to_owned());
+            let problem = "the source changed during the scan; stop its writers".to_owned();
+            self.remarks.fail_unless(self.allows_changes, problem, ACCEPT_GAP);
         }
         self.survey.doubt(&after, &self.seen).map_or(Ok(()), |why| Err(incomplete(why)))
     }
@@ -175,8 +192,11 @@ impl Source for Keys {
         (total > 0).then_some(total)
     }
 
+    fn is_in_doubt(&self) -> bool {
+        !self.remarks.errors.is_empty()
+    }
+
     fn finish(&mut self) -> Remarks {
-        let (warnings, skipped) = (take(&mut self.warnings), Some(take(&mut self.skipped)));
-        Remarks { warnings, skipped, ..Remarks::default() }
+        Remarks { skipped: Some(take(&mut self.skipped)), ..take(&mut self.remarks) }
     }
 }

@@ -129,24 +129,18 @@ impl Survey {
         counts.fold(0, u64::saturating_add)
     }
 
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
         if self.info.get("role").is_empty() {
-            warnings.push("the source does not say whether it is a replica".to_owned());
+            notes.push("the source does not say whether it is a replica".to_owned());
         }
         for (number, keys) in self.info.parts::<u16>("db", "keys") {
             if self.only.is_some_and(|only| u16::from(only) != number) {
                 let keys = term::count(keys, "key");
-                warnings.push(format!("the URL leaves out database {number}, which has {keys}"));
+                notes.push(format!("the URL leaves out database {number}, which has {keys}"));
             }
         }
-        if let keys @ 1.. = self.field_ttls() {
-            let keys = term::count(keys, "key");
-            warnings.push(format!(
-                "{keys} with TTLs on hash fields; the copies of those fields do not expire"
-            ));
-        }
-        warnings
+        notes
     }
 }
 

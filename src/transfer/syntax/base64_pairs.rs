@@ -9,8 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use super::fields::{Fields, text_of};
+use crate::transfer::doubt::Doubt;
+use crate::transfer::findings::Findings;
 use crate::transfer::record::{LineError, Parsed, Place, Record, list};
-use crate::transfer::warnings::{Doubt, Warnings};
 
 /// The field of etcd's response that holds the records.
 pub const ETCD_RECORDS: &str = "kvs";
@@ -36,7 +37,7 @@ pub fn is_etcd_count(fields: &Fields) -> bool {
 
 /// # Errors
 /// If the record is not etcd's, or a field is not base64.
-pub fn etcd(fields: &Fields, is_detected: bool, place: Place, warnings: &mut Warnings) -> Parsed {
+pub fn etcd(fields: &Fields, is_detected: bool, place: Place, findings: &mut Findings) -> Parsed {
     require(fields, "key", "etcdctl get -w json")?;
     if fields.has("flags") {
         return Err(LineError::new("this record comes from Consul; use --format consul"));
@@ -50,15 +51,15 @@ pub fn etcd(fields: &Fields, is_detected: bool, place: Place, warnings: &mut War
     }
     let record = Record::new(decode(fields, "key")?, decode(fields, "value")?);
     if is_set(fields, "lease") {
-        warnings.count(Doubt::Lease, place);
+        findings.count(Doubt::Lease, place);
     }
-    count_other_fields(fields, ETCD_FIELDS, place, warnings);
+    count_other_fields(fields, ETCD_FIELDS, place, findings);
     Ok(record)
 }
 
 /// # Errors
 /// If the key or the value is missing, or the value is not base64.
-pub fn consul(fields: &Fields, place: Place, warnings: &mut Warnings) -> Parsed {
+pub fn consul(fields: &Fields, place: Place, findings: &mut Findings) -> Parsed {
     require(fields, "key", "consul kv export")?;
     require(fields, "value", "consul kv export")?;
     if fields.has("mod_revision") {
@@ -67,16 +68,16 @@ pub fn consul(fields: &Fields, place: Place, warnings: &mut Warnings) -> Parsed 
     let key = fields.get("key").map(|json| text_of("key", json)).transpose()?;
     let record = Record::new(key.unwrap_or_default(), decode(fields, "value")?);
     if is_set(fields, "flags") {
-        warnings.count(Doubt::Flags, place);
+        findings.count(Doubt::Flags, place);
     }
     if is_set(fields, "Session") {
-        warnings.count(Doubt::Lease, place);
+        findings.count(Doubt::Lease, place);
     }
-    count_other_fields(fields, CONSUL_FIELDS, place, warnings);
+    count_other_fields(fields, CONSUL_FIELDS, place, findings);
     Ok(record)
 }
 
-/// The warning for a record of either store that is read as plain JSON.
+/// The doubt about a record of either store that is read as plain JSON.
 pub fn undecoded(fields: &Fields) -> Option<Doubt> {
     let is_base64 = |name| decode(fields, name).is_ok_and(|bytes| !bytes.is_empty());
     if (fields.has("mod_revision") || fields.has("create_revision")) && is_base64("key") {
@@ -110,8 +111,7 @@ fn is_set(fields: &Fields, name: &str) -> bool {
     fields.get(name).is_some_and(|json| !matches!(json.trim_matches('"'), "" | "0"))
 }
 
-fn count_other_fields(fields: &Fields, known: &[&str], place: Place, warnings: &mut Warnings) {
+fn count_other_fields(fields: &Fields, known: &[&str], place: Place, findings: &mut Findings) {
     let is_other = |name: &&str| !known.iter().any(|known| known.eq_ignore_ascii_case(name));
-    let others: Vec<&str> = fields.names().filter(is_other).collect();
-    warnings.count_ignored_fields(others.into_iter(), place);
+    fields.names().filter(is_other).for_each(|name| findings.count_ignored(name, place));
 }

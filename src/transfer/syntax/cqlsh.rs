@@ -41,7 +41,7 @@ impl Unescaper {
     }
 
     /// The number of backslashes that stand for one, if it is known.
-    pub fn known(&self) -> Option<Backslashes> {
+    fn known(&self) -> Option<Backslashes> {
         self.given.or(self.proven)
     }
 
@@ -64,15 +64,11 @@ impl Unescaper {
         self.is_contradicted |= proof.is_some() && proof != self.proven;
     }
 
-    /// The warning for a file that has cells of both versions, unless the user has chosen one.
-    pub fn warning(&self) -> Option<String> {
-        let (used, other) = if self.proven == Some(Backslashes::Two) { (2, 4) } else { (4, 2) };
-        (self.is_contradicted && self.given.is_none()).then(|| {
-            format!(
-                "the cells disagree on how many backslashes stand for one, and were read with \
-                 {used}; use --cqlsh-backslashes {used} to confirm, or {other}"
-            )
-        })
+    /// The error for a file that has cells of both versions, unless the user has chosen one.
+    pub fn contradiction(&self) -> Option<String> {
+        let error = "the cells disagree on how many backslashes stand for one; use \
+                     --cqlsh-backslashes 2 or 4";
+        (self.is_contradicted && self.given.is_none()).then(|| error.to_owned())
     }
 
     /// The text of a cell, and whether the other version could have meant another.

@@ -44,10 +44,6 @@ impl<'a> Fields<'a> {
         self.0.iter().map(|(name, _)| &*name.0)
     }
 
-    pub fn into_names(self) -> impl Iterator<Item = Cow<'a, str>> {
-        self.0.into_iter().map(|(name, _)| name.0)
-    }
-
     /// Each name, with the JSON text of its value.
     pub fn into_pairs(self) -> impl Iterator<Item = (Cow<'a, str>, &'a str)> {
         self.0.into_iter().map(|(name, json)| (name.0, json.get()))

@@ -7,6 +7,7 @@ pub mod csv;
 pub mod dynamodb;
 mod fields;
 pub mod ndjson;
+mod siblings;
 pub mod spreadsheet;
 pub mod tsv;
 

@@ -4,6 +4,8 @@
 //! names are read whatever the bytes are, so that a producer may use base64 throughout. A value
 //! with a TTL has `expires_ms`, in Unix milliseconds.
 //!
+//! A key with concurrent values also has [`siblings`].
+//!
 //! An item has `group` and `sort` beside its encoded key, which releases without groups go by. On
 //! import, the two can also stand in place of the key.
 //!
@@ -23,37 +25,19 @@ use serde::Serialize;
 use super::base64_pairs::undecoded;
 use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
+use super::siblings::{self, Siblings};
 use crate::item::item_of;
 use crate::protocol::register::Kind;
 use crate::register_item;
 use crate::text::text_or_base64;
-use crate::transfer::mapping::is_expiry;
+use crate::transfer::doubt::Doubt;
 use crate::transfer::mapping::value::{Column, Value};
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Record, Register, check_item, excerpt, item_key, list};
-use crate::transfer::warnings::Doubt;
 
 /// The field with the key of a register.
 const REGISTER: &str = "register";
 const REGISTER_GROUP: &str = "register_group";
-/// The fields that `export` and `scan -o json` write.
-const OWN_FIELDS: [&str; 9] = [
-    "key",
-    "key_b64",
-    REGISTER,
-    "register_b64",
-    "value",
-    "value_b64",
-    "expires_ms",
-    "siblings",
-    "context",
-];
-/// The fields that they add for an item.
-const ITEM_FIELDS: [&str; 4] = ["group", "group_b64", "sort", "sort_b64"];
-const REGISTER_ITEM_FIELDS: [&str; 4] = [REGISTER_GROUP, "register_group_b64", "sort", "sort_b64"];
-/// The default field of the key and of the value, and the warning if it stands in for a missing one.
-const KEY: (&str, Doubt) = ("key", Doubt::NoKeyColumn);
-const VALUE: (&str, Doubt) = ("value", Doubt::NoValueColumn);
 const ITEM_FLAGS: &str = "--group-column and --sort-column";
 /// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
 const EXPIRES_MS_MIN: u64 = 100_000_000_000;
@@ -94,6 +78,8 @@ pub struct Line {
     value_b64: Option<Json>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
+    #[serde(flatten)]
+    siblings: Option<Siblings>,
 }
 
 /// A record, and what the user should know about it.
@@ -101,7 +87,7 @@ pub struct Line {
 pub struct Decoded<'a> {
     pub record: Record,
     pub doubts: Vec<Doubt>,
-    /// The fields that were not imported, and that the user has not chosen to leave out.
+    /// The fields that have a value, and are not imported.
     pub ignored: Vec<Cow<'a, str>>,
     /// The sort key, if the record is an item that has no encoded key.
     pub sort: Option<Vec<u8>>,
@@ -111,7 +97,7 @@ pub struct Decoded<'a> {
 pub struct Row<'a> {
     pub columns: Vec<Column<'a>>,
     pub expires_ms: Option<u64>,
-    pub doubt: Option<Doubt>,
+    pub doubts: Vec<Doubt>,
 }
 
 impl Line {
@@ -140,6 +126,7 @@ impl Line {
         let text = (kind.is_none() && !record.is_deletion).then_some(&record.value[..]);
         let line_of = if record.register.is_some() { Self::of } else { Self::of_key_or_item };
         let mut line = Self { expires_ms: record.expires_ms, ..line_of(&record.key, text) };
+        line.siblings = Siblings::of(record);
         if let Some(register) = record.register {
             (line.register, line.register_b64) = (line.key.take(), line.key_b64.take());
             line.database = (register.database != 0).then_some(register.database);
@@ -188,7 +175,11 @@ pub fn row<'a>(text: &'a [u8], options: &InputOptions) -> Result<Row<'a>, LineEr
     if !options.value_json {
         fields.take("expires_ms")?;
     }
-    let doubt = undecoded(&fields);
+    let mut doubts = Vec::from_iter(undecoded(&fields));
+    doubts.extend(
+        (is_exported(&fields, options) && siblings::count(&fields) > Some(0))
+            .then_some(Doubt::Siblings),
+    );
     let mut columns = Vec::new();
     for (name, json) in fields.into_pairs() {
         let plain = name.strip_suffix("_b64").filter(|plain| base64_name(plain).is_some());
@@ -204,7 +195,7 @@ pub fn row<'a>(text: &'a [u8], options: &InputOptions) -> Result<Row<'a>, LineEr
         };
         columns.push(Column { name, value });
     }
-    Ok(Row { columns, expires_ms, doubt })
+    Ok(Row { columns, expires_ms, doubts })
 }
 
 /// Whether the object is the record of a register, which [`row`] cannot describe.
@@ -220,6 +211,7 @@ pub fn holds_register(text: &[u8], options: &InputOptions) -> bool {
 pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>, LineError> {
     let mut fields = object(text)?;
     let mut doubts = Vec::from_iter(undecoded(&fields));
+    let is_exported = is_exported(&fields, options);
     let is_item = is_item(&fields, options);
     let is_register = !is_item && is_register(&fields, options);
     let register = is_register.then(|| collection::take_register(&mut fields)).transpose()?;
@@ -229,22 +221,21 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         key = group;
     } else if is_register {
         key = REGISTER;
-    } else if options.names_items() {
-        if !has(&fields, "key") || !fields.names().all(is_own) {
-            return Err(no_field(&fields, group, ITEM_FLAGS));
-        }
-        doubts.push(Doubt::NoGroup);
+    } else if options.names_items() && (group != "group" || !has(&fields, "key")) {
+        // Only an export has ordinary keys among its items.
+        return Err(no_field(&fields, group, ITEM_FLAGS));
     }
     let item = register.filter(|_| names_register_item(&fields));
     let mut sort_key = None;
-    let (key, value) = if let Some(register) = item {
-        let name = take_register_item(&mut fields, register)?;
-        (name, field_name(&fields, value, VALUE, &mut doubts)?)
+    if item.is_none() {
+        require(&fields, key)?;
+    }
+    require(&fields, value)?;
+    let key = if let Some(register) = item {
+        take_register_item(&mut fields, register)?
     } else {
-        let key = field_name(&fields, key, KEY, &mut doubts)?;
-        let value = field_name(&fields, value, VALUE, &mut doubts)?;
         sort_key = is_item.then(|| take_sort(&mut fields, sort)).transpose()?;
-        (take_key(&mut fields, key, sort_key.as_deref())?, value)
+        take_key(&mut fields, key, sort_key.as_deref())?
     };
     let value = match register.filter(|it| it.kind != Kind::String) {
         Some(register) => {
@@ -261,25 +252,20 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         check_item(&item, &[take("group").transpose()?, take("sort").transpose()?])?;
     }
     let expires_ms = expiry(fields.take("expires_ms")?)?;
-    let record = Record { expires_ms, register, ..Record::new(key, value) };
-    // A context is only valid in the cluster that issued it.
-    let is_from_scan = fields.names().all(|name| ["siblings", "context"].contains(&name));
-    if is_from_scan {
-        let siblings = fields.take("siblings")?.and_then(|json| json.parse::<u64>().ok());
-        doubts.extend((siblings > Some(0)).then_some(Doubt::Siblings));
-        return Ok(Decoded { record, doubts, ignored: Vec::new(), sort: sort_key });
+    let mut record = Record { expires_ms, register, ..Record::new(key, value) };
+    if is_register {
+        // Like a key's context, a version is only valid in the cluster that issued it.
+        fields.take("version")?;
+    } else if is_exported {
+        doubts.extend(siblings::take(&mut fields, &mut record)?);
     }
-    if !options.names_columns()
-        && let Some(name) = fields.names().find(|name| is_expiry(name))
-    {
-        return Err(LineError(format!(
-            "unknown field `{name}` looks like an expiry; give it as `expires_ms`, in Unix \
-             milliseconds, name it with --expires-column if it holds Unix seconds, or drop it with \
-             --key-column key --value-column value"
-        )));
-    }
-    let ignored = fields.into_names().filter(|name| !options.names_columns() || is_expiry(name));
+    let ignored = fields.into_pairs().filter(|(_, json)| *json != "null").map(|(name, _)| name);
     Ok(Decoded { record, doubts, ignored: ignored.collect(), sort: sort_key })
+}
+
+/// Whether `siblings` can be the field of an export or a scan, and not another program's.
+fn is_exported(fields: &Fields, options: &InputOptions) -> bool {
+    has(fields, "key") && options.column_names()[1] == "value"
 }
 
 /// Whether the group and the sort key name the record. Unless the user says so, they do only if it has no
@@ -291,16 +277,9 @@ fn is_item(fields: &Fields, options: &InputOptions) -> bool {
 
 /// Whether the object names a register, and has nothing else that could be its key.
 fn is_register(fields: &Fields, options: &InputOptions) -> bool {
-    let is_item = names_register_item(fields);
-    let is_known = |name: &str| {
-        is_own(name)
-            || ["database", "type"].contains(&name)
-            || (is_item && REGISTER_ITEM_FIELDS.contains(&name))
-    };
-    let is_foreign = |column| has(fields, column) || !fields.names().all(is_known);
-    (has(fields, REGISTER) || is_item)
+    (has(fields, REGISTER) || names_register_item(fields))
         && !has(fields, "key")
-        && !options.key_column.iter().map(String::as_str).any(is_foreign)
+        && options.column_names()[0] == "key"
 }
 
 fn names_register_item(fields: &Fields) -> bool {
@@ -347,30 +326,12 @@ fn has(fields: &Fields, name: &str) -> bool {
     fields.has(name) || base64_name(name).is_some_and(|it| fields.has(it))
 }
 
-fn is_own(name: &str) -> bool {
-    OWN_FIELDS.iter().any(|own| own.eq_ignore_ascii_case(name))
-}
-
-/// The name of the field that holds the key or the value.
-fn field_name<'n>(
-    fields: &Fields,
-    name: &'n str,
-    (default, doubt): (&'n str, Doubt),
-    doubts: &mut Vec<Doubt>,
-) -> Result<&'n str, LineError> {
+/// Checks that the field of the key or the value is there.
+fn require(fields: &Fields, name: &str) -> Result<(), LineError> {
     if has(fields, name) {
-        return Ok(name);
+        return Ok(());
     }
-    // An exported item has more fields than a key.
-    let is_item = has(fields, "key_b64") && has(fields, "group") && has(fields, "sort");
-    let is_exported = |name: &str| is_own(name) || (is_item && ITEM_FIELDS.contains(&name));
-    // A script can pass the same column flags for CSV files and for exports.
-    if !has(fields, default) || !fields.names().all(is_exported) {
-        let advice = format!("--key-column and --value-column; {RESHAPE}");
-        return Err(no_field(fields, name, &advice));
-    }
-    doubts.push(doubt);
-    Ok(default)
+    Err(no_field(fields, name, &format!("--key-column and --value-column; {RESHAPE}")))
 }
 
 fn no_field(fields: &Fields, name: &str, flags: &str) -> LineError {
@@ -416,7 +377,11 @@ fn take_json<'a>(fields: &mut Fields<'a>, name: &str) -> Result<(&'a str, bool),
     }
 }
 
-fn take_bytes(fields: &mut Fields, name: &str, is_key: bool) -> Result<Vec<u8>, LineError> {
+pub(super) fn take_bytes(
+    fields: &mut Fields,
+    name: &str,
+    is_key: bool,
+) -> Result<Vec<u8>, LineError> {
     match take_json(fields, name)? {
         (json, false) if is_key && json.starts_with(['{', '[']) => Err(LineError(format!(
             "`{name}` must be a string or a number; for DynamoDB's typed attributes, use \
@@ -435,7 +400,7 @@ fn from_base64(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
     bytes.map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}")))
 }
 
-fn expiry(json: Option<&str>) -> Result<Option<u64>, LineError> {
+pub(super) fn expiry(json: Option<&str>) -> Result<Option<u64>, LineError> {
     let expires_ms = json.map(str::parse::<u64>).transpose();
     let expires_ms = expires_ms
         .map_err(|_| LineError::new("`expires_ms` must be a whole number of Unix milliseconds"))?;

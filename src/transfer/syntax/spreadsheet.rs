@@ -26,18 +26,15 @@ const MONTHS: [&str; 12] = [
     "december",
 ];
 
-/// Whether a cell of TSV could run as a formula, or start a quotation that swallows the next rows.
-pub fn is_active(cell: &[u8]) -> bool {
-    // Some locales split cells at semicolons.
-    let mut parts = cell.split(|&byte| byte == b';');
-    cell.starts_with(b"\"") || parts.any(is_formula)
-}
-
-fn is_formula(part: &[u8]) -> bool {
-    let Some(start) = part.utf8_chunks().next() else { return false };
-    let ignored = |c: char| c.is_whitespace() || matches!(c, '"' | '\u{feff}');
-    start.valid().trim_start_matches(ignored).starts_with(FORMULA_STARTS)
-        && Decimal::parse(part).is_none()
+/// The position of the character that would make a spreadsheet run this cell as a formula. A plain
+/// negative number is no formula.
+pub fn formula_start(cell: &[u8]) -> Option<usize> {
+    let text = cell.utf8_chunks().next()?.valid();
+    let is_space = |c: char| c.is_whitespace() || c == '\u{feff}';
+    let is_formula =
+        text.trim_start_matches(|c| is_space(c) || c == '"').starts_with(FORMULA_STARTS);
+    let is_number = || Decimal::parse(cell).is_some() && !is_converted(cell);
+    (is_formula && !is_number()).then(|| text.len() - text.trim_start_matches(is_space).len())
 }
 
 /// Whether a cell would become a number, a date or a truth value that may be saved as other text.
@@ -102,17 +99,6 @@ fn is_field(part: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn formulas_and_opening_quotes_are_active() {
-        for cell in ["=1+1", " @SUM(A1)", "-1+2", "a;=1", "＝1", "\"open"] {
-            assert!(is_active(cell.as_bytes()), "{cell}");
-        }
-        assert!(is_active(b"=1\xff"));
-        for cell in ["", "a=1", "-5", "{\"a\":1}", "'=1"] {
-            assert!(!is_active(cell.as_bytes()), "{cell}");
-        }
-    }
 
     #[test]
     fn numbers_that_lose_their_spelling_and_dates_are_converted() {

@@ -1,27 +1,17 @@
 //! One record a line: `key TAB value`.
 //!
 //! ```text
-//! bytes:    TAB   LF   CR    \
-//! written:  \t    \n   \r    \\      everything else stands for itself
+//! bytes:    TAB   LF   CR    \     =1+1    a;@b    "quoted"
+//! written:  \t    \n   \r    \\    \=1+1   a;\@b   \"quoted"
 //! ```
 //!
-//! Every record has exactly one encoding: a sorted export of what was imported equals the sorted
-//! input, byte for byte. That is why a needless escape is refused and not tolerated.
+//! The last three keep a spreadsheet from running a formula, or from taking the next rows for a quotation.
 
+use super::spreadsheet::{FORMULA_STARTS, formula_start};
 use crate::transfer::input::Sample;
 use crate::transfer::record::{LineError, Record};
-use crate::types::Key;
 
 pub const GROUPED_HEADER: &[u8] = b"key\tvalue\tgroup\tsort\n";
-
-/// The largest `replication.partitions`.
-const PARTITIONS_MAX: u16 = 16_384;
-/// This many keys often fit the order of some small ring by chance.
-const FEW_KEYS: usize = 5;
-/// They are therefore compared only with rings of at least this size.
-const USUAL_PARTITIONS_MIN: u16 = 64;
-/// Keys whose order is checked.
-const ORDERED_KEYS_MAX: usize = 50;
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
@@ -49,24 +39,20 @@ pub fn could_be_export(sample: Sample) -> bool {
         && lines.all(|line| tabs(line) == 1 && unescape(line).is_ok())
 }
 
-/// Whether the sample could be an export by its order too: by partition, then by key. Other files
-/// have that order only by chance, which is negligible beyond a few lines.
-pub fn has_export_order(sample: Sample) -> bool {
-    let lines = sample.bytes.split(|&byte| byte == b'\n');
-    let keys = lines.filter_map(|line| {
-        let tab = line.iter().position(|&byte| byte == b'\t')?;
-        Key::new(unescape(&line[..tab]).ok()?).ok()
-    });
-    let keys: Vec<Key> = keys.take(ORDERED_KEYS_MAX).collect();
-    let is_sorted =
-        |count| keys.is_sorted_by_key(|key| (key.partition(count), key.bytes().clone()));
-    let fewest = if keys.len() > FEW_KEYS { 2 } else { USUAL_PARTITIONS_MIN };
-    // One partition gives the order of `sort`.
-    could_be_export(sample) && (fewest..=PARTITIONS_MAX).chain([1]).any(is_sorted)
-}
-
 /// Appends a field as it is written.
 pub fn escape(field: &[u8], out: &mut Vec<u8>) {
+    // Some locales split cells at semicolons.
+    for (index, part) in field.split_inclusive(|&byte| byte == b';').enumerate() {
+        let opens_quotation = index == 0 && part.starts_with(b"\"");
+        let active = formula_start(part).or(opens_quotation.then_some(0));
+        let (before, rest) = part.split_at(active.unwrap_or(0));
+        escape_controls(before, out);
+        out.extend(active.map(|_| b'\\'));
+        escape_controls(rest, out);
+    }
+}
+
+fn escape_controls(field: &[u8], out: &mut Vec<u8>) {
     for &byte in field {
         match byte {
             b'\t' => out.extend_from_slice(b"\\t"),
@@ -94,6 +80,11 @@ pub fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
     while let Some(&byte) = bytes.next() {
         if byte != b'\\' {
             out.push(byte);
+            continue;
+        }
+        let starts_with =
+            |c: char| bytes.as_slice().starts_with(c.encode_utf8(&mut [0; 4]).as_bytes());
+        if starts_with('"') || FORMULA_STARTS.into_iter().any(starts_with) {
             continue;
         }
         out.push(match bytes.next() {
@@ -132,13 +123,35 @@ mod tests {
         assert_eq!(line, b"a\\tb\t\\\\ \\r\\n \xff\0\n");
     }
 
+    #[test]
+    fn a_backslash_precedes_what_a_spreadsheet_would_run() {
+        for (field, cell) in [
+            ("=1+1", r"\=1+1"),
+            (" @SUM(A1)", r" \@SUM(A1)"),
+            ("+4930123", r"\+4930123"),
+            ("-1+2", r"\-1+2"),
+            ("a;＝1", r"a;\＝1"),
+            ("\"open", "\\\"open"),
+            ("-5", "-5"),
+            ("a=1", "a=1"),
+            (r#"{"a":"b;"}"#, r#"{"a":"b;"}"#),
+        ] {
+            let mut written = Vec::new();
+            escape(field.as_bytes(), &mut written);
+            assert_eq!(String::from_utf8(written).unwrap(), cell);
+        }
+    }
+
     proptest! {
         #[test]
-        fn an_accepted_field_is_the_encoding_of_its_bytes(field in r"[\\tnrx]{0,12}") {
-            if let Ok(bytes) = unescape(field.as_bytes()) {
-                let mut again = Vec::new();
-                escape(&bytes, &mut again);
-                prop_assert_eq!(again, field.into_bytes());
+        fn no_part_of_a_cell_starts_a_formula(field in "[-=+@\" ;\t\n\\\\tna＝]{0,8}") {
+            let mut cell = Vec::new();
+            escape(field.as_bytes(), &mut cell);
+            prop_assert_eq!(unescape(&cell), Ok(field.into_bytes()));
+            let cell = String::from_utf8(cell).unwrap();
+            prop_assert!(!cell.starts_with('"'));
+            for part in cell.split(';') {
+                prop_assert!(!part.trim_start_matches([' ', '"']).starts_with(FORMULA_STARTS));
             }
         }
     }

@@ -99,14 +99,14 @@ async fn two_tables_of_each_store_stay_apart_and_every_difference_is_named() {
     // Repeating an import is quiet, although the full export has values that the incremental one replaces.
     let (verify, orders) = (verification(recipe("aws")), "coterie export --prefix orders/ | sort");
     let import = verify.trim_end_matches("--verify");
-    for flag in ["--no-overwrite", ""] {
+    for flag in ["", "--no-overwrite", "--overwrite"] {
         let said = run(&format!("{import}{flag}")).await.exits(0);
         assert!(!said.err.contains("warning") && !said.err.contains("error"), "{said:?}");
     }
     // A table with another's prefix replaces nothing.
     let (before, mistake) =
         (run(orders).await.out, import.replace("import orders", "import carts"));
-    let said = run(&format!("{mistake}--no-overwrite")).await.exits(1);
+    let said = run(&mistake).await.exits(1);
     assert_says(&said.err, &["did not replace 4 existing keys"]);
     assert_eq!(run(orders).await.out, before);
 
@@ -130,7 +130,10 @@ async fn two_tables_of_each_store_stay_apart_and_every_difference_is_named() {
             "5 differences",
         ],
     );
-    assert_says(&run(&mistake).await.exits(0).err, &["warning: replaced 3 existing keys"]);
+    assert_says(
+        &run(&format!("{mistake}--overwrite")).await.exits(0).err,
+        &["note: replaced 3 existing keys"],
+    );
     cluster.assert_running();
 }
 
@@ -152,11 +155,11 @@ async fn registers_of_every_type_are_prefixed_kept_and_verified() {
     for (version, flags, code, field, count) in [
         (1, "--verify", 1, "different", Some(3)),
         (1, "--no-overwrite", 0, "registers", Some(3)),
-        (1, "", 0, "overwritten", None),
-        (2, "--no-overwrite", 1, "kept", Some(2)),
+        (1, "--overwrite", 0, "overwritten", None),
+        (2, "", 1, "kept", Some(2)),
         (1, "--verify", 0, "different", Some(0)),
         (2, "--verify", 1, "different", Some(2)),
-        (2, "", 0, "overwritten", Some(2)),
+        (2, "--overwrite", 0, "overwritten", Some(2)),
         (2, "--verify", 0, "compared", Some(3)),
     ] {
         let (exit, summary) = import(version, flags).await;

@@ -31,7 +31,7 @@ async fn a_cluster_that_is_not_there_is_named() {
         session.run(line).await;
         session.run(&format!("{line} -o json")).await;
     }
-    session.run("printf 'key\\tvalue\\n' | coterie import - --format tsv --timeout 1s").await;
+    session.run("printf 'a\\t1\\n' | coterie import - --format tsv --timeout 1s").await;
     session.is("offline");
 }
 

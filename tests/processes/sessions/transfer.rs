@@ -34,8 +34,8 @@ async fn files_from_other_programs_are_imported_and_losses_are_counted() {
         "coterie export users.csv.gz && gzip -dc users.csv.gz",
         "head -c 30 users.csv.gz > cut.csv.gz; coterie import cut.csv.gz",
         "coterie import users.csv.gz && coterie scan",
-        r"printf 'key\tvalue\npath\tC:\\temp\n' > paths.tsv; coterie import paths.tsv",
-        "coterie import paths.tsv --header --literal && coterie get path -o json | grep value",
+        r"printf 'key\tvalue\r\npath\tC:\\temp\r\n' > paths.tsv; coterie import paths.tsv",
+        "coterie import paths.tsv --literal && coterie get path -o json | grep value",
         r"printf 'id,name,mail\n1,Ada,ada@example.com\n' > wide.csv; coterie import wide.csv",
         "coterie import wide.csv --key-column id --value-column mail",
         "coterie import paths.tsv --format tsv --delimiter ';'",
@@ -44,6 +44,7 @@ async fn files_from_other_programs_are_imported_and_losses_are_counted() {
         "coterie set ttl/new v --ttl 1h && coterie export ttl.ndjson --prefix ttl/",
         "coterie delete ttl/new && coterie import ttl.ndjson",
         "coterie export --prefix ttl/ --format tsv",
+        "coterie export --prefix ttl/ --format tsv --allow-loss expiry",
     ] {
         session.run(line).await;
     }
@@ -55,7 +56,7 @@ async fn files_from_other_programs_are_imported_and_losses_are_counted() {
 async fn the_exports_of_other_stores_are_previewed_and_imported() {
     let mut cluster = Cluster::start(1).await;
     let mut session = Session::of(&cluster);
-    let chat = "coterie import chat.csv --format cqlsh --columns room,time,id,text \
+    let chat = "coterie import chat.csv --format cqlsh --columns room,time,id,text --allow-loss expiry \
                 --group-column room --sort-column time";
     for line in [
         r#"printf '%s\r\n' 'chat,9,1,say \"hi\"' 'chat,10,2,b' 'chat,10,10,c' > chat.csv"#,
@@ -69,6 +70,7 @@ async fn the_exports_of_other_stores_are_previewed_and_imported() {
         "coterie import full",
         "coterie import full --key-column id",
         r#"echo '{"Keys":{"id":{"S":"user/2"}}}' | coterie import - --key-column id"#,
+        r#"echo '{"Keys":{"id":{"S":"user/2"}}}' | coterie import - --key-column id --overwrite"#,
         "coterie scan user/",
         r#"echo '[{"key":"app/sum","flags":0,"value":"PTErMQ=="}]' > consul.json"#,
         "coterie import consul.json",
@@ -96,7 +98,7 @@ async fn keys_are_shown_by_their_prefix() {
     for line in [
         "coterie scan",
         "coterie scan -o json",
-        "printf 'users/1\\tada\\nusers/2\\ttab\\\\tand\\\\nline\\n' | coterie import - --format tsv | wc -l",
+        "printf 'users/1\\tada\\nusers/2\\ttab\\\\tand\\\\nline\\n' | coterie import - --escaped | wc -l",
         "coterie scan users/ | LC_ALL=C sort",
         "coterie scan users/1",
         "coterie scan users/1 --keys",

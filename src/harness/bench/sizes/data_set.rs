@@ -129,8 +129,14 @@ impl DataSet<'_> {
         let (cpu, written) = (usage::cpu_time(&processes), usage::written_bytes(&processes));
         let began = Instant::now();
         let imported = if system.kind == Kind::Coterie {
-            import(&system.program, &running.addresses, target.data(), Input::all(target.data()))
-                .await?
+            import(
+                &system.program,
+                &[],
+                &running.addresses,
+                target.data(),
+                Input::all(target.data()),
+            )
+            .await?
         } else {
             let failures: Vec<_> =
                 target.load().await.iter().map(|it| it.message().to_owned()).collect();
@@ -188,12 +194,13 @@ pub fn running_dir(options: &Options) -> PathBuf {
     options.dir.join("running")
 }
 
-/// Pipes records of `data` into `program import`, which runs with its default flags.
+/// Pipes records of `data` into `program import`, which runs with these flags.
 ///
 /// # Errors
 /// If the command stops before the last record.
 pub async fn import(
     program: &Path,
+    flags: &[&str],
     addresses: &[String],
     data: &Data,
     input: Input,
@@ -202,7 +209,7 @@ pub async fn import(
     let mut command = Command::new(program);
     command.args(["import", "-", "--format=ndjson", "--output=json", "--addr"]);
     // The environment may hold the credentials of a real cluster.
-    command.arg(addresses.join(",")).env_clear().kill_on_drop(true);
+    command.arg(addresses.join(",")).args(flags).env_clear().kill_on_drop(true);
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut child = child.with_context(|| format!("cannot start {}", program.display()))?;
     let stdin = child.stdin.take().context("the import has no standard input")?;

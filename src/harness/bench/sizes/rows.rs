@@ -220,7 +220,7 @@ impl Rows<'_> {
         let mut expire = std::pin::pin!(async {
             let input = Input { ttl: Some(TTL), ..Input::all(target.data()) };
             let imported =
-                data_set::import(&program, &running.addresses, target.data(), input).await?;
+                data_set::import(&program, &[], &running.addresses, target.data(), input).await?;
             tokio::time::sleep(TTL).await;
             anyhow::Ok(imported)
         });

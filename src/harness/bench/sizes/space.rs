@@ -71,7 +71,7 @@ impl SpaceRow<'_> {
         term::note(format_args!("loading {} …", self.rows.size));
         let data = self.target.data();
         let imported =
-            data_set::import(&this_program()?, addresses, data, Input::all(data)).await?;
+            data_set::import(&this_program()?, &[], addresses, data, Input::all(data)).await?;
         ensure!(imported.failed == 0, "the load failed: {}", imported.failures.join("; "));
         let [overwrites, level] = self.overwrite(shape).await?;
         let deletes = self.delete_half(addresses).await?;

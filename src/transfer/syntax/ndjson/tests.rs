@@ -32,8 +32,6 @@ fn lines_without_exactly_one_key_and_value_are_refused() {
         "{\"key\":\"k\",\"value\":1,\"expires_ms\":-1}",
         "{\"key\":\"k\",\"key_b64\":\"aw==\",\"value\":\"\"}",
         "{\"key\":\"k\",\"value_b64\":\"?\"}",
-        "{\"key\":\"k\",\"value\":\"v\",\"ttl\":1}",
-        "{\"key\":\"k\",\"value\":\"v\",\"expiresAt\":1}",
         "{\"key\":\"k\",\"value\":\"v\"} x",
     ] {
         assert!(decode(line.as_bytes()).is_err(), "accepted {line}");
@@ -51,9 +49,10 @@ fn a_line_is_a_register_only_if_nothing_else_is_its_key() {
         Some((String::from_utf8(record.key).unwrap(), record.register.is_some()))
     };
     let register = r#"{"register":"r","value":1}"#;
-    for key_column in [None, Some("key"), Some("id")] {
+    for key_column in [None, Some("key")] {
         assert_eq!(read(register, key_column), Some(("r".into(), true)));
     }
+    assert_eq!(read(register, Some("id")), None);
     assert_eq!(read(register, Some("register")), Some(("r".into(), false)));
     assert_eq!(read(r#"{"key":"k","register":"r","value":1}"#, None), Some(("k".into(), false)));
     assert_eq!(read(r#"{"name":"k","register":"r","value":1}"#, Some("id")), None);
@@ -74,19 +73,10 @@ fn an_item_of_a_register_group_is_written_and_read_by_its_group_and_sort_key() {
     assert!(line(b"\xff{\xff}\xff", 0).contains(r#""register_group_b64":"/w==","sort_b64""#));
     assert!(!line(b"g{g}s", 1).contains("sort") && !line(b"g{h}s", 0).contains("sort"));
 
-    // A script can pass the same column flags for CSV files and for exports.
-    let columns = InputOptions {
-        key_column: vec!["id".into()],
-        value_column: Some("email".into()),
-        ..InputOptions::default()
-    };
-    for options in [InputOptions::default(), columns] {
-        for line in [exported, r#"{"register_group":"g","sort":"s","value":"v"}"#] {
-            let Decoded { record, ignored, .. } = super::decode(line.as_bytes(), &options).unwrap();
-            assert_eq!((&record.key[..], record.register.is_some()), (&b"g{g}s"[..], true));
-            assert!(ignored.is_empty(), "{ignored:?}");
-        }
-    }
+    let line = br#"{"register_group":"g","sort":"s","value":"v"}"#;
+    let Decoded { record, ignored, .. } = super::decode(line, &InputOptions::default()).unwrap();
+    assert_eq!((&record.key[..], record.register.is_some()), (&b"g{g}s"[..], true));
+    assert!(ignored.is_empty(), "{ignored:?}");
     let keyed = decode(br#"{"key":"k","register_group":"g","sort":"s","value":"v"}"#);
     assert_eq!(keyed, Ok(Record::new("k", "v")));
 }

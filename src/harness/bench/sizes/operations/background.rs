@@ -15,7 +15,7 @@ use crate::harness::bench::sizes::data_set::{self, Input};
 use crate::harness::bench::system::Running;
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
-use crate::harness::cluster::Signal;
+use crate::harness::cluster::{Signal, this_program};
 
 const JOBS: [&str; 4] = ["clean restart", "kill", "catching up 1,000", "collecting 1,000"];
 /// A job that reads less counts as reading this much, because a single block then changes the ratio.
@@ -149,10 +149,13 @@ impl Nodes {
 
     /// Imports through node 0. The future does not borrow the nodes, so one can be killed meanwhile.
     fn import(&self, input: Input) -> impl Future<Output = anyhow::Result<()>> + use<> {
-        let (program, target) = (self.running.system.program.clone(), self.target.clone());
+        let target = self.target.clone();
         let addresses = [self.running.addresses[0].clone()];
         Box::pin(async move {
-            let imported = data_set::import(&program, &addresses, target.data(), input).await?;
+            let program = this_program()?;
+            let imported =
+                data_set::import(&program, &["--overwrite"], &addresses, target.data(), input)
+                    .await?;
             ensure!(imported.failed == 0, "an import failed: {}", imported.failures.join("; "));
             Ok(())
         })
