@@ -128,14 +128,14 @@ impl RangeScan {
     pub(crate) fn skip_before(&mut self, key: &Key) {
         match self.direction {
             Direction::Forward => self.keys.start = key.bytes().clone(),
-            Direction::Backward => self.keys.end = just_after(key),
+            Direction::Backward => self.keys.end = just_after(key.bytes()),
         }
     }
 
     /// Drops those and `key` itself.
     pub(crate) fn skip_through(&mut self, key: &Key) {
         match self.direction {
-            Direction::Forward => self.keys.start = just_after(key),
+            Direction::Forward => self.keys.start = just_after(key.bytes()),
             Direction::Backward => self.keys.end = key.bytes().clone(),
         }
     }
@@ -157,8 +157,8 @@ pub(crate) fn just_before(prefix: &[u8], margin: usize) -> Bytes {
     position.into()
 }
 
-pub(crate) fn just_after(key: &Key) -> Bytes {
-    [&key.bytes()[..], &[0]].concat().into()
+pub(crate) fn just_after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }
 
 /// The size of a page, if it is bounded.

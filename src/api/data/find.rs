@@ -142,7 +142,7 @@ fn register_of_item(group: &[u8], sort: &[u8]) -> Option<RegisterKey> {
 }
 
 fn only(key: &Key) -> Range<Bytes> {
-    key.bytes().clone()..just_after(key)
+    key.bytes().clone()..just_after(key.bytes())
 }
 
 impl Place {

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::register_range::{Selection, just_after, parse_range, truncate};
+use super::register_range::{Selection, parse_range, truncate};
 use crate::api::request::Fields;
 use crate::api::scan::token::prefix_hash;
 use crate::proto;
@@ -10,7 +10,7 @@ use crate::protocol::codec::{self, Checked as _, DecodeError, Reader, Write as _
 use crate::protocol::register::{
     Query, QueryPage, RangeAction, RangeStep, RegisterKey, SortRange, digest,
 };
-use crate::protocol::scan::Direction;
+use crate::protocol::scan::{Direction, just_after};
 
 pub(super) struct OnRange {
     /// What the names of all its items start with. Roles are checked against it.

@@ -12,7 +12,7 @@ use crate::api::scan::snapshot;
 use crate::proto::{RegisterDumpResponse, RegisterState, RegisterType};
 use crate::protocol::feature::Capability;
 use crate::protocol::register::{Form, Operation, Query, RegisterError, RegisterKey, Request};
-use crate::protocol::scan::Direction;
+use crate::protocol::scan::{Direction, just_after};
 
 /// A Get serves strings. Only a snapshot shows a collection, and it briefly holds up the partition's writers.
 pub(super) async fn read(
@@ -40,7 +40,7 @@ pub(super) async fn read(
     }
     let start = key.stored().bytes().clone();
     let query = Query {
-        end: Some([&start[..], &[0]].concat().into()),
+        end: Some(just_after(&start)),
         start,
         direction: Direction::Forward,
         limit: 1,

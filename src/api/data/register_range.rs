@@ -9,7 +9,7 @@ use crate::api::scan::token::{PageToken, prefix_hash};
 use crate::proto;
 use crate::protocol::codec::Write as _;
 use crate::protocol::register::{Form, PageInstant, Query, QueryPage, RegisterKey, SortRange};
-use crate::protocol::scan::Direction;
+use crate::protocol::scan::{Direction, just_after};
 use crate::types::{ClusterId, KEY_BYTES_MAX, Partition, Wall};
 
 /// A bound may be longer than any sort key, as when a client appends to the last one.
@@ -162,10 +162,6 @@ impl Selection {
         }
         prefix_hash(&out)
     }
-}
-
-pub(super) fn just_after(sort: &[u8]) -> Bytes {
-    [sort, &[0]].concat().into()
 }
 
 /// The first sort key after all that start with `prefix`, if there is one.

@@ -24,7 +24,7 @@ use crate::protocol::register::{
     Form, Mark, Query, QueryItem, QueryPage, Refusal, RegisterError, RegisterKey, SortRange, State,
     Value, is_one_instant,
 };
-use crate::protocol::scan::{Agreement, Direction};
+use crate::protocol::scan::{Agreement, Direction, just_after};
 use crate::types::{KEY_BYTES_MAX, Key, Partition, Stamp, Wall};
 
 /// A snapshot is returned in parts of about this size, so that messages stay below what stock clients accept.
@@ -323,8 +323,4 @@ fn entry(item: QueryItem, time: Wall) -> Option<(Key, Record)> {
 
 fn end_of(prefix: &[u8]) -> Bytes {
     SortRange::default().stored(prefix).end
-}
-
-fn just_after(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }

@@ -52,7 +52,8 @@ impl World {
         };
         let first = keys.range(..=key).rev().take(below + 1).last().unwrap_or(key);
         let last = keys.range(key..).take(above + 1).last().unwrap_or(key);
-        let query = Some(self.draw_limit(first.bytes().clone()..just_after(last), direction));
+        let query =
+            Some(self.draw_limit(first.bytes().clone()..just_after(last.bytes()), direction));
         // Each page has one record.
         let scan = ScanRecord { bytes_max: 1, query, ..page_request(node, partition) };
         self.send_page_request(scan, 0);
@@ -92,7 +93,7 @@ impl World {
         };
         match self.rng.random_range(0..6) {
             0 => keys.start = key.bytes().clone(),
-            1 => keys.end = just_after(key),
+            1 => keys.end = just_after(key.bytes()),
             _ => {}
         }
         let direction = if self.rng.random() { Direction::Forward } else { Direction::Backward };
