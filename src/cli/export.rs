@@ -24,7 +24,8 @@ use crate::transfer::sink::{Form, Loss, Summary, including};
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
-sort`. The file appears only when the export is complete. A file named *.gz is compressed.
+sort`; TSV in that order needs --escaped when you import it. The file appears only when the export
+is complete. A file named *.gz is compressed.
 
 NDJSON holds everything: expiry, concurrent values, and registers, which follow the ordinary keys.
 An export to CSV or TSV fails if it meets one of those, unless --allow-loss names it.

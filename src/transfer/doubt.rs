@@ -11,6 +11,7 @@ pub enum Doubt {
     Escapes,
     WindowsPath,
     Quotes,
+    OpenQuote,
     Apostrophe,
     Spaces,
     NotUtf8,
@@ -52,12 +53,13 @@ impl Doubt {
             Self::Escapes
             | Self::WindowsPath
             | Self::Quotes
+            | Self::OpenQuote
             | Self::Apostrophe
             | Self::Spaces
             | Self::CqlshEscapes => options.escaped || options.literal,
             Self::NotUtf8 | Self::Bom => options.encoding == Some(Encoding::Bytes),
             Self::Siblings => allows(Loss::Siblings),
-            Self::OtherFields => allows(Loss::Columns) || options.names_columns(),
+            Self::OtherFields => allows(Loss::Columns) || options.value_column.is_some(),
             Self::Flags => allows(Loss::Columns),
             Self::Expiry => allows(Loss::Expiry) || options.expires_column.is_some(),
             Self::Lease => allows(Loss::Expiry),
@@ -90,10 +92,11 @@ impl Doubt {
                 if self == Self::Escapes { "with backslashes" } else { "with a Windows path" },
                 "use --literal to keep backslashes, or --escaped to decode \\t, \\n, \\r and \\\\",
             ),
-            Self::Quotes => (
+            Self::Quotes | Self::OpenQuote => (
                 "with a quoted field",
                 "use --format tsv-quoted for TSV from a spreadsheet, --format csv if commas or \
-                 semicolons separate the fields, or --literal to store the quotes",
+                 semicolons separate the fields, --escaped for the output of `coterie export`, or \
+                 --literal to store the quotes",
             ),
             Self::Apostrophe => (
                 "with an apostrophe that may protect a formula",
@@ -101,7 +104,8 @@ impl Doubt {
             ),
             Self::Spaces => (
                 "with spaces around a field",
-                "use --trim to remove them, or --literal to store them",
+                "use --trim to remove them, --escaped for the output of `coterie export`, or --literal \
+                 to store them",
             ),
             Self::NotUtf8 => (
                 "with bytes that are not UTF-8",
@@ -119,8 +123,8 @@ impl Doubt {
             ),
             Self::OtherFields => (
                 "with other columns",
-                "use --value-json to store whole rows, name the columns to import with --key-column \
-                 and --value-column, or use --allow-loss columns",
+                "use --value-json to store whole rows, choose the value with --value-column, or \
+                 use --allow-loss columns",
             ),
             Self::Expiry => (
                 "with a column that may be an expiry",

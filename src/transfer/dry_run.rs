@@ -87,7 +87,8 @@ impl Report {
     /// Whether no record should be written. A few invalid lines do not hold back the others, but many show
     /// that the format is misread.
     pub fn forbids_import(&self, failures_max: u64) -> bool {
-        let is_misread = self.failed > self.records + self.expired || self.failed >= failures_max;
+        let is_misread =
+            self.failed >= (self.records + self.expired).max(1) || self.failed >= failures_max;
         is_misread || self.stopped.is_some() || !self.errors.is_empty()
     }
 

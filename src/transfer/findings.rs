@@ -5,7 +5,7 @@ use super::options::InputOptions;
 use super::record::{LISTED_MAX, Place, list};
 use super::sort_order::SortColumns;
 use super::source::Remarks;
-use crate::collections::{ColdSort as _, SmallMap};
+use crate::collections::SmallMap;
 use crate::term;
 
 pub const ACCEPT_GAP: &str = "to accept that, use --allow-incomplete";
@@ -84,8 +84,7 @@ impl Findings {
         self.counted(doubt, place);
     }
 
-    pub fn count_each(&mut self, mut doubts: Vec<Doubt>, place: Place) {
-        doubts.cold_sort();
+    pub fn count_each(&mut self, doubts: Vec<Doubt>, place: Place) {
         for doubt in doubts {
             self.count(doubt, place);
         }

@@ -165,7 +165,7 @@ pub struct InputOptions {
     /// Put this text before every key and every group's name, such as `users/`
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     pub prefix: Option<String>,
-    /// Accept an input that is empty, or shows that it lacks some of its source's records
+    /// Accept an input that is empty, or may lack some of its source's records or deletions
     #[arg(long)]
     pub allow_incomplete: bool,
     /// Accept that distinct rows get one key; the last one wins

@@ -42,11 +42,12 @@ has a key as well, the key is used, unless you pass --group-column or --sort-col
 item fails if its group or sort no longer matches its key. In NDJSON, register_group and sort name an
 item of a register group. Each item is written by itself, not in a transaction.
 
-Import keeps existing keys that have another value, unless you pass --overwrite. It is safe to import
-a file again. Give each table its own --prefix. Records that have already expired are skipped.
+Import keeps existing keys that have another value, unless you pass --overwrite. It is safe to
+import a file again. Give each table its own --prefix. Records that have expired are skipped.
 
-If the input has more than one reading, or would lose a column, an expiry or a row, import fails and
-names the flags that choose. It checks a file before the first write, and stops a pipe at that record.
+If the input has more than one reading, or would lose a column, an expiry or a row, import fails
+and names the flags that choose. It checks a whole file before the first write. It stops a pipe at
+the record in question.
 
 --from-redis copies strings, hashes, sets, sorted sets and lists with their TTLs, and reports the
 keys that it skips. Its URL is redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for
@@ -61,7 +62,8 @@ Examples:
   coterie import chat.csv --prefix chat/ --format cqlsh --columns room,time,id,text --value-json \\
     --group-column room --sort-column time --sort-column id --column-type id=number \\
     --allow-loss expiry --dry-run
-  coterie import AWSDynamoDB --prefix orders/ --group-column PK --sort-column SK --expires-column ttl
+  coterie import AWSDynamoDB --prefix orders/ --group-column PK --sort-column SK \\
+    --expires-column ttl
   coterie import kv.json --prefix consul/ --format consul
   coterie scan users/ -o json --context old | coterie import - --prefix old/ --context new
   coterie import --from-redis redis://cache.example.com:6379 --prefix cache:")]

@@ -98,8 +98,9 @@ pub struct Verification {
 impl Summary {
     /// The summary of an import that the check of its input has stopped before the first write.
     pub fn of_refusal(report: Report) -> Self {
-        let Report { failed, failures, errors, stopped, replaced, .. } = report;
-        let stopped = stopped.map(|why| why + "; ").unwrap_or_default() + "nothing was imported";
+        let Report { failed, failures, mut errors, stopped, replaced, .. } = report;
+        errors.extend(stopped);
+        let stopped = "nothing was imported".to_owned();
         Self { failed, failures, errors, replaced, stopped: Some(stopped), ..Self::default() }
     }
 

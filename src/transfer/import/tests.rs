@@ -59,6 +59,13 @@ async fn a_kept_value_outlasts_every_record_with_its_key() {
 }
 
 #[tokio::test]
+async fn an_invalid_line_does_not_turn_a_repeat_into_an_existing_key() {
+    let fake = FakeCluster::start(1).await;
+    let summary = run_text(&fake, "a\t1\nbad\nk\t1\nk\t2\n", InputFormat::Tsv, Mode::Keep).await;
+    assert_eq!((summary.kept, fake.value(b"k").unwrap()), (0, "2".into()));
+}
+
+#[tokio::test]
 async fn a_change_after_a_full_export_keeps_a_value_that_the_export_does_not_have() {
     let fake = FakeCluster::start(1).await;
     fake.put(b"foreign", "old".into());

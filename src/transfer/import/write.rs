@@ -131,7 +131,7 @@ fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stor
     let is_own = record.is_repeat
         && !differences.contains(identity)
         && differences.is_exact()
-        && tally.failed.load(Relaxed) == 0;
+        && !tally.has_failed_request.load(Relaxed);
     if is_own || stored.difference(record).is_none() {
         differences.settle(identity);
         return Some(stored);

@@ -12,13 +12,15 @@ const DYNAMODB_AGE_MS_MAX: u64 = 1_826 * 86_400_000;
 /// An ordinary number that lies further ahead, such as a telephone number, is not taken for a time.
 const SOON_MS: u64 = 10 * 365 * 86_400_000;
 
-/// The rule for files whose source is not known: Unix seconds, and 0 or nothing for no expiry.
+/// The rule for files whose source is not known: Unix seconds, and 0 or nothing for no expiry. A
+/// column named `expires_ms` has milliseconds, as in NDJSON.
 ///
 /// # Errors
 /// For any other value, because it could be meant as an expiry.
 pub fn of_file(column: &Column) -> Result<Option<u64>, LineError> {
     let Some(text) = column.value.bytes().filter(|text| !text.is_empty()) else { return Ok(None) };
-    match millis(text) {
+    let is_in_ms = column.name.eq_ignore_ascii_case("expires_ms");
+    match millis(text).map(|it| if is_in_ms { it / 1000 } else { it }) {
         Some(0) => Ok(None),
         Some(expires_ms) if EXPIRES_MS.contains(&expires_ms) => Ok(Some(expires_ms)),
         _ => Err(LineError(format!(

@@ -102,7 +102,7 @@ impl Mapping {
                 ))
             })?,
         };
-        if !self.options.names_columns() && !self.options.value_json {
+        if self.options.value_column.is_none() && !self.options.value_json {
             let mut used = self.required(names(&row));
             used.extend(self.options.expires_column.as_deref());
             let is_ignored = |it: &&Column| {

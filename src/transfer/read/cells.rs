@@ -31,7 +31,10 @@ pub fn field(
     doubts.extend(applying([
         (if is_path { Doubt::WindowsPath } else { Doubt::Escapes }, is_escaped),
         (Doubt::Apostrophe, !is_tsv && decoded.is_some()),
-        (Doubt::Quotes, is_tsv && cell.starts_with(b"\"")),
+        (
+            if cell.ends_with(b"\"") { Doubt::Quotes } else { Doubt::OpenQuote },
+            is_tsv && cell.starts_with(b"\""),
+        ),
         (Doubt::Spaces, is_padded && !row.is_quoted(column)),
         (Doubt::NotUtf8, str::from_utf8(cell).is_err()),
         (Doubt::CqlshEscapes, decodes_csv && cqlsh::looks_escaped(written(row, column))),

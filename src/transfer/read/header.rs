@@ -72,7 +72,7 @@ impl Header {
                 line: hint.is_some().into(),
             });
         };
-        let names = given_names(first, options)?;
+        let names = given_names(rows, options)?;
         let is_header = is_header(first, &names, options)?;
         Ok(Self { dialect: *dialect, names, line: first.line - u64::from(!is_header) })
     }
@@ -88,7 +88,7 @@ impl Header {
         layout::check_skipped(&rows[..index], row, options, findings);
         let width = row.used_width();
         let is_padded = width > 1 && (1..width).all(|at| row.cell(at).starts_with(b" "));
-        let dialect = Dialect { trim: dialect.trim || is_padded, ..*dialect };
+        let dialect = Dialect { trim: dialect.trim || (is_padded && !options.literal), ..*dialect };
         Some(Self { dialect, names: cell_names(row), line: row.line })
     }
 }
@@ -169,7 +169,8 @@ fn is_header(first: &Row, names: &[String], options: &InputOptions) -> anyhow::R
 }
 
 /// The names of a table whose rows do not give them: those of `--columns`, or `key` and `value`.
-fn given_names(first: &Row, options: &InputOptions) -> anyhow::Result<Vec<String>> {
+fn given_names(rows: &[Row], options: &InputOptions) -> anyhow::Result<Vec<String>> {
+    let first = &rows[0];
     let (line, cells) = (first.line, list(first.cells()));
     if !options.columns.is_empty() {
         let missing = missing(&options.columns, options);
@@ -187,7 +188,7 @@ fn given_names(first: &Row, options: &InputOptions) -> anyhow::Result<Vec<String
         );
     }
     if !options.header && !options.no_header {
-        layout::refuse_names(first)?;
+        layout::refuse_names(rows, true)?;
     }
     Ok(pair)
 }

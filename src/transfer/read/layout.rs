@@ -93,7 +93,7 @@ impl Layout {
                         rows[0].line
                     );
                 }
-                return headerless(&rows[first], dialect, options);
+                return headerless(&rows[first..], dialect, options);
             }
             None if !options.names_columns()
                 && rows[first].width() > 1
@@ -106,8 +106,9 @@ impl Layout {
         let header = &rows[index];
         let naming = columns_of(header, options).map_or(Self::PAIRS.naming, |(_, naming)| naming);
         let mut used = columns.to_vec();
-        if let Naming::Item { sort, .. } = naming {
+        if let Naming::Item { sort, key } = naming {
             used.push(sort);
+            used.extend(key);
         }
         for &column in &used {
             let name = header.cell(column).trim_ascii();
@@ -147,19 +148,24 @@ pub fn check_skipped(above: &[Row], header: &Row, options: &InputOptions, findin
     }
 }
 
-/// Refuses a first row of two cells that could both be the names of columns.
+/// Refuses a first row of two cells that may be the names of columns, as `sku,price` above `a1,3.50` is.
+/// CSV usually has a header, so there any two plain words are suspect.
 ///
 /// # Errors
-/// For a row such as `sku,price`, but not for `a1,3.50` or `user/1,Ada`.
-pub fn refuse_names(row: &Row) -> anyhow::Result<()> {
-    let is_name = |cell: &[u8]| {
-        let text = String::from_utf8_lossy(cell);
-        let text = text.trim_start_matches(['#', '_', ' ']);
-        text.starts_with(char::is_alphabetic)
-            && text.chars().all(|c| c.is_alphanumeric() || " _-.()".contains(c))
-    };
+/// If the user has to say what the row is.
+pub fn refuse_names(rows: &[Row], is_csv: bool) -> anyhow::Result<()> {
+    let [row, below @ ..] = rows else { return Ok(()) };
+    let texts = [0, 1].map(|column| String::from_utf8_lossy(row.cell(column)));
+    let texts = texts.each_ref().map(|text| text.trim_start_matches(['#', '_', ' ']));
+    let is_plain = |text: &&str| text.chars().all(|c| c.is_alphanumeric() || " _-.()".contains(c));
+    let has_digit = |row: &Row, column| row.cell(column).iter().any(u8::is_ascii_digit);
+    let has_digits_below = |column| below.iter().all(|it| has_digit(it, column));
+    let stands_out =
+        !below.is_empty() && !(0..2).any(|it| has_digit(row, it)) && (0..2).any(has_digits_below);
+    let is_suspect = texts.iter().all(|text| text.starts_with(char::is_alphabetic))
+        && ((is_csv && texts.iter().all(is_plain)) || stands_out);
     ensure!(
-        !is_name(row.cell(0)) || !is_name(row.cell(1)),
+        !is_suspect,
         "line {} may be a header row ({}); use --header to skip it, or --no-header to import it",
         row.line,
         list(row.cells())
@@ -287,10 +293,10 @@ fn unnamed_header(
     Ok(Layout { header_line: row.line, ..Layout::PAIRS })
 }
 
-fn headerless(row: &Row, dialect: Dialect, options: &InputOptions) -> anyhow::Result<Layout> {
-    if dialect.quoted && !options.no_header {
-        ensure!(row.used_width() <= 2, missing_columns(row, options));
-        refuse_names(row)?;
+fn headerless(rows: &[Row], dialect: Dialect, options: &InputOptions) -> anyhow::Result<Layout> {
+    if !options.no_header {
+        ensure!(!dialect.quoted || rows[0].used_width() <= 2, missing_columns(&rows[0], options));
+        refuse_names(rows, dialect.quoted)?;
     }
     Ok(Layout::PAIRS)
 }

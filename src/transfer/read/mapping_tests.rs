@@ -155,6 +155,8 @@ fn a_whole_row_expires_at_its_own_expires_ms_without_a_warning() {
         ("- --key-column id --value-json", r#"{"id":1,"expires_ms":4000000000500}"#);
     let expiring = Record { expires_ms: Some(4_000_000_000_500), ..Record::new("1", row) };
     assert_outcome(read(command, row), &[expiring], "");
+    let named = read("- --expires-column expires_ms", "key,value,expires_ms\nk,v,4000000000500\n");
+    assert_eq!(named.records[0].expires_ms, Some(4_000_000_000_500));
     let table = read(command, "id,expires_ms\n1,4000000000500\n");
     assert!(table.errors[0].contains("--allow-loss expiry"), "{table:?}");
 }

@@ -9,24 +9,27 @@ use super::layout::{self, first_rows};
 use super::rows::{Dialect, Row};
 use crate::transfer::doubt::Doubt;
 use crate::transfer::encoding;
+use crate::transfer::findings::Findings;
 use crate::transfer::input::Sample;
+use crate::transfer::record::Place;
 use crate::transfer::syntax::{csv, tsv};
 use crate::types::Partition;
 
 /// The largest `replication.partitions`.
 const PARTITIONS_MAX: u16 = 16_384;
-/// Sorted keys often fit a smaller ring by chance, unless there are [`MANY_KEYS`].
+/// Keys that are few or sorted often fit a smaller ring by chance.
 const USUAL_PARTITIONS_MIN: u16 = 64;
-const MANY_KEYS: usize = 24;
 /// The order of this many keys proves little.
 const FEW_KEYS: usize = 5;
+/// The keys whose order is checked.
+const CHECKED_KEYS_MAX: usize = 50;
 const COLUMNS: [&[u8]; 4] = [b"key", b"value", b"group", b"sort"];
 
 /// Who wrote a table, by rising evidence for export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Other,
-    /// TSV that went through `sort`, or CSV that another program has saved again.
+    /// Another program has saved it again.
     EditedExport,
     /// It has the form and the order of an export, but too few keys to rule out chance.
     ShortExport,
@@ -70,9 +73,7 @@ impl Origin {
         };
         let keys: Vec<Vec<u8>> = rows.iter().skip(has_header.into()).map(key).collect();
         if !has_ring_order(&keys) {
-            let cells = rows.iter().map(|row| row.cell(0));
-            let is_sorted = !dialect.quoted && !has_header && cells.is_sorted();
-            return if is_sorted { Self::EditedExport } else { Self::Other };
+            return Self::Other;
         }
         if !is_exact {
             Self::EditedExport
@@ -87,14 +88,55 @@ impl Origin {
     }
 
     /// Whether export's reading of a cell stands, although other programs could mean another.
-    pub fn explains(self, doubt: Doubt) -> bool {
+    fn explains(self, doubt: Doubt, is_csv: bool) -> bool {
         self >= match doubt {
             Doubt::Escapes | Doubt::Apostrophe => Self::EditedExport,
-            Doubt::Quotes | Doubt::Spaces | Doubt::NotUtf8 | Doubt::Bom | Doubt::CqlshEscapes => {
-                Self::ShortExport
-            }
-            Doubt::WindowsPath => Self::Export,
+            Doubt::OpenQuote | Doubt::Bom | Doubt::CqlshEscapes => Self::ShortExport,
+            // Export's CSV has quotes or base64 for these.
+            Doubt::Spaces | Doubt::NotUtf8 if !is_csv => Self::ShortExport,
+            Doubt::Quotes | Doubt::WindowsPath => Self::Export,
             _ => return false,
+        }
+    }
+}
+
+/// The origin of a table that is being read. A sample may hold only one large row, so later keys can
+/// still show that the table is no export.
+pub struct Provenance {
+    pub origin: Origin,
+    is_csv: bool,
+    keys: Vec<Vec<u8>>,
+    /// The doubts among those keys that the origin has explained.
+    explained: Vec<(Doubt, Place)>,
+}
+
+impl Provenance {
+    pub fn new(origin: Origin, is_csv: bool) -> Self {
+        Self { origin, is_csv, keys: Vec::new(), explained: Vec::new() }
+    }
+
+    /// Takes the next record, and counts the doubts that stand.
+    pub fn observe(
+        &mut self,
+        key: &[u8],
+        doubts: Vec<Doubt>,
+        place: Place,
+        findings: &mut Findings,
+    ) {
+        let is_on_trial = self.origin != Origin::Other && self.keys.len() < CHECKED_KEYS_MAX;
+        if is_on_trial {
+            self.keys.push(key.to_vec());
+            if !fits_a_ring(&self.keys, 2) {
+                self.origin = Origin::Other;
+                self.explained.drain(..).for_each(|(doubt, place)| findings.count(doubt, place));
+            }
+        }
+        for doubt in doubts {
+            if !self.origin.explains(doubt, self.is_csv) {
+                findings.count(doubt, place);
+            } else if is_on_trial {
+                self.explained.push((doubt, place));
+            }
         }
     }
 }
@@ -112,8 +154,12 @@ pub fn needs_blank_line(line: &[u8]) -> bool {
 
 /// Whether some ring would list these keys in this order.
 pub fn has_ring_order(keys: &[Vec<u8>]) -> bool {
+    let is_telling = keys.len() > 2 * FEW_KEYS && !keys.is_sorted();
+    fits_a_ring(keys, if is_telling { 2 } else { USUAL_PARTITIONS_MIN })
+}
+
+fn fits_a_ring(keys: &[Vec<u8>], partitions_min: u16) -> bool {
     let hashed: Vec<(u64, &Vec<u8>)> = keys.iter().map(|key| (xxh3_64(key), key)).collect();
-    let fewest = if keys.len() >= MANY_KEYS { 2 } else { USUAL_PARTITIONS_MIN };
-    (fewest..=PARTITIONS_MAX)
+    (partitions_min..=PARTITIONS_MAX)
         .any(|count| hashed.is_sorted_by_key(|&(hash, key)| (Partition::of_hash(hash, count), key)))
 }

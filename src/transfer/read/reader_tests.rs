@@ -246,8 +246,39 @@ fn rows_that_are_not_in_the_order_of_an_export_get_no_benefit_of_the_doubt() {
         assert_outcome(read("a.tsv", released_tsv(&records)), &records, flag);
     }
     let mut sorted = numbered(9);
-    sorted[3].value = "a\nb".into();
-    assert_outcome(read("a.tsv", export(Format::Tsv, &sorted)), &sorted, "");
+    sorted[3].value = "CORP\nancy".into();
+    assert_outcome(read("a.tsv", export(Format::Tsv, &sorted)), &sorted, "--escaped");
+
+    // The sample has only the first of these rows.
+    let mut large = numbered(12);
+    large[0].value = b"caf\xe9".repeat(20_000);
+    let outcome = read_from("a.tsv", Cursor::new(released_tsv(&large)));
+    assert!(outcome.errors[0].contains("not UTF-8 (line 1)"), "{:?}", outcome.errors);
+    assert!(read("a.csv", b"key,value\ncity,M\xfcnchen\n").errors[0].contains("--encoding"));
+    assert_reads("a.tsv", "a\t\"5\"\" disk\"\n", &[("a", "\"5\"\" disk\"")], "tsv-quoted");
+}
+
+#[test]
+fn the_export_of_a_small_ring_needs_no_flag() {
+    let escaped = numbered(15).into_iter().map(|it| Record::new(it.key, "=a\nb"));
+    let records = in_ring_order(escaped.collect(), 8);
+    for (format, name) in [(Format::Tsv, "a.tsv"), (Format::Csv, "a.csv")] {
+        assert_outcome(read(name, export(format, &records)), &records, "");
+    }
+}
+
+#[test]
+fn words_above_numbers_may_be_a_header() {
+    for (name, text) in [("a.tsv", "sku\tprice\r\na\t3\r\n"), ("a.csv", "Part #,Price ($)\na,3\n")]
+    {
+        assert_reads(name, text, &[], "line 1 may be a header row");
+    }
+    assert_reads(
+        "a.tsv",
+        "name\tAda\r\ncity\tParis\r\n",
+        &[("name", "Ada"), ("city", "Paris")],
+        "",
+    );
 }
 
 #[test]
@@ -419,8 +450,8 @@ fn a_tsv_header_that_puts_the_value_first_is_followed() {
         assert_reads("-", &text, &pairs, "");
     }
     assert_reads("a.tsv --header", "value\tkey\nAda\tuser/1\n", &pairs[..1], "");
-    let unswapped = [("value", "id"), ("Ada", "1")];
-    assert_reads("a.tsv", "value\tid\nAda\t1\n", &unswapped, "put the value first");
+    let unswapped = [("value", "id"), ("Ada", "x")];
+    assert_reads("a.tsv", "value\tid\r\nAda\tx\r\n", &unswapped, "put the value first");
     assert_reads("a.csv --header", "value,id\nAda,1\n", &[], "may put the value first");
 }
 
@@ -446,6 +477,7 @@ fn column_flags_choose_json_fields() {
     for text in [r#"{"id":7,"name":"Ada"}"#, r#"[{"Name":"Ada","ID":"7","key":"k","value":1}]"#] {
         assert_reads(command, text, &[("7", "Ada")], "");
     }
+    assert_reads("- --key-column id", r#"{"id":7,"value":1,"at":2}"#, &[("7", "1")], "(`at`");
     assert_reads("- --key-column id", r#"{"id":7,"value_b64":"QQ=="}"#, &[("7", "A")], "");
     assert_reads("-", r#"{"id":7,"name":"Ada"}"#, &[], "(found: `id`, `name`); choose fields with");
     assert_reads(command, r#"{"id":7,"value":1,"nom":"Ada"}"#, &[], "no field `name`");

@@ -5,7 +5,7 @@ use std::io;
 use super::cells::{self, applying};
 use super::layout::{self, Layout, Naming};
 use super::lines;
-use super::origin::{Origin, has_ring_order};
+use super::origin::{Origin, Provenance, has_ring_order};
 use super::records::Records;
 use super::rows::{Dialect, Fault, Row, Rows};
 use crate::item::item_of;
@@ -27,7 +27,7 @@ pub struct Table {
     format: InputFormat,
     layout: Layout,
     options: InputOptions,
-    origin: Origin,
+    provenance: Provenance,
     /// The key of the last record.
     previous_key: Option<Vec<u8>>,
 }
@@ -55,7 +55,9 @@ impl Table {
                     Some(delimiter) => delimiter,
                     None => layout::guess_delimiter(sample, dialect)?,
                 };
-            dialect.trim |= !options.no_header && layout::is_padded(sample, dialect, options);
+            dialect.trim |= !options.no_header
+                && !options.literal
+                && layout::is_padded(sample, dialect, options);
         }
         let sample = input.sample();
         let mut origin = Origin::of(sample, dialect);
@@ -72,8 +74,17 @@ impl Table {
             Layout::find(&rows, dialect, options, findings)?
         };
         layout.header_line = layout.header_line.max(hint.is_some().into());
+        let provenance = Provenance::new(origin, quoted);
         let (rows, row) = (Rows::new(input, dialect), Row::default());
-        Ok(Self { rows, row, format, layout, options: options.clone(), origin, previous_key: None })
+        Ok(Self {
+            rows,
+            row,
+            format,
+            layout,
+            options: options.clone(),
+            provenance,
+            previous_key: None,
+        })
     }
 
     fn check(&self) -> Result<(), LineError> {
@@ -117,7 +128,7 @@ impl Table {
         }))
     }
 
-    fn record(&self, findings: &mut Findings) -> Parsed {
+    fn record(&mut self, findings: &mut Findings) -> Parsed {
         let (row, [first, value]) = (&self.row, self.layout.columns);
         let is_empty = |column| row.cell(column).is_empty();
         let mut doubts = Vec::new();
@@ -135,8 +146,7 @@ impl Table {
             }
         };
         let record = Record::new(key, self.field(value, &mut doubts)?);
-        doubts.retain(|doubt| !self.origin.explains(*doubt));
-        findings.count_each(doubts, self.place());
+        self.provenance.observe(&record.key, doubts, Place::line(row.line), findings);
         for (column, name, doubt) in self.layout.others.iter().filter(|it| !is_empty(it.0)) {
             let names_item =
                 matches!(self.layout.naming, Naming::Key { item } if item.contains(&Some(*column)));
@@ -186,7 +196,7 @@ impl Table {
     /// second export that was appended to the file does not.
     fn is_exported(&self, key: &[u8], is_first: bool) -> bool {
         let keys: Vec<Vec<u8>> = self.previous_key.iter().cloned().chain([key.to_vec()]).collect();
-        self.origin >= (if is_first { Origin::Export } else { Origin::ShortExport })
+        self.provenance.origin >= (if is_first { Origin::Export } else { Origin::ShortExport })
             && has_ring_order(&keys)
     }
 

@@ -258,6 +258,8 @@ pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>,
         fields.take("version")?;
     } else if is_exported {
         doubts.extend(siblings::take(&mut fields, &mut record)?);
+        // The user has chosen to go by the group and the sort key.
+        fields.take("key_b64")?;
     }
     let ignored = fields.into_pairs().filter(|(_, json)| *json != "null").map(|(name, _)| name);
     Ok(Decoded { record, doubts, ignored: ignored.collect(), sort: sort_key })

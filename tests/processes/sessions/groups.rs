@@ -98,11 +98,11 @@ async fn items_are_imported_and_exported_by_group_and_sort_key() {
     }
     session.note("beside an ordinary key, `group` and `sort` name no item");
     for line in [
-        r"printf 'key,group,sort,value\nu/1,u/admins,1,ada\n,u/admins,2,bob\n' > users.csv",
+        r"printf 'key,group,sort,value\nu/1,u/admins,1,ada\nu/3,,,joe\n,u/admins,2,bob\n' > users.csv",
         "coterie import users.csv",
         "coterie import users.csv --allow-loss columns",
         r#"echo '{"key":"u/2","group":"u/admins","sort":2,"value":"eve"}' | coterie import - --allow-loss columns"#,
-        r"(cat cart.csv; echo u/3,joe,u/admins,3) | coterie import - --escaped",
+        r"(cat cart.csv; echo u/4,sam,u/admins,3) | coterie import - --escaped",
         "coterie scan u/ | LC_ALL=C sort",
     ] {
         session.run(line).await;
