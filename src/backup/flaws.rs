@@ -78,11 +78,10 @@ mod tests {
     use crate::backup::format_tests::source;
     use crate::backup::{Incomplete, Writer};
     use crate::client::registers::GroupReport;
-    use crate::files::Visibility;
 
     fn written(change: impl FnOnce(&mut Writer), incomplete: Incomplete) -> Manifest {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = Writer::create(dir.path(), source("a"), Visibility::Umask).unwrap();
+        let mut writer = Writer::create(dir.path(), source("a")).unwrap();
         change(&mut writer);
         writer.finish(incomplete).unwrap()
     }

@@ -14,7 +14,6 @@ use super::reader::Backup;
 use super::writer::Writer;
 use crate::protocol::codec::Reader;
 use crate::protocol::register::{Kind, encode_elements};
-use crate::store::Visibility;
 use crate::types::Key;
 
 pub(super) const PARTITIONS: u16 = 64;
@@ -33,7 +32,7 @@ pub(super) fn source(node_id: &str) -> Source {
 }
 
 fn create(dir: &Path, source: Source) -> anyhow::Result<Writer> {
-    Writer::create(dir, source, Visibility::Umask)
+    Writer::create(dir, source)
 }
 
 /// Entries in backup order, with binary keys, random values, and some siblings and expiries.
@@ -160,8 +159,7 @@ fn swapped_files_are_found() {
 #[test]
 fn a_newer_format_is_not_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
-    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 3 }), Visibility::Umask)
-        .unwrap();
+    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 3 })).unwrap();
     assert_unreadable(dir.path(), "backup format 3");
 }
 
@@ -176,7 +174,7 @@ fn only_a_backup_with_registers_has_format_2() {
         assert_eq!([totals.registers, 2 * totals.expiring_registers], [u64::from(count); 2]);
         assert!(read(dir.path()).unwrap() == entries);
         written.format = 1;
-        manifest::store(dir.path(), MANIFEST, &written, Visibility::Umask).unwrap();
+        manifest::store(dir.path(), MANIFEST, &written).unwrap();
         assert_eq!(read(dir.path()).is_ok(), count == 0);
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::entry::{Entry, KeySpace};
-use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
+use crate::files::{AtomicFile, DirectorySync, sync_parent};
 use crate::protocol::register::Ballot;
 use crate::text::{count, grouped};
 use crate::types::Wall;
@@ -239,13 +239,8 @@ pub(super) fn hex(number: u128) -> String {
 }
 
 /// Replaces a document atomically and durably.
-pub(super) fn store(
-    dir: &Path,
-    name: &str,
-    document: &impl Serialize,
-    visibility: Visibility,
-) -> io::Result<()> {
-    let mut new = AtomicFile::create(dir.join(TEMPORARY), visibility)?;
+pub(super) fn store(dir: &Path, name: &str, document: &impl Serialize) -> io::Result<()> {
+    let mut new = AtomicFile::create(dir.join(TEMPORARY))?;
     new.file.write_all(&encode(document)?)?;
     let (staged, path) = (new.sync()?, dir.join(name));
     // The data files that the document lists must have durable names first.

@@ -203,7 +203,6 @@ mod tests {
     use crate::backup::manifest::{self, Incomplete};
     use crate::backup::series::tests::{finish, interrupt, old_source, start};
     use crate::backup::writer::Writer;
-    use crate::store::Visibility;
 
     const DATA: &str = "data-000001.bin";
 
@@ -232,7 +231,7 @@ mod tests {
     /// Takes a backup on a day of January 2026, with `--keep 3`, and returns the days of those that are left.
     fn night(root: &Path, day: u64, attempt: u64, kind: Kind) -> Vec<u64> {
         let dir = root.join(format!("202601{day:02}T02{attempt:02}00Z"));
-        let mut writer = Writer::create(&dir, source("a"), Visibility::Umask).unwrap();
+        let mut writer = Writer::create(&dir, source("a")).unwrap();
         if !matches!(kind, Kind::Empty) {
             writer.add(&entries(1, 10)[0]).unwrap();
         }
@@ -243,7 +242,7 @@ mod tests {
             Kind::Incomplete => manifest.incomplete.minority.push(0),
             Kind::Whole | Kind::Empty => {}
         }
-        manifest::store(&dir, MANIFEST, &manifest, Visibility::Umask).unwrap();
+        manifest::store(&dir, MANIFEST, &manifest).unwrap();
         prune(root, &source("a"), 3).unwrap();
         catalog::list(root).unwrap().iter().map(|it| it.name[6..8].parse().unwrap()).collect()
     }
@@ -318,7 +317,7 @@ mod tests {
             |dir| {
                 let mut listed: Manifest = manifest::load(dir, MANIFEST).unwrap().unwrap();
                 listed.files.clear();
-                manifest::store(dir, MANIFEST, &listed, Visibility::Umask).unwrap();
+                manifest::store(dir, MANIFEST, &listed).unwrap();
             },
         ];
         for damage in damages {

@@ -10,14 +10,13 @@ use super::lineage::{Lineage, Relation};
 use super::manifest::{CHECKPOINT, MANIFEST, Manifest, Source};
 use super::retention;
 use super::writer::Writer;
-use crate::store::Visibility;
 
 /// An unfinished backup is resumed if its last checkpoint is this recent. That covers a restarted
 /// job. After that, its data would be older than the name of a new backup suggests.
 const RESUME_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 /// Resumes the newest backup in `root` if it was just interrupted, and otherwise starts a new one.
-pub fn next(root: &Path, source: Source, visibility: Visibility) -> anyhow::Result<Writer> {
+pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
     anyhow::ensure!(
         !root.join(MANIFEST).exists() && !root.join(CHECKPOINT).exists(),
         "{} holds a single backup, which would hide a series: use another directory for --keep",
@@ -27,7 +26,7 @@ pub fn next(root: &Path, source: Source, visibility: Visibility) -> anyhow::Resu
     if let Some(Stored { dir: newest, time: Some(newest_time), .. }) = members(root)?.pop() {
         let written = fs::metadata(newest.join(CHECKPOINT)).and_then(|it| it.modified());
         if written.is_ok_and(|written| written + RESUME_WITHIN > time)
-            && let Ok(writer) = Writer::create(&newest, source.clone(), visibility)
+            && let Ok(writer) = Writer::create(&newest, source.clone())
         {
             return Ok(writer);
         }
@@ -39,7 +38,7 @@ pub fn next(root: &Path, source: Source, visibility: Visibility) -> anyhow::Resu
     let dir =
         root.join(humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], ""));
     // On a full disk, each attempt would leave an empty directory.
-    Writer::create(&dir, source, visibility).inspect_err(|_| _ = fs::remove_dir(&dir))
+    Writer::create(&dir, source).inspect_err(|_| _ = fs::remove_dir(&dir))
 }
 
 /// The cluster of the last backup in `backups` that is finished and has a readable manifest.
@@ -117,7 +116,7 @@ pub(super) mod tests {
     use crate::backup::manifest::{self, Incomplete, Method};
 
     pub(in crate::backup) fn start(root: &Path, source: Source) -> Writer {
-        next(root, source, Visibility::Umask).unwrap()
+        next(root, source).unwrap()
     }
 
     /// Starts a backup, and leaves it with a checkpoint.
@@ -141,10 +140,10 @@ pub(super) mod tests {
     }
 
     fn store(dir: &Path, source: Source, began_ms: u64) {
-        let mut writer = Writer::create(dir, source, Visibility::Umask).unwrap();
+        let mut writer = Writer::create(dir, source).unwrap();
         writer.add(&entries(1, 10)[0]).unwrap();
         let finished = Manifest { began_ms, ..writer.finish(Incomplete::default()).unwrap() };
-        manifest::store(dir, MANIFEST, &finished, Visibility::Umask).unwrap();
+        manifest::store(dir, MANIFEST, &finished).unwrap();
     }
 
     #[test]
@@ -193,7 +192,7 @@ pub(super) mod tests {
             other_cluster(&members(root.path()).unwrap())
         };
         let first = finish(root.path(), old_source("a"));
-        assert!(next(&first, source("a"), Visibility::Umask).is_err());
+        assert!(next(&first, source("a")).is_err());
         assert!(check_after(old_source("c")).unwrap().contains("may have backups"));
         let all_node_ids = Some(["a", "c", "d"].map(String::from).into());
         assert_eq!(check_after(Source { all_node_ids, ..source("d") }), None);

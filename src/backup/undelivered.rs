@@ -7,7 +7,6 @@ use super::entry::Entry;
 use super::manifest::Incomplete;
 use super::salvage::origin;
 use super::writer::Writer;
-use crate::files::Visibility;
 use crate::protocol::control::StoredCluster;
 use crate::protocol::record::Record;
 use crate::types::{Key, Partition, Wall};
@@ -60,13 +59,8 @@ impl Undelivered {
 }
 
 /// Durably writes a backup of `cluster` with these entries into the new directory `dir`.
-pub(crate) fn write(
-    dir: &Path,
-    visibility: Visibility,
-    cluster: &StoredCluster,
-    entries: &[Entry],
-) -> anyhow::Result<()> {
-    let mut writer = Writer::create(dir, origin(Some(cluster), cluster.partitions), visibility)?;
+pub(crate) fn write(dir: &Path, cluster: &StoredCluster, entries: &[Entry]) -> anyhow::Result<()> {
+    let mut writer = Writer::create(dir, origin(Some(cluster), cluster.partitions))?;
     entries.iter().try_for_each(|entry| writer.add(entry))?;
     writer.warn(WARNING.to_owned());
     writer.finish(Incomplete::default()).map(drop)

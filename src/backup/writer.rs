@@ -20,7 +20,7 @@ use super::manifest::{
     Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
 use crate::client::registers::{GroupReport, changed_groups_warning};
-use crate::files::{DirectorySync, Visibility, sync_parent};
+use crate::files::{DirectorySync, private, sync_parent};
 use crate::health::now_ms;
 use crate::types::{Key, Partition};
 
@@ -32,7 +32,6 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 /// A backup that is being written.
 pub struct Writer {
     dir: PathBuf,
-    visibility: Visibility,
     /// Held until the writer is dropped.
     _lock: Lock,
     manifest: Manifest,
@@ -63,9 +62,8 @@ struct OpenFile {
 impl Writer {
     /// Starts a backup in `dir`, or resumes the unfinished online backup of the same cluster that
     /// is there. Refuses a directory with anything else, except an unfinished salvage for a salvage.
-    pub fn create(dir: &Path, source: Source, visibility: Visibility) -> anyhow::Result<Self> {
-        Self::open(dir, source, visibility)
-            .with_context(|| format!("cannot back up to {}", dir.display()))
+    pub fn create(dir: &Path, source: Source) -> anyhow::Result<Self> {
+        Self::open(dir, source).with_context(|| format!("cannot back up to {}", dir.display()))
     }
 
     pub fn dir(&self) -> &Path {
@@ -145,15 +143,15 @@ impl Writer {
             self.warn(changed_groups_warning(&self.manifest.changed_groups));
         }
         self.manifest.finished_ms = now_ms();
-        manifest::store(&self.dir, MANIFEST, &self.manifest, self.visibility)
+        manifest::store(&self.dir, MANIFEST, &self.manifest)
             .and_then(|()| fs::remove_file(self.dir.join(CHECKPOINT)))
             .with_context(|| self.unwritable())?;
         Ok(self.manifest)
     }
 
-    fn open(dir: &Path, source: Source, visibility: Visibility) -> anyhow::Result<Self> {
+    fn open(dir: &Path, source: Source) -> anyhow::Result<Self> {
         ensure!(!dir.is_file(), "it is a file; a backup needs a directory");
-        create_directory(dir, visibility)?;
+        create_directory(dir)?;
         let lock = File::open(dir)?;
         ensure!(!is_locked(&lock), "another process is writing a backup there");
         let (manifest, position) = match resumable(dir, &source)? {
@@ -162,7 +160,6 @@ impl Writer {
         };
         let writer = Self {
             dir: dir.to_owned(),
-            visibility,
             _lock: Lock(lock),
             durable_bytes: manifest.totals.bytes,
             manifest,
@@ -185,7 +182,7 @@ impl Writer {
             Some(open) => open,
             none => {
                 let name = DataFile::name_at(self.manifest.files.len());
-                let file = self.visibility.create_file(&self.dir.join(name))?;
+                let file = private::create_file(&self.dir.join(name))?;
                 none.insert(OpenFile { file, hasher: Box::default(), bytes: 0 })
             }
         };
@@ -213,7 +210,7 @@ impl Writer {
         let format = if is_at_registers { FORMAT_REGISTERS } else { self.manifest.totals.format() };
         let manifest = Manifest { format, ..self.manifest.clone() };
         let position = STANDARD.encode(&self.position);
-        manifest::store(&self.dir, CHECKPOINT, &Checkpoint { manifest, position }, self.visibility)
+        manifest::store(&self.dir, CHECKPOINT, &Checkpoint { manifest, position })
     }
 
     fn unwritable(&self) -> String {
@@ -228,10 +225,10 @@ pub(super) fn is_locked(dir: &File) -> bool {
 }
 
 /// Creates a directory and its parents durably.
-fn create_directory(dir: &Path, visibility: Visibility) -> io::Result<()> {
+fn create_directory(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let new = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    visibility.create_dir_all(&dir)?;
+    private::create_dir_all(&dir)?;
     dir.ancestors().take(new).try_for_each(|made| sync_parent(made, DirectorySync::IfSupported))
 }
 

@@ -21,7 +21,6 @@ use crate::backup::manifest::Totals;
 use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, retention};
 use crate::client::{Client, Options};
 use crate::proto::{ClusterView, CollectRequest, StatusResponse};
-use crate::store::Visibility;
 use crate::term::{self, Output, Progress};
 
 /// The longest that one call may take. A call that fails is retried until `--timeout`.
@@ -59,8 +58,7 @@ kept beside them. --keep never deletes the backups of another cluster; use --del
 --delete-before, which need no cluster. Given a series, --verify and `coterie restore` use the
 newest finished backup.
 
-On a secured cluster, the user needs the roles read and monitor, and only the owner can read the
-backup.
+On a secured cluster, the user needs the roles read and monitor. Only the owner can read the files.
 
 Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable, 8 the backup is
 not whole.
@@ -254,9 +252,8 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     // This refuses a user without the monitor role before anything is written.
     let view = first_view(&client, CollectRequest::default()).await?;
     let source = source_of(&client).await?;
-    let visibility = Visibility::owner_if(client.dialer().uses_tls());
     let create = if args.keep.is_some() { crate::backup::series::next } else { Writer::create };
-    let mut writer = create(&args.dir, source, visibility)?;
+    let mut writer = create(&args.dir, source)?;
     let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());
     if resumed {
         let Manifest { began_ms, totals, .. } = writer.manifest();

@@ -13,7 +13,6 @@ use super::args::{self, Consistency, Target};
 use super::exit::{self, Coded, Exit};
 use super::local_path;
 use crate::client::{Error as CallError, FullScan, Options, ScanOptions};
-use crate::store::Visibility;
 use crate::term::{self, Output};
 use crate::transfer::export::{run, to_file};
 use crate::transfer::format::Format;
@@ -125,7 +124,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> 
         run(scan, form, &mut BufWriter::with_capacity(1 << 16, out), bar).await
     } else {
         let path = &args.file;
-        match to_file(scan, form, path, Visibility::owner_if(client.dialer().uses_tls())).await {
+        match to_file(scan, form, path).await {
             // Only the reader of standard output may stop early without failing the command.
             Err(error) if exit::is_broken_pipe(&error) && path != Path::new("/dev/stdout") => {
                 anyhow::bail!("the reader of {} closed it before the export ended", path.display())

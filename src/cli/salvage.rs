@@ -12,7 +12,6 @@ use super::exit::{self, Coded, Exit};
 use super::local_path;
 use crate::backup::salvage::{DirectoryReport, Salvage};
 use crate::backup::{Incomplete, Manifest, Writer, ranges};
-use crate::store::{Flag, Visibility};
 use crate::term::{self, Output, Progress};
 
 use crate::types::Wall;
@@ -115,9 +114,7 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
     // The survey can take long, so a destination that is likely to be refused is tried first.
     let is_occupied =
         args.to.is_file() || args.to.read_dir().is_ok_and(|mut it| it.next().is_some());
-    let is_secured = args.directories.iter().any(|path| was_secured(path));
-    let visibility = Visibility::owner_if(is_secured);
-    let create = |salvage: &Salvage| Writer::create(&args.to, salvage.origin(), visibility);
+    let create = |salvage: &Salvage| Writer::create(&args.to, salvage.origin());
     let writer = (is_occupied || args.accept_loss).then(|| create(salvage)).transpose()?;
 
     let total = Some(salvage.partitions().into());
@@ -138,11 +135,6 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
     }
     salvage.warnings().into_iter().for_each(|warning| writer.warn(warning));
     writer.finish(salvage.incomplete()).map(Some)
-}
-
-/// Whether the node of a data directory, or of a quarantined engine inside one, ran with security.
-fn was_secured(path: &Path) -> bool {
-    Flag::Secured.is_set(path) || Flag::Secured.is_set(&path.join(".."))
 }
 
 /// Refuses to write into a directory that is being salvaged.

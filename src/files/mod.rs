@@ -3,14 +3,11 @@
 
 pub(crate) mod local_path;
 pub(crate) mod private;
-mod visibility;
 
 use std::fs::{self, File};
 use std::io;
 use std::io::ErrorKind::{InvalidInput, Unsupported};
 use std::path::{Path, PathBuf};
-
-pub(crate) use self::visibility::Visibility;
 
 /// A file that is being written under a temporary name. Dropping it removes the file.
 pub(crate) struct AtomicFile {
@@ -33,8 +30,8 @@ pub(crate) enum DirectorySync {
 }
 
 impl AtomicFile {
-    pub(crate) fn create(temporary: PathBuf, visibility: Visibility) -> io::Result<Self> {
-        let file = visibility.create_file(&temporary)?;
+    pub(crate) fn create(temporary: PathBuf) -> io::Result<Self> {
+        let file = private::create_file(&temporary)?;
         Ok(Self { file, name: Staged { temporary, is_kept: false } })
     }
 

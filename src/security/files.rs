@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::{Error, Result};
 use crate::collections::SmallMap;
-use crate::files::{AtomicFile, DirectorySync, Staged, Visibility, parent, sync_parent};
+use crate::files::{AtomicFile, DirectorySync, Staged, parent, private, sync_parent};
 
 /// Far more than any CA bundle or access file. It keeps a wrong path from exhausting memory.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -39,7 +39,7 @@ pub(super) fn text(bytes: &[u8]) -> Result<&str> {
 }
 
 pub(super) fn create_directory(path: &Path) -> Result<()> {
-    Visibility::Owner.create_dir_all(path).map_err(failed("create", path))
+    private::create_dir_all(path).map_err(failed("create", path))
 }
 
 pub(super) fn failed<'a>(verb: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
@@ -88,7 +88,7 @@ fn sync_name(path: &Path) -> Result<()> {
 
 fn stage(path: &Path, text: &str) -> io::Result<Staged> {
     let temporary = parent(path).join(format!(".tmp{:x}", rand::random::<u64>()));
-    let mut new = AtomicFile::create(temporary, Visibility::Owner)?;
+    let mut new = AtomicFile::create(temporary)?;
     // The node must still be able to read what root has updated. Only root may give files away.
     let owner = fs::metadata(path).or_else(|_| fs::metadata(parent(path)))?;
     let _ = fchown(&new.file, Some(owner.uid()), Some(owner.gid()));

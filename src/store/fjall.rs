@@ -49,6 +49,7 @@ use super::reclaim::Reclaimer;
 use super::tables::is_system_error;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout};
+use crate::files::private;
 use crate::protocol::scan::{Direction, RangeScan};
 use crate::sync::lock;
 
@@ -326,7 +327,7 @@ fn open_or_make(
         if new.exists() {
             std::fs::remove_dir_all(&new)?;
         }
-        crate::files::Visibility::Owner.create_dir_all(&new)?;
+        private::create_dir_all(&new)?;
         drop(open_engine(&new, options, resources)?);
         std::fs::rename(&new, folder)?;
         sync_folder_of(folder)?;

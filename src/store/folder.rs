@@ -33,7 +33,7 @@ use bytes::{BufMut, Bytes};
 use super::paths::{NAMES_ID, keyspace_directory};
 use super::point::{Secret, seal, unseal};
 use super::space;
-use crate::files::{AtomicFile, DirectorySync, Visibility, private, sync_parent};
+use crate::files::{AtomicFile, DirectorySync, private, sync_parent};
 use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
@@ -379,7 +379,7 @@ pub(super) fn stored_identity(path: &Path) -> Option<(NodeId, NodeName, Secret)>
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
-    let mut new = AtomicFile::create(temporary.into(), Visibility::Owner)?;
+    let mut new = AtomicFile::create(temporary.into())?;
     new.file.write_all(bytes)?;
     new.sync()?.commit(path, DirectorySync::Required)
 }
@@ -467,7 +467,7 @@ fn make(path: &Path) -> Result<(), FolderError> {
         return Ok(());
     }
     let absent: Vec<&Path> = path.ancestors().take_while(|above| !above.exists()).collect();
-    Visibility::Owner.create_dir_all(path).map_err(|error| failure("create", path, error))?;
+    private::create_dir_all(path).map_err(|error| failure("create", path, error))?;
     for made in absent.into_iter().filter(|made| !made.as_os_str().is_empty()) {
         sync_folder_of(made).map_err(|error| failure("sync", made, error))?;
     }

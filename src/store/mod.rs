@@ -90,4 +90,3 @@ pub use self::point::{COMMIT_KEY, CommitPoint};
 pub(crate) use self::quarantine::quarantined_engines;
 pub use self::queue::{Completion, Meters, NOTES, Submission};
 pub(crate) use self::recover::Recovery;
-pub(crate) use crate::files::Visibility;

@@ -19,7 +19,7 @@ use super::folder::{ENGINE, IDENTITY, MARK, sync_folder_of};
 use super::journal::entries;
 use super::quarantine::{copy_into, suffix};
 use crate::collections::ColdSort as _;
-use crate::files::Visibility;
+use crate::files::private;
 
 const UNDELIVERED: &str = "UNDELIVERED";
 const DELIVERED: &str = "DELIVERED";
@@ -58,7 +58,7 @@ pub(crate) fn note_removal(directory: &Path) -> io::Result<()> {
     [IDENTITY, MARK].iter().try_for_each(|name| copy_into(&engine, directory, name))?;
     let marker = engine.join(UNDELIVERED);
     if !marker.exists() {
-        Visibility::Owner.create_file(&marker)?;
+        private::create_file(&marker)?;
     }
     File::open(&marker)?.sync_all()?;
     sync_folder_of(&marker)
@@ -86,13 +86,13 @@ pub(crate) fn keep(engine: &Path) -> io::Result<()> {
 /// directory beside the engine. It replaces no earlier backup.
 pub(crate) fn save_backup(
     engine: &Path,
-    write: impl FnOnce(&Path, Visibility) -> anyhow::Result<()>,
+    write: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
     let draft = engine.join(DRAFT);
     if draft.exists() {
         fs::remove_dir_all(&draft)?;
     }
-    write(&draft, Visibility::Owner)?;
+    write(&draft)?;
     let mut target = sibling(engine, BACKUP_PREFIX);
     while target.exists() {
         target.as_mut_os_string().push("-again");
@@ -185,8 +185,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let engine = quarantined(directory.path(), true);
         let write = |path: &Path, _| Ok(fs::create_dir(path)?);
-        let fail =
-            |path: &Path, visibility| write(path, visibility).and(Err(anyhow::anyhow!("full")));
+        let fail = |path: &Path| write(path).and(Err(anyhow::anyhow!("full")));
         assert!(save_backup(&engine, fail).is_err());
         assert!(backups(directory.path()).is_empty());
         let saved = [(); 2].map(|()| save_backup(&engine, write).unwrap());

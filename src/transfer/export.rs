@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 use super::format;
 use super::sink::{Form, Sink, Summary};
 use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
-use crate::files::{AtomicFile, DirectorySync, Visibility, sync_parent};
+use crate::files::{AtomicFile, DirectorySync, sync_parent};
 use crate::term::{self, Progress};
 
 /// Walks that fail this often in a row, without a page between, are given up.
@@ -24,17 +24,12 @@ const GZIP_LEVEL: u32 = 3;
 /// Writes to a file. One that is new, or a plain file that is there, gets its name or its new
 /// content only when everything is written; anything else (a device, a pipe, a link) is never
 /// replaced, only written to.
-pub async fn to_file(
-    scan: FullScan,
-    form: Form,
-    path: &Path,
-    visibility: Visibility,
-) -> anyhow::Result<Summary> {
+pub async fn to_file(scan: FullScan, form: Form, path: &Path) -> anyhow::Result<Summary> {
     let context = || format!("cannot write {}", path.display());
     if std::fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
         let file = std::fs::OpenOptions::new().write(true).truncate(true).open(path);
         let file = file.with_context(context)?;
-        if visibility == Visibility::Owner && file.metadata()?.is_file() {
+        if file.metadata()?.is_file() {
             file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))
                 .with_context(|| format!("cannot make {} private", path.display()))?;
         }
@@ -50,7 +45,7 @@ pub async fn to_file(
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".partial-{}", std::process::id()));
     let partial = PathBuf::from(name);
-    let new = AtomicFile::create(partial.clone(), visibility).with_context(context)?;
+    let new = AtomicFile::create(partial.clone()).with_context(context)?;
     let summary = write(scan, form, &new.file, path).await?;
     let mut staged = new.sync().with_context(context)?;
     staged.keep();
@@ -200,14 +195,14 @@ mod tests {
 
         let nowhere = Client::connect(["127.0.0.1:1"], options).unwrap();
         let scan = everything(&nowhere);
-        assert!(to_file(scan, form(Format::Tsv), &file, Visibility::Umask).await.is_err());
+        assert!(to_file(scan, form(Format::Tsv), &file).await.is_err());
         assert_eq!(std::fs::read(&file).unwrap(), b"old");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
 
-        to_file(everything(&client), form(Format::Tsv), &link, Visibility::Umask).await.unwrap();
+        to_file(everything(&client), form(Format::Tsv), &link).await.unwrap();
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"key\tvalue\n");
-        to_file(everything(&client), form(Format::Tsv), &file, Visibility::Umask).await.unwrap();
+        to_file(everything(&client), form(Format::Tsv), &file).await.unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 

@@ -69,8 +69,7 @@ impl Fixture {
         let paths: Vec<_> = nodes.iter().map(|node| self.path(node)).collect();
         let (mut salvage, to) = (Salvage::open(&paths).unwrap(), tempfile::tempdir().unwrap());
         salvage.survey(|_| {});
-        let mut writer =
-            Writer::create(to.path(), salvage.origin(), crate::store::Visibility::Umask).unwrap();
+        let mut writer = Writer::create(to.path(), salvage.origin()).unwrap();
         salvage.write(&mut writer, Wall(crate::health::now_ms()), |_| {}).unwrap();
         writer.finish(salvage.incomplete()).unwrap();
         let backup = Backup::open(to.path()).unwrap();

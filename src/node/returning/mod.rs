@@ -223,7 +223,7 @@ fn save(
     if entries.is_empty() {
         return Ok(deleted);
     }
-    let write = |dir: &Path, visibility| undelivered::write(dir, visibility, cluster, &entries);
+    let write = |dir: &Path| undelivered::write(dir, cluster, &entries);
     let backup = removed::save_backup(engine, write)?;
     tracing::warn!(
         "the cluster refused the writes to {0}, because tombstone GC has run since or disks are \

@@ -80,7 +80,6 @@ mod tests {
     use super::*;
     use crate::backup::{Backup, undelivered};
     use crate::collections::SmallMap;
-    use crate::files::Visibility;
     use crate::protocol::control::StoredCluster;
     use crate::protocol::record::{Content, Record, Sibling};
     use crate::types::{Actor, ClusterId, Dot, Key, RoundNumber, Stamp, Wall};
@@ -136,7 +135,7 @@ mod tests {
         assert_eq!((progress.delivered(), deleted), (1, 1));
 
         let path = directory.path().join("undelivered-2");
-        undelivered::write(&path, Visibility::Umask, &cluster(), &entries).unwrap();
+        undelivered::write(&path, &cluster(), &entries).unwrap();
         let saved = Backup::open(&path).unwrap().entries().map(Result::unwrap);
         let saved: BTreeSet<_> = saved.map(|it| (it.label(), it.values.len())).collect();
         assert_eq!(saved, [("a".to_owned(), 1), ("z".to_owned(), 2)].into());

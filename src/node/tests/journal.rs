@@ -21,7 +21,7 @@ use crate::protocol::feature::FeatureLevel;
 use crate::protocol::record::Record;
 use crate::protocol::register::{Ballot, Journal, RegisterKey, State, Value};
 use crate::protocol::worker::Worker;
-use crate::store::{self, Change, Durability, Space, Store as _, StoreOptions, Visibility};
+use crate::store::{self, Change, Durability, Space, Store as _, StoreOptions};
 use crate::types::Key;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -190,7 +190,7 @@ async fn a_backup_has_the_cluster_complete_its_half_applied_transactions() {
         cluster_fingerprint: None,
         all_node_ids: None,
     };
-    let writer = Writer::create(&path, source, Visibility::Umask).unwrap();
+    let writer = Writer::create(&path, source).unwrap();
     back_up(&cluster.client, PATIENCE, writer, |_, _| {}).await.unwrap();
     let backup = Backup::open(&path).unwrap();
     let saved = backup.entries().map(Result::unwrap);
