@@ -12,14 +12,13 @@ use tonic::Code;
 use super::entry::{Entry, KeySpace};
 use super::manifest::Manifest;
 use super::online::{RETRY_PAUSE, is_transient};
-use super::selection::Selection;
 use crate::client::{Client, Error, ReadOptions, WriteOptions};
 use crate::protocol::context::Context;
 use crate::types::{ClusterId, Key};
 
 const PREFIX: &str = "coterie/unfinished-restore/";
 
-/// The marker of one selection of one backup.
+/// The marker of one backup. Selections can overlap, so they share it.
 pub struct Marker {
     client: Client,
     key: Bytes,
@@ -37,13 +36,8 @@ pub enum Mark {
 }
 
 impl Marker {
-    pub fn new(
-        client: &Client,
-        manifest: &Manifest,
-        selection: &Selection,
-        patience: Duration,
-    ) -> Self {
-        let key = format!("{PREFIX}{}/{:016x}", manifest.id, selection.fingerprint());
+    pub fn new(client: &Client, manifest: &Manifest, patience: Duration) -> Self {
+        let key = format!("{PREFIX}{}", manifest.id);
         Self { client: client.clone(), key: key.into(), patience }
     }
 

@@ -1,7 +1,6 @@
 //! The part of a backup that a restore covers.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::entry::{Entry, KeySpace};
 use crate::collections::ColdSort as _;
@@ -41,17 +40,6 @@ impl Selection {
 }
 
 impl Selection {
-    /// Identifies it, whatever the order of its patterns.
-    pub(super) fn fingerprint(&self) -> u64 {
-        let hash = |pattern: &Pattern| match pattern {
-            Pattern::Prefix(prefix) => xxh3_64_with_seed(prefix, 0),
-            Pattern::Group(group) => xxh3_64_with_seed(group, 1),
-        };
-        let patterns = self.patterns.iter().map(hash).fold(0, u64::wrapping_add);
-        let scope = [self.space.map(|it| it as u8), self.database].map(|it| it.unwrap_or(u8::MAX));
-        xxh3_64_with_seed(&scope, patterns)
-    }
-
     /// The parts of a register group that it selects, as ascending prefixes of sort keys that do not overlap.
     pub(super) fn sort_prefixes(&self, group: &[u8]) -> Vec<Bytes> {
         let name = register_item::encode(group, b"").unwrap_or_default();

@@ -127,6 +127,14 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
         let older = retention::older_than(&args.dir, name)?;
         let kept = Backup::open(&args.dir.join(name))?;
         args.accepted.check(kept.dir(), &Flaws::of(kept.manifest()), "nothing was deleted")?;
+        let has_data = |it: &Manifest| it.totals.entries() > 0;
+        let loses_all = !has_data(kept.manifest())
+            && older.iter().any(|it| it.manifest().is_some_and(has_data));
+        anyhow::ensure!(
+            !loses_all || args.accepted.accept_loss,
+            "the backup `{name}` is empty, and an older one is not; nothing was deleted. To delete \
+             the older ones anyway, add --accept-loss"
+        );
         series::delete(&older, args.output)?;
     } else if args.delete.is_empty() {
         return take_or_verify(&args).await;

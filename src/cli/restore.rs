@@ -296,7 +296,7 @@ async fn write(
     if let Some(name) = extremes.sorted_set.clone() {
         restore_registers::check_sorted_sets(&client, name, args.timeout).await?;
     }
-    let marker = Marker::new(&client, backup.manifest(), &selection, args.timeout);
+    let marker = Marker::new(&client, backup.manifest(), args.timeout);
     let restore = Restore {
         value_bytes_max: client.registers().value_bytes_max(args.timeout).await.ok(),
         client,

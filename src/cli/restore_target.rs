@@ -38,7 +38,8 @@ pub(super) async fn require_new(
             return Ok(());
         }
         (_, Relation::Other, Mark::Finished) | (Holds::Selected, Relation::Other, Mark::Absent) => {
-            "this data has already been restored into the cluster, so another restore would"
+            "this backup, or a part of it, has already been restored into the cluster, so another \
+             restore could"
         }
     };
     anyhow::bail!(

@@ -109,6 +109,9 @@ async fn a_backup_of_an_emptied_cluster_neither_displaces_nor_hides_the_data() {
     assert_eq!((series(root).len(), &series(root)[0]), (2, &full));
     let said = restore(&cluster, root, "--missing-only", 1).await;
     assert_says(&said.err, &["has 0 keys", "has 1 key", "Name the one"]);
+    let prune = format!("--delete-before {}", series(root)[1].file_name().unwrap().display());
+    assert_says(&run(&address, "backup", root, &prune).await.exits(1).err, &["--accept-loss"]);
+    assert_eq!(series(root)[0], full);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -177,8 +180,7 @@ async fn a_restore_resumes_until_it_has_finished_and_is_then_refused() {
     drop(held);
     assert!(client.get("session/1").await.unwrap().is_some());
     restore(&target, dir, "--prefix session/", 0).await;
-    // Another part of the backup revives nothing.
-    restore(&target, dir, "--prefix cart/", 0).await;
+    restore(&target, dir, "--prefix cart/ --missing-only", 0).await;
     assert!(contents(&client).await.keys().eq(["cart/1", "session/1", "session/2"]));
 
     client.delete("session/1").await.unwrap();
@@ -187,7 +189,9 @@ async fn a_restore_resumes_until_it_has_finished_and_is_then_refused() {
     }
     client.delete("session/2").await.unwrap();
     registers.delete("session/3").await.unwrap();
-    restore(&target, dir, "--prefix session/", 1).await;
+    for flags in ["--prefix session/", "--prefix session/2", "--only registers"] {
+        restore(&target, dir, flags, 1).await;
+    }
     assert!(contents(&client).await.keys().eq(["cart/1"]));
     restore(&target, dir, "--prefix session/ --missing-only", 0).await;
     assert_eq!(contents(&client).await.len(), 3);
