@@ -138,8 +138,11 @@ impl Layers {
             Err(source) => self.problems.push(Problem::Unreadable { path: name.clone(), source }),
         }
         if matches!(self.origin(DATA_KEY), Origin::File(from, _) if *from == name) {
-            // A pipe is in no directory.
-            self.data_base = path.canonicalize().ok().and_then(|it| Some(it.parent()?.into()));
+            // A pipe or `/dev/stdin` is in no directory. A link is not followed, because a deployment may repoint it.
+            let file = std::path::absolute(path).ok().filter(|it| {
+                it.is_file() && !it.starts_with("/dev/stdin") && !it.starts_with("/dev/fd")
+            });
+            self.data_base = file.and_then(|it| Some(it.parent()?.into()));
         }
     }
 

@@ -116,9 +116,19 @@ fn later_layers_win() {
     let settings = Config::load(&files, environment, &flags).unwrap();
     assert_eq!(settings.node.name.as_str(), "a-0");
     assert_eq!(settings.node.zone, "b");
-    assert_eq!(settings.node.data, dir.path().canonicalize().unwrap().join("b"));
+    assert_eq!(settings.node.data, dir.path().join("b"));
     assert_eq!(settings.node.weight, 3);
     assert_eq!(settings.listen.client.port(), 9001);
+}
+
+#[test]
+fn repointing_a_link_to_the_file_does_not_move_the_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let (version, link) = (dir.path().join("v1"), dir.path().join("coterie.toml"));
+    std::fs::create_dir(&version).unwrap();
+    std::fs::write(version.join("coterie.toml"), "node.name = 'a'\nnode.data = 'state'").unwrap();
+    std::os::unix::fs::symlink(version.join("coterie.toml"), &link).unwrap();
+    assert_eq!(Config::load(&[link], [], &[]).unwrap().node.data, dir.path().join("state"));
 }
 
 #[test]
