@@ -1,5 +1,6 @@
 //! `register lock`: runs a command while it holds a lock.
 
+use std::io::IsTerminal as _;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
@@ -56,12 +57,16 @@ async fn run(lock: &Lock, args: &LockArgs) -> anyhow::Result<Option<ExitStatus>>
     let (mut interrupts, mut terminations) = (handle(Signal::INT)?, handle(Signal::TERM)?);
     // Ctrl-Z would stop the renewals, but not a command in another process group.
     let _suspensions = (!args.foreground).then(|| handle(Signal::TSTP)).transpose()?;
+    // The terminal then sends Ctrl-C to the command too, and a second one would cut its clean-up short.
+    let shares_terminal = args.foreground && std::io::stdin().is_terminal();
     let mut supervisor = supervise::spawn(args, lock.token())?;
     let grace = GRACE_MAX.min(args.ttl / 6);
     loop {
         tokio::select! {
             status = supervisor.wait() => return Ok(Some(status?)),
-            _ = interrupts.recv() => forward(&supervisor, Signal::INT),
+            _ = interrupts.recv() => if !shares_terminal {
+                forward(&supervisor, Signal::INT);
+            },
             _ = terminations.recv() => forward(&supervisor, Signal::TERM),
             () = lock.lost_within(grace) => {
                 forward(&supervisor, Signal::TERM);
