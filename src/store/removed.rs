@@ -184,7 +184,7 @@ mod tests {
     fn a_backup_appears_only_when_it_is_complete_and_replaces_none() {
         let directory = tempfile::tempdir().unwrap();
         let engine = quarantined(directory.path(), true);
-        let write = |path: &Path, _| Ok(fs::create_dir(path)?);
+        let write = |path: &Path| Ok(fs::create_dir(path)?);
         let fail = |path: &Path| write(path).and(Err(anyhow::anyhow!("full")));
         assert!(save_backup(&engine, fail).is_err());
         assert!(backups(directory.path()).is_empty());

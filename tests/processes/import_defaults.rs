@@ -18,8 +18,7 @@ fn path(cluster: &Cluster, name: &str) -> String {
 
 /// Each value of a key, the latest first, and whether it expires.
 async fn values(client: &Client, key: &'static str) -> Vec<(Vec<u8>, bool)> {
-    let mut options = BatchOptions::default();
-    options.all_siblings = true;
+    let options = BatchOptions { all_siblings: true, ..BatchOptions::default() };
     let reading = client.get_many_with([key], &options).await.remove(0).unwrap();
     reading.all.into_iter().map(|it| (it.value.into(), it.expires_ms != 0)).collect()
 }

@@ -35,7 +35,7 @@ pub async fn keys(client: &Client, tally: &Tally, batch: Vec<Numbered>) {
         match admit(tally, &it, found, now_ms) {
             // A strict read leaves what it returns on a majority.
             Some(stored) if keeps && stored.is_copy_of(&it.record) => {
-                tally.count_write(it.bytes(), false, false)
+                tally.count_write(it.bytes(), false, false);
             }
             Some(stored) if keeps => writes.push((it, stored.context)),
             Some(_) => writes.push((it, Bytes::new())),
@@ -176,7 +176,8 @@ fn entry(record: &Record, index: usize, context: &Bytes) -> SetEntry {
         key: Bytes::copy_from_slice(&record.key),
         value: (!record.is_deletion).then(|| Bytes::copy_from_slice(value)),
         context: context.clone(),
-        ttl: time_left(expires_ms),
+        // The client refuses a whole batch for a TTL of zero.
+        ttl: time_left(expires_ms).map(|ttl| ttl.max(Duration::from_millis(1))),
         request_id,
     }
 }

@@ -62,7 +62,8 @@ impl Origin {
             (false, true) => sample.bytes.starts_with(tsv::GROUPED_HEADER),
             (false, false) => tsv::could_be_export(sample),
         };
-        if !is_exact && !(dialect.quoted && has_header) {
+        let is_csv_with_header = dialect.quoted && has_header;
+        if !is_exact && !is_csv_with_header {
             return Self::Other;
         }
         let key = |row: &Row| {

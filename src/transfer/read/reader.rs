@@ -40,9 +40,7 @@ pub struct Reader {
 /// What the input has had so far.
 #[derive(Default)]
 struct Seen {
-    /// A record, or an error.
-    anything: bool,
-    /// The records of a full export, and the changes of an incremental one.
+    /// Anything but the changes of an incremental export, errors included.
     values: bool,
     changes: bool,
     end: bool,
@@ -130,7 +128,6 @@ impl Source for Reader {
     fn next(&mut self) -> io::Result<Option<Parsed>> {
         loop {
             let next = self.records.next(&mut self.findings);
-            self.seen.anything |= !matches!(next, Ok(None));
             self.seen.end = matches!(next, Ok(None));
             let Some(parsed) = next? else { return Ok(None) };
             let is_change = parsed.as_ref().is_ok_and(Record::is_change);
@@ -188,7 +185,8 @@ impl Source for Reader {
         }
         let mut remarks = Remarks { replaced, ..findings.into_remarks() };
         // A program that has failed leaves an empty file. Only a manifest can say that it is right.
-        if !self.seen.anything && self.total != Some(0) && remarks.errors.is_empty() {
+        let is_empty = self.seen.end && !self.seen.values && !self.seen.changes;
+        if is_empty && self.total != Some(0) && remarks.errors.is_empty() {
             let problem = "the input contains no records".to_owned();
             remarks.fail_unless(self.options.allow_incomplete, problem, ACCEPT_GAP);
         }
