@@ -126,7 +126,7 @@ fn repointing_a_link_to_the_file_does_not_move_the_data() {
     let dir = tempfile::tempdir().unwrap();
     let (version, link) = (dir.path().join("v1"), dir.path().join("coterie.toml"));
     std::fs::create_dir(&version).unwrap();
-    std::fs::write(version.join("coterie.toml"), "node.name = 'a'\nnode.data = 'state'").unwrap();
+    std::fs::write(version.join("coterie.toml"), "node.name = 'a-0'\nnode.data = 'state'").unwrap();
     std::os::unix::fs::symlink(version.join("coterie.toml"), &link).unwrap();
     assert_eq!(Config::load(&[link], [], &[]).unwrap().node.data, dir.path().join("state"));
 }

@@ -87,12 +87,21 @@ pub struct Sink<W> {
     format: Format,
     allowed_losses: Vec<Loss>,
     line: Vec<u8>,
+    /// It waits for the next line, on which the start of the file can depend.
+    first_line: Vec<u8>,
     summary: Summary,
 }
 
 impl<W: Write> Sink<W> {
     pub fn new(out: W, Form { format, allowed_losses }: Form) -> Self {
-        Self { out, format, allowed_losses, line: Vec::new(), summary: Summary::default() }
+        Self {
+            out,
+            format,
+            allowed_losses,
+            line: Vec::new(),
+            first_line: Vec::new(),
+            summary: Summary::default(),
+        }
     }
 
     /// The number of records so far.
@@ -173,10 +182,13 @@ impl<W: Write> Sink<W> {
         self.line.clear();
         self.count_reformattable(record);
         self.format.encode(record, &mut self.line);
-        if self.summary.records == 0 {
-            self.start()?;
+        if self.summary.records == 1 {
+            self.start(false)?;
         }
-        self.out.write_all(&self.line)?;
+        match self.summary.records {
+            0 => self.first_line.clone_from(&self.line),
+            _ => self.out.write_all(&self.line)?,
+        }
         self.summary.records += 1;
         self.summary.bytes += self.line.len() as u64;
         Ok(())
@@ -202,24 +214,24 @@ impl<W: Write> Sink<W> {
     /// # Errors
     /// If writing fails.
     pub fn finish(mut self) -> io::Result<Summary> {
-        if self.summary.records == 0 {
-            self.start()?;
+        if self.summary.records <= 1 {
+            self.start(true)?;
         }
         self.out.flush()?;
         Ok(self.summary)
     }
 
-    /// Writes what precedes the first line.
-    fn start(&mut self) -> io::Result<()> {
+    /// Writes the first line, if there is one, and what precedes it.
+    fn start(&mut self, is_all: bool) -> io::Result<()> {
         let start: &[u8] = match self.format {
             Format::Csv => csv::HEADER,
             Format::GroupedCsv => csv::GROUPED_HEADER,
             Format::GroupedTsv => tsv::GROUPED_HEADER,
-            Format::Tsv if needs_blank_line(&self.line) => b"\n",
+            Format::Tsv if needs_blank_line(&self.first_line, is_all) => b"\n",
             Format::Tsv | Format::Ndjson => b"",
         };
         self.summary.bytes += start.len() as u64;
-        self.out.write_all(start)
+        self.out.write_all(&[start, &self.first_line].concat())
     }
 }
 

@@ -109,8 +109,9 @@ async fn a_backup_of_an_emptied_cluster_neither_displaces_nor_hides_the_data() {
     assert_eq!((series(root).len(), &series(root)[0]), (2, &full));
     let said = restore(&cluster, root, "--missing-only", 1).await;
     assert_says(&said.err, &["has 0 keys", "has 1 key", "Name the one"]);
-    let prune = format!("--delete-before {}", series(root)[1].file_name().unwrap().display());
-    assert_says(&run(&address, "backup", root, &prune).await.exits(1).err, &["--accept-loss"]);
+    let newest = series(root)[1].file_name().unwrap().display().to_string();
+    let said = coterie(&["backup", root.to_str().unwrap(), "--delete-before", &newest]).await;
+    assert_says(&said.exits(1).err, &["--accept-loss"]);
     assert_eq!(series(root)[0], full);
 }
 

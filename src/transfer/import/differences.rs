@@ -2,48 +2,49 @@
 //!
 //! An input can have a key several times, so a later record can settle an earlier difference.
 
-use rustc_hash::FxHashSet;
+use rustc_hash::FxHashMap;
 
 use crate::collections::{ColdSort as _, SmallMap};
 use crate::transfer::record::Place;
 
-/// The keys that a later record can settle. It just fills a hash table of 9 MiB.
+/// The keys that a later record can settle. It just fills a hash table of 17 MiB.
 const FOLLOWED_MAX: usize = 900_000;
 /// The differences that are described. All are counted.
 const DESCRIBED_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub struct Differences {
-    /// The identities of the keys.
-    followed: FxHashSet<u64>,
+    /// By the identity of a key, the digest of the value that the cluster had at first.
+    followed: FxHashMap<u64, u64>,
     unfollowed: u64,
     described: SmallMap<u64, (Place, String)>,
 }
 
 impl Differences {
     /// Adds a key, or replaces what is known of it.
-    pub fn add(&mut self, identity: u64, describe: &dyn Fn() -> (Place, String)) {
-        if self.followed.len() >= FOLLOWED_MAX && !self.followed.contains(&identity) {
+    pub fn add(&mut self, identity: u64, digest: u64, describe: &dyn Fn() -> (Place, String)) {
+        if self.followed.len() >= FOLLOWED_MAX && !self.followed.contains_key(&identity) {
             self.unfollowed += 1;
             return;
         }
-        self.followed.insert(identity);
+        self.followed.entry(identity).or_insert(digest);
         if self.described.remove(&identity).is_some() || self.described.len() < DESCRIBED_MAX {
             self.described.insert(identity, describe());
         }
     }
 
     pub fn settle(&mut self, identity: u64) {
-        if self.followed.remove(&identity) {
+        if self.followed.remove(&identity).is_some() {
             self.described.remove(&identity);
         }
     }
 
-    pub fn contains(&self, identity: u64) -> bool {
-        self.followed.contains(&identity)
+    /// The digest of the value that the cluster had, if this key differs.
+    pub fn get(&self, identity: u64) -> Option<u64> {
+        self.followed.get(&identity).copied()
     }
 
-    /// Whether [`Self::contains`] knows every key that differs. If not, the count may be too high.
+    /// Whether [`Self::get`] knows every key that differs. If not, the count may be too high.
     pub fn is_exact(&self) -> bool {
         self.unfollowed == 0
     }

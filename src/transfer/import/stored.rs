@@ -80,6 +80,11 @@ impl Stored {
         self.values.is_empty()
     }
 
+    /// A hash of the latest value.
+    pub fn digest(&self) -> u64 {
+        self.values.first().map_or(0, |it| it.digest)
+    }
+
     pub fn is_copy_of(&self, record: &Record) -> bool {
         !self.is_absent() && self.difference(record).is_none()
     }

@@ -42,7 +42,8 @@ fn note(tally: &Tally, it: &Numbered, found: Found) {
     match missing.or_else(|| stored.difference(record)) {
         None => differences.settle(record.identity()),
         Some(what) => {
-            differences.add(record.identity(), &|| (*place, format!("{} {what}", record.label())));
+            differences
+                .add(record.identity(), 0, &|| (*place, format!("{} {what}", record.label())));
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::numbered::Numbered;
 use super::stored::{Found, Stored, read_keys, read_register};
@@ -127,16 +127,22 @@ fn admit(tally: &Tally, it: &Numbered, found: Found, now_ms: u64) -> Option<Stor
         return Some(stored);
     }
     let mut differences = lock(&tally.differences);
+    let original = differences.get(identity);
     // After a failure, or beyond what is remembered, the key's first record may have left another value.
     let is_own = record.is_repeat
-        && !differences.contains(identity)
+        && original.is_none()
         && differences.is_exact()
         && !tally.has_failed_request.load(Relaxed);
-    if is_own || stored.difference(record).is_none() {
+    let is_settled = match original.filter(|_| tally.mode == Mode::Overwrite) {
+        // An earlier record has replaced that value, and this one may bring it back.
+        Some(digest) => !record.is_deletion && digest == xxh3_64(&record.value),
+        None => is_own || stored.difference(record).is_none(),
+    };
+    if is_settled {
         differences.settle(identity);
         return Some(stored);
     }
-    differences.add(identity, &|| (it.place, record.label()));
+    differences.add(identity, stored.digest(), &|| (it.place, record.label()));
     (tally.mode == Mode::Overwrite).then_some(stored)
 }
 

@@ -159,7 +159,10 @@ fn is_header(first: &Row, names: &[String], options: &InputOptions) -> anyhow::R
              --columns to use its names, or use --header to skip it, or --no-header to import it"
         );
     }
-    if places.enumerate().any(|(at, place)| place.is_some_and(|place| place != at)) {
+    if places
+        .enumerate()
+        .any(|(at, place)| place.is_some_and(|place| cells.get(place) != cells.get(at)))
+    {
         bail!(
             "--columns has another order than the header row in line {line} ({found}); omit \
              --columns to use the row's names"

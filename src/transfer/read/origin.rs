@@ -23,6 +23,8 @@ const USUAL_PARTITIONS_MIN: u16 = 64;
 const FEW_KEYS: usize = 5;
 /// The keys whose order is checked.
 const CHECKED_KEYS_MAX: usize = 50;
+/// As a header, this line would leave the file without records.
+const LONE_PAIR: &[u8] = b"key\tvalue\n";
 const COLUMNS: [&[u8]; 4] = [b"key", b"value", b"group", b"sort"];
 
 /// Who wrote a table, by rising evidence for export.
@@ -78,7 +80,10 @@ impl Origin {
         }
         if !is_exact {
             Self::EditedExport
-        } else if keys.len() > FEW_KEYS || sample.bytes.starts_with(b"\n") {
+        } else if keys.len() > FEW_KEYS
+            || sample.bytes.starts_with(b"\n")
+            || sample.bytes == LONE_PAIR
+        {
             Self::Export
         } else if !has_header && keys.first().is_some_and(|key| key.ends_with(b"\0")) {
             // In UTF-16BE, a NUL precedes every tab.
@@ -144,12 +149,12 @@ impl Provenance {
 
 /// Whether a TSV export with this first line needs a blank line before it, which makes a
 /// [`Origin::ShortExport`] an [`Origin::Export`].
-pub fn needs_blank_line(line: &[u8]) -> bool {
+pub fn needs_blank_line(line: &[u8], is_alone: bool) -> bool {
     let mut cells = line.trim_ascii_end().split(|&byte| byte == b'\t');
     let (key, value) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
     encoding::is_marked(line)
         || key.ends_with(b"\0")
-        || layout::looks_like_header(key, value, true)
+        || (layout::looks_like_header(key, value, true) && !(is_alone && line == LONE_PAIR))
         || layout::looks_swapped(key, value, true)
 }
 

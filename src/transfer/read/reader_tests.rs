@@ -221,7 +221,8 @@ fn a_row_of_key_and_value_is_the_header_unless_export_could_have_written_it() {
     assert_reads("a.tsv", header, &[("a", "1")], "");
     assert_reads("a.tsv --no-header", header, &[("key", "value"), ("a", "1")], "");
     assert_reads("a.tsv", "a\t1\r\nkey\tvalue\r\n", &[], "line 2 looks like a header");
-    assert_reads("a.tsv", "key\tvalue\n", &[("key", "value")], "--no-header");
+    assert_reads("a.tsv", "key\tvalue\n", &[("key", "value")], "");
+    assert_reads("a.tsv", "id\tname\n", &[("id", "name")], "--no-header");
 
     let mut all = numbered(200);
     all.push(Record::new("key", "value"));

@@ -7,6 +7,7 @@ pub mod csv;
 pub mod dynamodb;
 mod fields;
 pub mod ndjson;
+mod own_fields;
 mod siblings;
 pub mod spreadsheet;
 pub mod tsv;

@@ -17,14 +17,15 @@
 
 use std::borrow::Cow;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
 
 use super::base64_pairs::undecoded;
 use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
+use super::own_fields::{
+    REGISTER, REGISTER_GROUP, RESHAPE, base64_name, expiry, from_base64, take_bytes, take_json,
+};
 use super::siblings::{self, Siblings};
 use crate::item::item_of;
 use crate::protocol::register::Kind;
@@ -35,15 +36,7 @@ use crate::transfer::mapping::value::{Column, Value};
 use crate::transfer::options::InputOptions;
 use crate::transfer::record::{LineError, Record, Register, check_item, excerpt, item_key, list};
 
-/// The field with the key of a register.
-const REGISTER: &str = "register";
-const REGISTER_GROUP: &str = "register_group";
 const ITEM_FLAGS: &str = "--group-column and --sort-column";
-/// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
-const EXPIRES_MS_MIN: u64 = 100_000_000_000;
-/// How to turn a JSON map, or the default output of pandas, into records.
-const RESHAPE: &str = "to import a map of keys to values, pipe it through `jq to_entries`; in pandas, \
-                       use `to_json(orient=\"records\")`";
 
 /// A record as a line has it: at most one of the two names of each field is there.
 #[derive(Debug, Default, Serialize)]
@@ -350,71 +343,6 @@ fn no_field(fields: &Fields, name: &str, flags: &str) -> LineError {
         format!("choose fields with {flags}")
     };
     LineError(format!("the object has no field `{name}` (found: {found}); {advice}"))
-}
-
-/// The field that export writes in place of `name` for bytes that are not UTF-8.
-fn base64_name(name: &str) -> Option<&'static str> {
-    match name {
-        "key" => Some("key_b64"),
-        "group" => Some("group_b64"),
-        "sort" => Some("sort_b64"),
-        REGISTER => Some("register_b64"),
-        REGISTER_GROUP => Some("register_group_b64"),
-        "value" => Some("value_b64"),
-        _ => None,
-    }
-}
-
-/// The JSON text of a field, and whether it came under its base64 name.
-fn take_json<'a>(fields: &mut Fields<'a>, name: &str) -> Result<(&'a str, bool), LineError> {
-    let json = fields.take(name)?;
-    let base64 = base64_name(name).map_or(Ok(None), |name| fields.take(name))?;
-    match (json, base64) {
-        (Some(json), None) => Ok((json, false)),
-        (None, Some(json)) => Ok((json, true)),
-        (None, None) => Err(LineError(format!("`{name}` is null, which cannot be stored"))),
-        (Some(_), Some(_)) => {
-            Err(LineError(format!("the record has both `{name}` and `{name}_b64`")))
-        }
-    }
-}
-
-pub(super) fn take_bytes(
-    fields: &mut Fields,
-    name: &str,
-    is_key: bool,
-) -> Result<Vec<u8>, LineError> {
-    match take_json(fields, name)? {
-        (json, false) if is_key && json.starts_with(['{', '[']) => Err(LineError(format!(
-            "`{name}` must be a string or a number; for DynamoDB's typed attributes, use \
-                 --format dynamodb; {RESHAPE}"
-        ))),
-        (json, false) => text_of(name, json),
-        (json, true) => from_base64(name, json),
-    }
-}
-
-fn from_base64(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
-    if !json.starts_with('"') {
-        return Err(LineError(format!("`{name}_b64` must be a string")));
-    }
-    let bytes = STANDARD.decode(text_of(name, json)?);
-    bytes.map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}")))
-}
-
-pub(super) fn expiry(json: Option<&str>) -> Result<Option<u64>, LineError> {
-    let expires_ms = json.map(str::parse::<u64>).transpose();
-    let expires_ms = expires_ms
-        .map_err(|_| LineError::new("`expires_ms` must be a whole number of Unix milliseconds"))?;
-    // As in the API, 0 means no expiry.
-    let expires_ms = expires_ms.filter(|&expires_ms| expires_ms != 0);
-    if let Some(small) = expires_ms.filter(|&expires_ms| expires_ms < EXPIRES_MS_MIN) {
-        return Err(LineError(format!(
-            "`expires_ms` is {small}, which looks like Unix seconds; give the time of expiry in \
-             Unix milliseconds"
-        )));
-    }
-    Ok(expires_ms)
 }
 
 #[cfg(test)]

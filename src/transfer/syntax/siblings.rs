@@ -9,7 +9,7 @@
 use serde::Serialize;
 
 use super::fields::Fields;
-use super::ndjson::{expiry, take_bytes};
+use super::own_fields::{expiry, take_bytes};
 use crate::text::text_or_base64;
 use crate::transfer::doubt::Doubt;
 use crate::transfer::record::{LineError, Record, Sibling};

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::transfer::record::stored_collection;
+use crate::transfer::syntax::own_fields::EXPIRES_MS_MIN;
 use proptest::prelude::*;
 
 fn encoded(key: &[u8], value: &[u8]) -> String {
