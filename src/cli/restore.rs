@@ -50,9 +50,9 @@ The cluster can have any number of nodes and partitions. The whole backup is ver
 anything is written. Siblings and expiry times are kept, and values that have expired are skipped.
 Registers get new versions, and need a cluster that supports them.
 
-Without --missing-only or --overwrite, the cluster must be empty, or hold only other parts of this
-backup, even with --prefix. If a restore is interrupted, run the same command again. One that has
-finished is not applied again.
+Without --missing-only or --overwrite, the cluster must be empty, even with --prefix. If a restore
+is interrupted, run the same command again. Once one has finished, no part of that backup is applied
+again.
 
 A backup that may lack acknowledged writes needs --accept-loss. A selection that may hold half of a
 transaction needs --allow-torn.
