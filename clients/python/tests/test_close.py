@@ -35,7 +35,9 @@ def running(loop):
     def everything():
         found = asyncio.run_coroutine_threadsafe(tasks(), loop).result(PATIENCE)
         # The test's own calls run in `Blocking._wait`, and on the threads of an executor.
-        own = {it for it in found if "_wait" not in it.get_coro().__qualname__}
+        # A coroutine without a name is in gRPC's compiled core, and foreign like its threads.
+        names = {it: it.get_coro().__qualname__ for it in found}
+        own = {it for it, name in names.items() if name and "_wait" not in name}
         return own | {it for it in threading.enumerate() if is_of_client(it)}
 
     def is_of_client(thread):
