@@ -9,6 +9,7 @@ use std::path::Path;
 const NOT_OWNER: u32 = 0o077;
 
 /// Makes every file that this process or its children create private, including the storage engine's.
+#[cfg(feature = "server")]
 pub(crate) fn set_umask() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }

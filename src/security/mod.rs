@@ -53,6 +53,7 @@ mod reload;
 mod revocation;
 #[cfg(feature = "server")]
 mod shared_names;
+#[cfg(feature = "server")]
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod testing;
