@@ -153,7 +153,9 @@ async fn replace_the_volume(state: State) {
 async fn upgrade(state: State) {
     let limit = if state == State::Healed { "" } else { "[upgrade]\nmax_feature_level = 5\n" };
     let page = section(UPGRADES, "Upgrade a cluster");
-    let [can_restart, status, heal, ..] = code(page, "coterie ")[..] else { panic!("{page}") };
+    let [can_restart, _check, status, heal, ..] = code(page, "coterie ")[..] else {
+        panic!("{page}")
+    };
     let mut cluster = prepare(state, limit).await;
     if state == State::Down {
         for command in code(section(REPLACE, "Remove the node"), "coterie ")
