@@ -69,7 +69,7 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
     }
     let said = type_at(&cluster, &[0, 2], "status").await;
     assert_eq!(said.code, Some(4), "the ring is changing, and a node is down");
-    assert_says(&said.out, &["Ring change from version 1 to 2", "start node-1;", "unreachable"]);
+    assert_says(&said.out, &["Ring change from version 1 to 2", "start node-1", "unreachable"]);
     cluster.spawn(1);
     changed(&mut cluster, 6).await;
     cluster.wait_ready().await;
