@@ -19,6 +19,7 @@ macro_rules! capabilities {
         }
 
         impl Capability {
+            #[cfg(test)]
             const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
             /// The lowest level that supports it.
@@ -145,8 +146,10 @@ impl FeatureLevel {
     pub(crate) const BASE: Self = Self(0);
     /// The highest level that has no registers.
     pub(crate) const WITHOUT_REGISTERS: Self = Self(Capability::Registers.level().0 - 1);
+    /// The level of the previous release, and the lowest at which this build serves.
+    pub(crate) const OLDEST: Self = Self(7);
     /// The highest level that this build supports.
-    pub(crate) const NEWEST: Self = Capability::ALL[Capability::ALL.len() - 1].level();
+    pub(crate) const NEWEST: Self = Self(7);
 
     /// A level from a node's report, where it is a wider number.
     pub(crate) fn reported(number: u32) -> Self {
