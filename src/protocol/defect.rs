@@ -252,8 +252,6 @@ seeded_defects! {
     CommitCalledNotStarted,
     /// A full disk refuses to store a journal again.
     ReplayNeedsRoom,
-    /// A proposer that has not heard of feature level 6 ignores the journal.
-    JournalNeedsLevel,
     /// A query lists only the proposer's registers.
     QueryListsLocally,
     /// A turn begins while its slots have places.

@@ -15,17 +15,11 @@ use crate::sim::model::event::{Event, News};
 use crate::sim::model::node::SimNode;
 use crate::sim::world::state::World;
 
-/// The level at which a seed holds its cluster, or `None` for the newest. The previous level is the most
-/// frequent, because upgrades from the last release run at it.
-pub(crate) fn draw_level_limit(seed: u64, lowest: FeatureLevel) -> Option<FeatureLevel> {
-    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x1e7e1);
-    let previous = FeatureLevel::NEWEST.0 - 1;
-    match rng.random_range(0..20) {
-        _ if lowest.0 > previous => None,
-        0..7 => None,
-        7..15 => Some(FeatureLevel(previous)),
-        _ => Some(FeatureLevel(rng.random_range(lowest.0..previous.max(lowest.0 + 1)))),
-    }
+/// The level at which a seed holds its cluster, or `None` for the newest. One run in five upgrades from
+/// the previous release, if that has a lower level.
+pub(crate) fn draw_level_limit(seed: u64) -> Option<FeatureLevel> {
+    let is_upgrade = ChaCha8Rng::seed_from_u64(seed ^ 0x1e7e1).random_ratio(1, 5);
+    Some(FeatureLevel::OLDEST).filter(|level| is_upgrade && *level < FeatureLevel::NEWEST)
 }
 
 impl Plan {
@@ -85,31 +79,5 @@ impl World {
     pub(crate) fn feature_level(&self) -> Option<FeatureLevel> {
         let views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
         views.map(|it| it.feature_level()).max()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sim::Preset;
-    use crate::sim::batch::assert_hold;
-
-    #[test]
-    fn every_level_is_drawn_and_the_previous_one_most_often() {
-        let mut counts = vec![0; usize::from(FeatureLevel::NEWEST.0) + 1];
-        for seed in 0..2_000 {
-            let level = draw_level_limit(seed, FeatureLevel::BASE).unwrap_or(FeatureLevel::NEWEST);
-            counts[usize::from(level.0)] += 1;
-        }
-        assert!(counts.iter().all(|&count| count > 50), "{counts:?}");
-        assert_eq!(counts.iter().max(), counts.iter().nth_back(1), "{counts:?}");
-    }
-
-    #[test]
-    #[ignore = "soak: 16 simulation runs"]
-    fn runs_are_held_at_the_previous_level_and_some_rise_during_faults() {
-        let levels = assert_hold(0..16, Preset::Mixed).levels;
-        let previous = levels[&(FeatureLevel::NEWEST.0 - 1)];
-        assert!((1..previous.runs).contains(&previous.rose), "{levels:?}");
     }
 }

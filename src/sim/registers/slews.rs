@@ -2,7 +2,6 @@
 
 use super::script::{A, B, C, D, E, F, Kind, Script, add, get};
 use crate::clock_rate::SLEW_PPM_MAX;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::RegisterError;
 use crate::protocol::step::Tuning;
 use crate::sim::model::clock::{SECOND, Time};
@@ -84,19 +83,16 @@ fn steady_writes_with_a_short_deadline_never_wait_for_a_session() {
 
 #[test]
 fn under_steady_traffic_a_write_to_a_dead_proposer_ends_long_before_its_deadline() {
-    // With the script's six nodes, a reading is up to 1.5 s old. Without batched sessions, it is up to 2 s old.
-    for (level, limit) in [(FeatureLevel::NEWEST, 1_400 * MS), (FeatureLevel(4), 1_600 * MS)] {
-        let mut s = Script::new(false, Tuning::default(), None);
-        s.world.config.level_limit = Some(level);
-        s.tell_view(&[A, B, C, D, E, F]);
-        for _ in 0..100 {
-            s.run(100);
-            s.answer(B, add());
-        }
-        s.hold(|_, to, _| to == A);
-        let call = s.begin(B, add());
-        s.cut(|from, _| from == A);
-        assert_eq!(s.result(call), Some(Err(RegisterError::Unknown)));
-        assert!(duration(&s, call) < limit, "level {level}: {} µs", duration(&s, call));
+    // With the script's six nodes, a reading is up to 1.5 s old.
+    let mut s = Script::new(false, Tuning::default(), None);
+    s.tell_view(&[A, B, C, D, E, F]);
+    for _ in 0..100 {
+        s.run(100);
+        s.answer(B, add());
     }
+    s.hold(|_, to, _| to == A);
+    let call = s.begin(B, add());
+    s.cut(|from, _| from == A);
+    assert_eq!(s.result(call), Some(Err(RegisterError::Unknown)));
+    assert!(duration(&s, call) < 1_400 * MS, "{} µs", duration(&s, call));
 }

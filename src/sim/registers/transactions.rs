@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::group::{everything, store};
 use super::script::{A, B, C, D, E, F, Kind, Script, add, get, set};
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{
     Operation, Query, QueryPage, Refusal, RegisterError, Request, Status, Transaction, Write,
 };
@@ -239,20 +238,6 @@ fn a_transaction_takes_the_most_keys_and_bytes_and_no_more() {
     assert_eq!(s.call(B, |s| s.each(&all, Some(Write::Delete))), Err(RegisterError::TooLarge));
     s.call(B, |s| s.each(&all[1..], Some(Write::Delete))).unwrap();
     assert_eq!(read_pages(&mut s, everything(Direction::Backward)).0, ["000"]);
-}
-
-#[test]
-fn transactions_and_queries_are_refused_until_the_upgrade() {
-    let mut s = cluster();
-    s.world.config.level_limit = Some(FeatureLevel(Capability::Transactions.level().0 - 1));
-    (A..=C).for_each(|node| s.restart(node));
-    let refused = Err(RegisterError::NotStarted(Refusal::UpgradeRequired));
-    assert_eq!(s.call(B, Script::add_to_both), refused);
-    assert_eq!(s.call(A, |s| s.query(everything(Direction::Forward))), refused);
-    assert!(!has_journal(&s));
-    s.world.upgrade_all();
-    s.run(5_000);
-    assert_eq!(s.values(B, Script::add_to_both), ["1", "1"]);
 }
 
 #[test]

@@ -4,7 +4,6 @@ use super::group::{everything, store};
 use super::script::{A, B, C, Kind, Script, add, get, set};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::expiry::TOLERANCE_MS;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{RegisterError, RegisterKey};
 use crate::protocol::scan::Direction;
 use crate::protocol::step::Tuning;
@@ -26,7 +25,6 @@ schedules! {
     DeadlineOnArrival: a_transaction_that_has_waited_too_long_does_not_start,
     CommitCalledNotStarted: a_commit_that_was_sent_has_an_unknown_outcome,
     ReplayNeedsRoom: full_disks_do_not_block_a_replay,
-    JournalNeedsLevel: a_proposer_that_has_missed_the_upgrade_replays_too,
     QueryListsLocally: a_query_lists_a_quorum,
     TurnSplitsWindow: a_turn_waits_for_the_places_of_its_slot,
 }
@@ -178,18 +176,6 @@ fn full_disks_do_not_block_a_replay(s: &mut Script) {
     match s.call(B, |s| s.on("b", get())) {
         Ok(answer) => assert_eq!(answer.value, "2"),
         Err(error) => s.faults.push(format!("a read has failed: {error:?}")),
-    }
-}
-
-fn a_proposer_that_has_missed_the_upgrade_replays_too(s: &mut Script) {
-    s.apply_half(|_, _| false);
-    s.lose_proposer();
-    s.world.config.level_limit = Some(FeatureLevel(Capability::Transactions.level().0 - 1));
-    s.world.upgraded.insert(C);
-    s.restart(B);
-    s.only(&[B, C]);
-    for sort in ["a", "b"] {
-        s.call(B, |s| s.on(sort, get())).unwrap();
     }
 }
 

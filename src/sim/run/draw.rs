@@ -4,7 +4,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::{Capability, FeatureLevel};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::Tuning;
 use crate::sim::faults::lifecycle::Ageing;
 use crate::sim::faults::plan::Kind;
@@ -74,18 +74,10 @@ impl RunConfig {
         self.preset == Preset::Offers || self.preset == Preset::Mixed && !seed.is_multiple_of(13)
     }
 
-    /// The feature level at which the run is held. It supports what the preset is about. Many seeded defects
-    /// are in code that only the newest level runs.
+    /// The feature level at which the run is held. Seeded defects and the operator's advice are about the
+    /// newest level.
     pub(crate) fn level_limit(&self, seed: u64) -> Option<FeatureLevel> {
-        let lowest = match self.preset {
-            _ if self.defect.is_some() => FeatureLevel::NEWEST,
-            Preset::Operator => FeatureLevel::NEWEST,
-            Preset::Registers => Capability::Registers.level(),
-            Preset::Offers => Capability::Offers.level(),
-            Preset::Sick => Capability::SlowNodeDetection.level(),
-            Preset::Mixed | Preset::Keys | Preset::Verdict => FeatureLevel::BASE,
-        };
-        draw_level_limit(seed, lowest)
+        draw_level_limit(seed).filter(|_| self.defect.is_none() && self.preset != Preset::Operator)
     }
 
     /// Slews widen the tolerance for TTLs, which could hide a seeded defect.

@@ -2,7 +2,6 @@
 //! control core, which compares the clocks.
 
 use super::support::{key, write};
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Op, Outcome, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
@@ -141,28 +140,6 @@ fn a_node_that_starts_alone_with_a_slow_clock_shows_no_expired_key() {
     s.run(NOTICE_MS);
     let read = s.ask(2, Op::get(key("expired"), Consistency::One));
     assert!(is_unconfirmed(&read), "{read:?}");
-}
-
-#[test]
-fn below_level_4_a_restart_with_a_slow_clock_brings_no_expired_key_back() {
-    for level in [FeatureLevel(1), FeatureLevel(3)] {
-        let mut s = Scenario::at_feature_level(3, level);
-        set(&mut s, 0, "live", HOUR_MS);
-        set(&mut s, 0, "expired", 100);
-        s.run(1_000);
-        assert!(!is_live(&mut s, 2, "expired"));
-        (1..3).for_each(|node| s.kill(node));
-        s.wall_clock(2, -30_000);
-        s.start(2);
-        s.run(NOTICE_MS);
-        let read = s.ask(2, Op::get(key("expired"), Consistency::Quorum));
-        assert!(is_unconfirmed(&read), "level {level}: {read:?}");
-        assert!(is_live(&mut s, 2, "live") && !is_live(&mut s, 0, "expired"), "level {level}");
-        set(&mut s, 0, "new", HOUR_MS);
-        s.start(1);
-        s.run(NOTICE_MS);
-        assert!(is_live(&mut s, 2, "new") && !is_live(&mut s, 2, "expired"), "level {level}");
-    }
 }
 
 #[test]

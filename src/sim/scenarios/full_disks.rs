@@ -1,6 +1,5 @@
 //! Ring changes that involve full disks.
 
-use crate::protocol::feature::Capability;
 use crate::protocol::placement::Change;
 use crate::protocol::quorum::Consistency;
 use crate::sim::Scenario;
@@ -11,10 +10,9 @@ use crate::sim::world::state::{World, WorldConfig};
 
 const KEYS: usize = 48;
 
-fn cluster(founders: usize, nodes: usize, is_held_back: bool) -> Scenario {
-    let level_limit = is_held_back.then_some(Capability::EarlyCopy.level());
+fn cluster(founders: usize, nodes: usize) -> Scenario {
     let config = WorldConfig::new(1, nodes, TraceMode::Hash);
-    let mut world = World::new(WorldConfig { founders, level_limit, zones: Some(1), ..config });
+    let mut world = World::new(WorldConfig { founders, zones: Some(1), ..config });
     world.lifecycle = Some(Lifecycle::default());
     Scenario::in_made_world(world)
 }
@@ -50,8 +48,8 @@ fn join(s: &mut Scenario, nodes: std::ops::Range<usize>) {
 }
 
 #[test]
-fn three_new_nodes_relieve_three_full_ones_below_the_newest_level() {
-    let mut s = cluster(3, 6, true);
+fn three_new_nodes_relieve_three_full_ones() {
+    let mut s = cluster(3, 6);
     write(&mut s, 0, "all");
     fill(&mut s, &[2]);
     write(&mut s, 0, "two");
@@ -66,7 +64,7 @@ fn three_new_nodes_relieve_three_full_ones_below_the_newest_level() {
 
 #[test]
 fn a_full_new_replica_answers_no_read_until_it_has_its_copy() {
-    let mut s = cluster(4, 4, false);
+    let mut s = cluster(4, 4);
     write(&mut s, 0, "k");
     fill(&mut s, &[0, 1, 2]);
     s.kill(3);
@@ -81,7 +79,7 @@ fn a_full_new_replica_answers_no_read_until_it_has_its_copy() {
 
 #[test]
 fn a_join_ends_once_the_new_replica_has_room_although_one_that_stays_is_full() {
-    let mut s = cluster(3, 4, false);
+    let mut s = cluster(3, 4);
     write(&mut s, 0, "all");
     fill(&mut s, &[1]);
     write(&mut s, 0, "two");
@@ -98,7 +96,7 @@ fn a_join_ends_once_the_new_replica_has_room_although_one_that_stays_is_full() {
 
 #[test]
 fn a_join_ends_a_decommission_that_no_member_has_room_for() {
-    let mut s = cluster(4, 7, false);
+    let mut s = cluster(4, 7);
     write(&mut s, 0, "all");
     fill(&mut s, &[0]);
     write(&mut s, 3, "most");

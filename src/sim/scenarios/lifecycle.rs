@@ -1,9 +1,7 @@
 //! Dead members, and a long membership log.
 
-use crate::collections::SmallSet;
 use crate::protocol::control::{Control, PolicyChange};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
 use crate::sim::defects::assert_caught;
 use crate::sim::faults::inject::Fault;
@@ -83,19 +81,19 @@ fn a_hold_delays_healing_until_it_expires() {
     assert!(s.wait(30_000, |s| s.world.healing.removed == 1));
 }
 
+/// Like every cluster that is older than healing, this one has stored no `control/heals`.
 #[test]
-fn an_upgraded_cluster_does_not_heal() {
-    let level_limit = Some(Capability::Top.level());
+fn a_cluster_that_was_bootstrapped_without_healing_does_not_heal() {
     let mut world =
-        World::new(WorldConfig { level_limit, ..WorldConfig::new(1, 4, TraceMode::Hash) });
+        World::new(WorldConfig { zones: Some(1), ..WorldConfig::new(1, 4, TraceMode::Hash) });
     world.lifecycle = Some(Lifecycle::default());
-    world.lifecycle.as_mut().unwrap().heal_after_ms = 5_000;
     let mut s = Scenario::in_made_world(world);
-    s.world.upgrade_all();
-    // The simulated operator turns healing on only for nodes that it knows to be upgraded.
-    (s.world.upgraded, s.world.config.level_limit) = (SmallSet::new(), None);
-    s.run(10_000);
-    assert!(s.world.feature_level().unwrap().supports(Capability::Healing));
+    s.world.lifecycle.as_mut().unwrap().heal_after_ms = 5_000;
+    for node in 0..4 {
+        s.kill(node);
+        s.start(node);
+        s.run(5_000);
+    }
     s.kill(DEAD);
     assert!(!s.wait(60_000, |s| s.world.healing.taken_out > 0));
 }

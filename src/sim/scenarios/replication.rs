@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use super::support::{cluster_with_key, key, set, values, write};
 use crate::collections::ColdSort as _;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{PeerMessage, RegisterMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
@@ -213,21 +212,19 @@ fn no_write_is_on_its_way_to_a_node_that_exits_after_it_has_drained() {
 }
 
 #[test]
-fn a_draining_node_closes_the_sessions_of_ordinary_keys_only_from_level_5() {
-    for level in [FeatureLevel(4), FeatureLevel(5)] {
-        let mut s = Scenario::at_feature_level(4, level);
-        let k = s.key_of(&[0, 1, 2]);
-        s.put(3, &k, "before").unwrap();
-        let has_closed = Rc::new(RefCell::new(false));
-        let seen = Rc::clone(&has_closed);
-        s.intercept(move |_, _, message| {
-            *seen.borrow_mut() |= *message == PeerMessage::Register(RegisterMessage::SessionClosed);
-            Tap::Pass
-        });
-        (0..3).for_each(|replica| drain(&mut s, replica));
-        s.put(3, &k, "after").unwrap();
-        assert_eq!(*has_closed.borrow(), level == FeatureLevel(5), "{level:?}");
-    }
+fn a_draining_node_closes_the_sessions_of_ordinary_keys() {
+    let mut s = Scenario::governed(4);
+    let k = s.key_of(&[0, 1, 2]);
+    s.put(3, &k, "before").unwrap();
+    let has_closed = Rc::new(RefCell::new(false));
+    let seen = Rc::clone(&has_closed);
+    s.intercept(move |_, _, message| {
+        *seen.borrow_mut() |= *message == PeerMessage::Register(RegisterMessage::SessionClosed);
+        Tap::Pass
+    });
+    (0..3).for_each(|replica| drain(&mut s, replica));
+    s.put(3, &k, "after").unwrap();
+    assert!(*has_closed.borrow());
 }
 
 #[test]

@@ -14,7 +14,6 @@
 use rand::seq::SliceRandom;
 
 use crate::collections::ColdSort as _;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
@@ -22,7 +21,6 @@ use crate::protocol::record::Record;
 use crate::protocol::rounds::Rounds;
 use crate::protocol::step::{Space, Tuning};
 use crate::sim::faults::inject::Fault;
-use crate::sim::faults::upgrades::draw_level_limit;
 use crate::sim::model::clock::Time;
 use crate::sim::model::disk::Spaces;
 use crate::sim::model::event::Event;
@@ -74,8 +72,7 @@ impl Scenario {
     /// The same in another world: chance falls out otherwise.
     #[must_use]
     pub fn in_world(nodes: usize, seed: u64) -> Self {
-        let level_limit = draw_level_limit(seed, Capability::WriteHistory.level());
-        Self::made(WorldConfig { seed, level_limit, ..Self::plan(nodes, Tuning::default()) })
+        Self::made(WorldConfig { seed, ..Self::plan(nodes, Tuning::default()) })
     }
 
     /// The same with real control cores: the cluster has been founded.
@@ -88,16 +85,6 @@ impl Scenario {
     #[cfg(test)]
     pub(crate) fn governed_with(nodes: usize, tuning: Tuning) -> Self {
         Self::made(WorldConfig { control: true, ..Self::plan(nodes, tuning) })
-    }
-
-    /// Like [`Scenario::governed`], held at a feature level.
-    #[cfg(test)]
-    pub(crate) fn at_feature_level(
-        nodes: usize,
-        level: crate::protocol::feature::FeatureLevel,
-    ) -> Self {
-        let level_limit = Some(level);
-        Self::made(WorldConfig { level_limit, ..WorldConfig::new(1, nodes, TraceMode::Lines) })
     }
 
     /// Like [`Scenario::governed_with`], with another replication factor.

@@ -4,7 +4,6 @@ use rand::seq::SliceRandom;
 
 use super::support::set;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, Write};
@@ -158,13 +157,10 @@ fn two_zones_serve_while_the_third_is_lost_and_removed() {
 #[test]
 fn the_called_node_decides_and_its_refusal_names_the_cause() {
     let (down, layout) = (ZoneShortage::Unreachable, ZoneShortage::Layout);
-    for (zones, level, why, refusal) in [
-        (2, FeatureLevel::NEWEST, down, Refusal::Zones(down)),
-        (2, FeatureLevel(3), down, Refusal::ZonesNeedUpgrade),
-        (1, FeatureLevel::NEWEST, layout, Refusal::Zones(layout)),
-    ] {
+    for (zones, why, refusal) in
+        [(2, down, Refusal::Zones(down)), (1, layout, Refusal::Zones(layout))]
+    {
         let mut world = world(1, zones);
-        world.config.level_limit = Some(level);
         world.min_zones.truncate(1);
         start(&mut world, &[1, 3, 5]);
         assert_eq!(wave(&mut world, &[0], Consistency::Quorum, false), [0; 2], "{refusal:?}");

@@ -4,7 +4,7 @@
 use rand::RngExt as _;
 use rand::rngs::ChaCha8Rng;
 
-use crate::protocol::feature::{Capability, FeatureLevel};
+use crate::protocol::feature::Capability;
 use crate::sim::checks::ttls::Slack;
 use crate::sim::faults::clocks::{CHRONY_SLEW_PPM, USUAL_DRIFT_PPM};
 use crate::sim::faults::inject::Fault;
@@ -22,7 +22,7 @@ const SPAN: Span = Span { begin: 8 * SECOND, heal: 30 * SECOND, pace: 1, beat: N
 
 pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
     let nodes = options.limits.nodes(if seed.is_multiple_of(5) { 5 } else { 3 }, 3);
-    let level_limit = draw_level_limit(seed, FeatureLevel::BASE);
+    let level_limit = draw_level_limit(seed);
     let checks_time = level_limit.is_none_or(|it| it.supports(Capability::TimeChecks));
     let mut world = World::new(WorldConfig {
         level_limit,

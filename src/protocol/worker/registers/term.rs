@@ -25,7 +25,6 @@ use super::takeover::newest_journal;
 use super::turn::{Progress, Surroundings, Turn};
 use super::turns::Turns;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
     Access, Ballot, Claim, Job, PlaceId, Refusal, RegisterError, RegisterKey, RegisterResult,
@@ -141,9 +140,7 @@ impl Term {
         self.electors = Electors::new(prepare);
         let stamps = self.stamps.insert(Stamps { ballot, used: 0 });
         self.contact.on_win(&self.route, cx);
-        let ignores_journal = cx.env.has(SeededDefect::JournalNeedsLevel)
-            && !cx.env.supports(Capability::Transactions);
-        if let Some(journal) = newest_journal(prepare).filter(|_| !ignores_journal) {
+        if let Some(journal) = newest_journal(prepare) {
             let gc_round = cx.gc.own_round(self.route.partition);
             self.turns.get_or_insert_default().recover(journal, gc_round, stamps, &cx.env);
             self.start_due_batches(shared, cx);
