@@ -18,7 +18,7 @@ use crate::term::{self, Output, Progress};
 #[command(after_help = "\
 Each seed defines one simulation run: 3 to 7 initial members, nodes that may join later, clients of
 ordinary keys and registers, and random faults. The faults include kills, paused machines, cold
-starts, network partitions, wrong clocks, slow or corrupt disks, and lost or delayed messages. Most
+starts, network partitions, wrong clocks, slow or corrupt disks, and lost or delayed messages. Some
 runs begin at an older feature level, and are upgraded meanwhile. The run then heals all faults and
 checks the clients' replies against every replica's disk. The same seed always produces the same
 run. A failing run is shrunk to a smaller one that fails in the same way. The presets --keys,

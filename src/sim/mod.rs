@@ -33,7 +33,6 @@
 mod baseline;
 mod batch;
 mod checks;
-mod compat;
 #[cfg(test)]
 mod defects;
 mod faults;
@@ -58,7 +57,6 @@ mod workload;
 mod world;
 
 pub(crate) use self::batch::{run_and_shrink, run_seeds};
-pub use self::compat::{RunOptions, examine, run, run_many};
 pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;
 pub use self::observer::violation::{Check, Violation};

@@ -1,6 +1,5 @@
 //! What nodes report about lagging replicas, and what their disks hold.
 
-use crate::protocol::feature::Capability;
 use crate::protocol::register::{State, Status};
 use crate::protocol::worker::{ReplicaLag, Worker};
 use crate::sim::model::history::End;
@@ -29,8 +28,7 @@ impl World {
 
     /// Describes a replica that lacks an acknowledged write of an ordinary key, although no hint is left.
     pub(crate) fn stale_key(&self) -> Option<String> {
-        let mut views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
-        if self.hints_left() > 0 || views.any(|it| !it.supports(Capability::ChangeLog)) {
+        if self.hints_left() > 0 {
             return None;
         }
         self.history.ops.iter().find_map(|record| {

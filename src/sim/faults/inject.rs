@@ -4,7 +4,6 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::sickness::Sickness;
-use crate::protocol::feature::Capability;
 use crate::protocol::step::Space;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::describe;
@@ -166,11 +165,9 @@ impl World {
         self.arm(node);
     }
 
-    /// Below feature level 5, nothing shows a node that its clocks have stopped, so they keep running.
     fn pause_machine(&mut self, node: usize) {
         self.pause(node);
-        let mut views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
-        if self.nodes[node].paused && views.all(|it| it.supports(Capability::TimeChecks)) {
+        if self.nodes[node].paused {
             self.trace.say(self.time, Some(node), || "its clocks stop".into());
             self.nodes[node].clock.freeze(self.time);
         }

@@ -9,25 +9,23 @@ use rand::{RngExt, SeedableRng};
 use super::inject::Fault;
 use super::plan::{Kind, Plan};
 use crate::collections::ColdSort as _;
-use crate::protocol::feature::{Capability, FeatureLevel};
+use crate::protocol::feature::FeatureLevel;
 use crate::sim::model::clock::SECOND;
 use crate::sim::model::event::{Event, News};
-use crate::sim::model::node::SimNode;
 use crate::sim::world::state::World;
 
 /// The level at which a seed holds its cluster, or `None` for the newest. One run in five upgrades from
 /// the previous release, if that has a lower level.
 pub(crate) fn draw_level_limit(seed: u64) -> Option<FeatureLevel> {
-    let is_upgrade = ChaCha8Rng::seed_from_u64(seed ^ 0x1e7e1).random_ratio(1, 5);
+    let is_upgrade = ChaCha8Rng::seed_from_u64(seed ^ 0x1e7e1).random_range(0..5) == 4;
     Some(FeatureLevel::OLDEST).filter(|level| is_upgrade && *level < FeatureLevel::NEWEST)
 }
 
 impl Plan {
-    /// Three held runs in four upgrade all nodes, in random order. Where nodes are killed anyway, some
-    /// restart for it.
+    /// A held run upgrades all nodes, in random order. Where nodes are killed anyway, some restart for it.
     pub(crate) fn draw_upgrades(&mut self, world: &World) {
         let mut rng = ChaCha8Rng::seed_from_u64(world.config.seed ^ 0x0b96);
-        if world.config.level_limit.is_none() || rng.random_ratio(1, 4) {
+        if world.config.level_limit.is_none() {
             return;
         }
         let length = self.span.heal - self.span.begin;
@@ -63,16 +61,6 @@ impl World {
 
     pub(crate) fn upgrade_all(&mut self) {
         (0..self.config.nodes).for_each(|node| self.upgrade(node));
-    }
-
-    /// Whether the run began without a capability, and some node is not known to have it yet.
-    pub(crate) fn may_lack(&self, capability: Capability) -> bool {
-        let has_it = |node: &SimNode| {
-            let view = node.process.as_ref().and_then(|it| it.view.as_ref());
-            view.is_some_and(|it| it.supports(capability))
-        };
-        self.config.level_limit.is_some_and(|it| !it.supports(capability))
-            && !self.nodes[..self.config.nodes].iter().all(has_it)
     }
 
     /// The highest level in the view of a running process.

@@ -67,8 +67,6 @@ pub(crate) struct Observer {
     passed_again: SmallMap<RequestId, usize>,
     /// The requests that had a second coordinator. Only such a retry excuses a late attempt.
     pub(crate) forwarded_twice: SmallSet<RequestId>,
-    /// The requests that were forwarded in the first release's format.
-    pub(crate) forwarded: SmallSet<RequestId>,
     /// All that a node has ever durably held of a key for a home, or what superseded it.
     held: SmallMap<Key, SmallMap<(NodeName, usize), VersionVector>>,
     /// Writes that were acknowledged.
@@ -109,7 +107,6 @@ impl Observer {
             replaced_retries: SmallSet::new(),
             passed_again: SmallMap::new(),
             forwarded_twice: SmallSet::new(),
-            forwarded: SmallSet::new(),
             held: SmallMap::new(),
             acked: SmallSet::new(),
             hinted: SmallMap::new(),

@@ -10,7 +10,6 @@ use super::runner::Runner;
 use crate::collections::SmallMap;
 use crate::protocol::capacity::{DiskUse, low_receivers, sends_to_all};
 use crate::protocol::control::{Activity, HealingState};
-use crate::protocol::feature::Capability;
 use crate::protocol::op::Op;
 use crate::protocol::placement::{Change, LIVE_MAX, Member};
 use crate::protocol::quorum::{Consistency, majority};
@@ -71,7 +70,7 @@ impl Runner {
                     dead.len() > 1 || self.world.is_removing() || self.world.has_unadmitted_disk()
                 }
                 Some(it) => matches!(it.state, HealingState::Blocked | HealingState::Off),
-                None => dead.len() > 1 || self.world.may_lack(Capability::Healing),
+                None => dead.len() > 1,
             };
             blocked = if is_blocked { blocked + 1 } else { 0 };
             if blocked == BLOCKED_LOOKS {
@@ -104,10 +103,6 @@ impl Runner {
                 return true;
             }
             let is_stalled = looks % STALLED_LOOKS == 0 && world.has_low_receiver();
-            if is_stalled {
-                // Only feature level 6 ends a change whose new replica is full.
-                world.upgrade_all();
-            }
             let is_hopeless = is_stalled && looks > 2 * STALLED_LOOKS;
             let has_no_version_left = world.observer.live().len() == LIVE_MAX;
             match (change, world.small_members_leave()) {

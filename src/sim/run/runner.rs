@@ -16,7 +16,6 @@ use super::draw::{Preset, ROUND, RunConfig};
 use super::script::{JUDGE, Script};
 use super::setup::{Clients, Setup};
 use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::feature::Capability;
 use crate::protocol::op::{Action, Op};
 use crate::protocol::quorum::Consistency;
 use crate::sim::checks::registers::Guarantees;
@@ -90,7 +89,7 @@ impl Script for Runner {
         let level = self.world.feature_level();
         self.until(self.plan.span.heal, |_| false);
         totals.count_level(level, self.world.feature_level());
-        self.finish_upgrade();
+        self.world.upgrade_all();
         self.world.heal();
         let has_keys = !std::mem::replace(&mut self.workload.stopped, true);
         self.outlive();
@@ -124,15 +123,6 @@ impl Runner {
     pub(crate) fn new(Setup { world, plan, workload, clients }: Setup) -> Self {
         let (final_reads, unread) = Default::default();
         Self { world, workload, clients, plan, final_reads, unread, exhausted: false }
-    }
-
-    /// Completes an upgrade that has begun, or that the final reads of registers need.
-    fn finish_upgrade(&mut self) {
-        let limit = self.world.config.level_limit;
-        let lacks_registers = limit.is_some_and(|it| !it.supports(Capability::Registers));
-        if !self.world.upgraded.is_empty() || lacks_registers && self.clients.registers.is_some() {
-            self.world.upgrade_all();
-        }
     }
 
     fn judge(&mut self, totals: &mut Totals) {

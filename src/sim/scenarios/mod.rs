@@ -4,7 +4,6 @@
 mod anti_entropy;
 #[cfg(test)]
 mod clocks;
-mod compat;
 #[cfg(test)]
 mod disks;
 #[cfg(test)]

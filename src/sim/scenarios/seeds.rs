@@ -1,12 +1,11 @@
 //! Tests that run seeds, including those that once exposed a bug.
 
-use crate::sim::{FaultKind, Preset, RunConfig, RunOptions, Story, presets, run, run_many};
+use crate::sim::{FaultKind, Preset, RunConfig, Story, presets, run_seeds};
 
 #[test]
 fn one_seed_gives_one_trace() {
     for seed in 0..5 {
-        let (first, second) =
-            (run(seed, &RunOptions::default()), run(seed, &RunOptions::default()));
+        let [first, second] = [(); 2].map(|()| presets::run(seed, &RunConfig::default()).0);
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
         assert_eq!(first.stats, second.stats, "seed {seed}");
     }
@@ -24,6 +23,12 @@ fn an_operator_who_does_as_he_is_told_ends_what_waits_for_him() {
 #[test]
 fn a_removal_that_may_have_been_decided_ends_though_its_node_has_come_back() {
     assert_passes(None, 8_813);
+}
+
+/// The retry's majority had neither its first attempt nor the write that replaced it.
+#[test]
+fn a_strict_retry_is_ordered_before_the_write_that_replaced_it() {
+    assert_mixed_passes(309);
 }
 
 /// A write with a context, on a node that is not a replica, read twice. A late answer to the
@@ -57,80 +62,72 @@ fn the_delete_of_a_range_can_wait_for_later_writes() {
 
 #[test]
 fn a_node_whose_clock_is_ahead_and_disputed_still_notices_its_pause() {
-    assert_eq!(run(4_002_261, &RunOptions::default()).violations, []);
+    assert_mixed_passes(4_002_261);
 }
 
 #[test]
 fn a_replica_that_has_just_started_exposes_a_paused_coordinator() {
-    assert_eq!(run(8_007_631, &RunOptions::default()).violations, []);
-}
-
-/// The members waited for a replacement disk before they would commit, and refused it for its level.
-#[test]
-fn a_newcomer_that_commits_to_a_level_before_the_members_is_admitted() {
-    for seed in [8_003_919, 8_004_304] {
-        assert_eq!(run(seed, &RunOptions::default()).violations, []);
-    }
+    assert_mixed_passes(8_007_631);
 }
 
 #[test]
 fn nodes_that_restart_beside_a_paused_member_shorten_no_ttl() {
-    assert_eq!(run(5_001_071, &RunOptions::default()).violations, []);
+    assert_mixed_passes(5_001_071);
 }
 
 #[test]
 fn a_search_that_reads_an_unreported_commit_leaves_no_older_copy_cached() {
-    assert_eq!(run(7_002_065, &RunOptions::default()).violations, []);
+    assert_mixed_passes(7_002_065);
 }
 
 #[test]
 fn a_leaver_whose_hint_needs_full_replicas_does_not_block_their_relief() {
-    assert_eq!(run(9_100_191, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_100_191);
 }
 
 #[test]
 fn a_member_that_missed_the_return_of_a_removed_name_waits_for_that_node() {
-    assert_eq!(run(9_103_461, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_103_461);
 }
 
 #[test]
 fn a_retry_is_unchecked_if_its_attempts_leave_in_doubt_what_they_replaced() {
-    assert_eq!(run(9_204_255, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_204_255);
 }
 
 #[test]
 fn a_join_ends_although_the_hints_for_a_full_replica_exceed_its_backlog() {
-    assert_eq!(run(9_401_153, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_401_153);
 }
 
 #[test]
 fn an_acknowledged_offer_may_be_replaced_by_another_attempt_of_its_request() {
-    assert_eq!(run(9_403_249, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_403_249);
 }
 
 #[test]
 fn healing_may_wait_while_a_rolled_back_member_needs_the_dead_one() {
-    assert_eq!(run(9_204_153, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_204_153);
 }
 
 #[test]
 fn a_final_read_may_see_a_value_expire_within_the_tolerance_after_a_slew() {
-    assert_eq!(run(9_205_479, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_205_479);
 }
 
 #[test]
 fn a_leaving_member_may_be_fenced_once_a_later_write_is_on_a_majority_of_the_new_replicas() {
-    assert_eq!(run(9_206_149, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_206_149);
 }
 
 #[test]
 fn a_join_relieves_full_replicas_that_refuse_the_hints_of_a_node_whose_own_join_was_undone() {
-    assert_eq!(run(9_508_447, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_508_447);
 }
 
 #[test]
 fn a_rival_version_that_only_the_fenced_member_holds_needs_no_copies() {
-    assert_eq!(run(9_520_651, &RunOptions::default()).violations, []);
+    assert_mixed_passes(9_520_651);
 }
 
 /// Enough seeds for every kind of fault to take effect. `coterie sim` runs the rest.
@@ -139,7 +136,7 @@ const SOAK_SEEDS: u64 = 300;
 #[test]
 #[ignore = "soak: 300 simulation runs"]
 fn seeds_lose_nothing_and_every_kind_of_fault_takes_effect() {
-    let summary = run_many(1, SOAK_SEEDS, 2, &RunOptions::default(), &|_, _| {});
+    let summary = run_seeds(1..SOAK_SEEDS + 1, 2, &RunConfig::default(), &|_, _| {}).0;
     assert!(summary.failures.is_empty(), "{summary}");
     let faults = &summary.stats.faults;
     let idle = FaultKind::ALL.into_iter().filter(|kind| faults.of(*kind) == 0);
@@ -153,8 +150,8 @@ const SEEDS: u64 = 12;
 #[test]
 #[ignore = "soak: 12 long simulation runs"]
 fn two_nodes_join_and_leave_under_forty_clients_and_no_addition_is_lost() {
-    let options = RunOptions { story: Some(Story::Riak1754), ..RunOptions::default() };
-    let summary = run_many(0, SEEDS, 2, &options, &|_, _| {});
+    let options = RunConfig { story: Some(Story::Riak1754), ..RunConfig::default() };
+    let summary = run_seeds(0..SEEDS, 2, &options, &|_, _| {}).0;
     assert!(summary.failures.is_empty(), "{summary}");
     let faults = &summary.stats.faults;
     let (joins, leaves) = (faults.of(FaultKind::Join), faults.of(FaultKind::Leave));
@@ -220,8 +217,8 @@ fn an_undecided_healing_step_does_not_block_a_replacement() {
 #[test]
 #[ignore = "soak: 48 simulation runs"]
 fn rings_change_under_all_other_faults_and_nothing_is_lost() {
-    let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-    let summary = run_many(0, 4 * SEEDS, 2, &options, &|_, _| {});
+    let options = RunConfig { story: Some(Story::RingChanges), ..RunConfig::default() };
+    let summary = run_seeds(0..4 * SEEDS, 2, &options, &|_, _| {}).0;
     assert!(summary.failures.is_empty(), "{summary}");
     for kind in [FaultKind::Join, FaultKind::Leave, FaultKind::Midway] {
         assert!(summary.stats.faults.of(kind) >= SEEDS / 2, "too few of {kind:?}: {summary}");
@@ -232,4 +229,9 @@ fn rings_change_under_all_other_faults_and_nothing_is_lost() {
 fn assert_passes(story: Option<Story>, seed: u64) {
     let report = presets::run(seed, &RunConfig { story, ..RunConfig::of(Preset::Keys, None) }).0;
     assert!(report.violations.is_empty(), "with --keys, {report}");
+}
+
+#[track_caller]
+fn assert_mixed_passes(seed: u64) {
+    assert_eq!(presets::run(seed, &RunConfig::default()).0.violations, [], "seed {seed}");
 }

@@ -275,9 +275,3 @@ fn a_half_collected_tombstone_does_not_hide_a_set_whose_clock_was_set_back() {
     assert_eq!(s.stored(2, "k").unwrap().siblings().len(), 2, "the tombstone is beside it");
     assert_eq!(finally(&mut s, "k"), ["new"]);
 }
-
-/// The retry's majority had neither its first attempt nor the write that replaced it.
-#[test]
-fn seed_309_a_strict_retry_is_ordered_before_the_write_that_replaced_it() {
-    assert_eq!(crate::sim::run(309, &crate::sim::RunOptions::default()).violations, []);
-}

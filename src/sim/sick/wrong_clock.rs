@@ -4,12 +4,10 @@
 use rand::RngExt as _;
 use rand::rngs::ChaCha8Rng;
 
-use crate::protocol::feature::Capability;
 use crate::sim::checks::ttls::Slack;
 use crate::sim::faults::clocks::{CHRONY_SLEW_PPM, USUAL_DRIFT_PPM};
 use crate::sim::faults::inject::Fault;
 use crate::sim::faults::plan::{Distances, Plan, Span};
-use crate::sim::faults::upgrades::draw_level_limit;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::tally::FaultKind;
 use crate::sim::run::draw::{ROUND, RunConfig};
@@ -22,10 +20,8 @@ const SPAN: Span = Span { begin: 8 * SECOND, heal: 30 * SECOND, pace: 1, beat: N
 
 pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
     let nodes = options.limits.nodes(if seed.is_multiple_of(5) { 5 } else { 3 }, 3);
-    let level_limit = draw_level_limit(seed);
-    let checks_time = level_limit.is_none_or(|it| it.supports(Capability::TimeChecks));
     let mut world = World::new(WorldConfig {
-        level_limit,
+        level_limit: options.level_limit(seed),
         defect: options.defect,
         ..WorldConfig::new(seed, nodes, options.trace)
     });
@@ -35,13 +31,9 @@ pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
     let (sick, at) = (rng.random_range(0..nodes), rng.random_range(11 * SECOND..15 * SECOND));
     let late = match seed % 11 {
         // Until it has caught up, a node that is behind may show values that have expired.
-        6.. if checks_time => plan.draw_paused_machine(sick, at, rng),
-        6.. if nodes == 5 => plan.draw_cold_start(nodes, &[0, 1], at, rng),
+        6.. => plan.draw_paused_machine(sick, at, rng),
         0 | 1 => {
-            // Two nodes of three can tell whose clock is being corrected only by their cluster times.
-            let tells_time = level_limit.is_none_or(|it| it.supports(Capability::ClusterTime));
-            let down = (nodes == 5 || tells_time).then_some((sick + 2) % nodes);
-            draw_slew(&mut plan, sick, down.map(|node| (at, Fault::Kill(node))), rng);
+            draw_slew(&mut plan, sick, (at, Fault::Kill((sick + 2) % nodes)), rng);
             0
         }
         _ => draw_step(&mut plan.faults, nodes, sick, at, rng),
@@ -58,7 +50,7 @@ pub(crate) fn draw(seed: u64, options: &RunConfig) -> Setup {
 }
 
 /// A right clock slews away, or a wrong one is corrected as chrony does it. The latter may come with a kill.
-fn draw_slew(plan: &mut Plan, sick: usize, kill: Option<(Time, Fault)>, rng: &mut ChaCha8Rng) {
+fn draw_slew(plan: &mut Plan, sick: usize, kill: (Time, Fault), rng: &mut ChaCha8Rng) {
     if rng.random() {
         return plan.draw_slews(sick, rng);
     }
@@ -68,7 +60,7 @@ fn draw_slew(plan: &mut Plan, sick: usize, kill: Option<(Time, Fault)>, rng: &mu
     plan.faults.push((0, Fault::WallClock(sick, offset, FaultKind::ClockOffset)));
     plan.faults.push((SPAN.begin, Fault::Slew(sick, -offset.signum() * CHRONY_SLEW_PPM)));
     plan.faults.extend((corrected < SPAN.heal).then_some((corrected, Fault::Slew(sick, 0))));
-    plan.faults.extend(kill.filter(|_| rng.random()));
+    plan.faults.extend(rng.random::<bool>().then_some(kill));
 }
 
 /// A step of 32 ms to two years, which may end. One node may restart, and another may be down.

@@ -4,7 +4,7 @@ use super::reports::Reports;
 use crate::collections::SmallSet;
 use crate::protocol::op::{Op, Reason};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request};
+use crate::protocol::register::{Operation, RegisterKey, Request};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
 use crate::sim::world::state::World;
@@ -86,12 +86,7 @@ fn await_failure(world: &mut World, call: usize, kind: Kind) -> Option<String> {
     if kind == Kind::RegisterRead {
         while world.history.registers[call].end.is_none() && world.next(Time::MAX).is_some() {}
         let result = world.history.registers[call].end.as_ref().and_then(|(_, it)| it.as_ref());
-        // Below feature level 3, there are no registers to be unavailable.
-        let is_served = matches!(
-            result,
-            Some(Ok(_) | Err(RegisterError::NotStarted(Refusal::UpgradeRequired)))
-        );
-        return (!is_served).then(|| format!("{result:?}"));
+        return (!matches!(result, Some(Ok(_)))).then(|| format!("{result:?}"));
     }
     while world.history.ops[call].end.is_none() && world.next(Time::MAX).is_some() {}
     let Some(End::Failed(failure)) = &world.history.ops[call].end else { return None };

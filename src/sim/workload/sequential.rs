@@ -12,7 +12,6 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::feature::Capability;
 use crate::protocol::op::{Action, Op, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::FREED_BYTES_MIN;
@@ -50,8 +49,6 @@ pub(crate) struct Sequential {
     current: [Option<(Key, usize)>; CLIENTS],
     /// The writes of each key, in order, as places in the history.
     writes: SmallMap<Key, Vec<usize>>,
-    /// The writes that began while some node may have been at feature level 0.
-    without_history: SmallSet<usize>,
 }
 
 /// What the oracle has judged, and the wrong final values that it excused, by documented limit.
@@ -63,7 +60,6 @@ pub(crate) struct Judged {
     excused_unchecked: u64,
     excused_over_eight_writes_late: u64,
     excused_after_gc: u64,
-    excused_without_history: u64,
 }
 
 /// What the client knows of one of its writes.
@@ -77,9 +73,6 @@ struct Write {
     unchecked: bool,
     /// Whether an attempt other than the acknowledged one may have been applied.
     repeated: bool,
-    forwarded: bool,
-    /// At feature level 0, a retry is not recognised, and a forwarded write can be unchecked without saying so.
-    lacks_history: bool,
 }
 
 /// A documented limit of the guarantee.
@@ -88,7 +81,6 @@ enum Excuse {
     Unchecked,
     OverEightWritesLate,
     AfterGc,
-    WithoutHistory,
 }
 
 impl Sequential {
@@ -98,7 +90,6 @@ impl Sequential {
             think: length / WRITES,
             current: Default::default(),
             writes: SmallMap::new(),
-            without_history: SmallSet::new(),
         }
     }
 
@@ -128,7 +119,6 @@ impl Sequential {
         let delay = if delayed { self.rng.random_range(0..=world.paced(DELAY_MAX)) } else { 0 };
         let op = world.submit_delayed(SEQUENTIAL + client, op, nodes, world.paced(TIMEOUT), delay);
         self.writes.entry(key).or_default().push(op);
-        self.without_history.extend(world.may_lack(Capability::WriteHistory).then_some(op));
     }
 
     /// A write has ended. After one that was never acknowledged, the client leaves its key alone.
@@ -154,8 +144,7 @@ impl Sequential {
             let read = final_reads.get(key).and_then(|&read| world.history.ops[read].end.as_ref());
             let Some(End::Read(read)) = read else { continue };
             let shown: Vec<Bytes> = read.visible.iter().map(|it| it.value.clone()).collect();
-            let write = |op: &usize| Write::of(world, *op, self.without_history.contains(op));
-            let writes: Vec<Write> = ops.iter().map(write).collect();
+            let writes: Vec<Write> = ops.iter().map(|op| Write::of(world, *op)).collect();
             judged.keys += 1;
             judged.writes += writes.len() as u64;
             judged.unchecked_writes += writes.iter().filter(|it| it.unchecked).count() as u64;
@@ -164,7 +153,6 @@ impl Sequential {
                 Ok(Some(Excuse::Unchecked)) => judged.excused_unchecked += 1,
                 Ok(Some(Excuse::OverEightWritesLate)) => judged.excused_over_eight_writes_late += 1,
                 Ok(Some(Excuse::AfterGc)) => judged.excused_after_gc += 1,
-                Ok(Some(Excuse::WithoutHistory)) => judged.excused_without_history += 1,
                 Err(wrong) => {
                     let values: Vec<_> = writes.iter().map(|write| &write.value).collect();
                     let key = describe::key(key);
@@ -179,7 +167,7 @@ impl Sequential {
 }
 
 impl Write {
-    fn of(world: &World, op: usize, lacks_history: bool) -> Self {
+    fn of(world: &World, op: usize) -> Self {
         let record = &world.history.ops[op];
         let Action::Put(put) = &record.op.action else { unreachable!("these clients only write") };
         let forwarded_twice =
@@ -190,8 +178,6 @@ impl Write {
             acknowledged: record.receipt().is_some(),
             unchecked: record.unchecked,
             repeated: record.maybe || forwarded_twice,
-            forwarded: put.request.is_some_and(|id| world.observer.forwarded.contains(&id)),
-            lacks_history,
         }
     }
 
@@ -218,11 +204,7 @@ fn verdict(
         }
         let excuse = |at: usize| match &writes[at] {
             _ if writes[at..].iter().any(|write| write.unchecked) => Some(Excuse::Unchecked),
-            _ if writes[at..].iter().any(|write| write.forwarded && write.lacks_history) => {
-                Some(Excuse::WithoutHistory)
-            }
             Write { repeated: false, .. } => None,
-            Write { lacks_history: true, .. } => Some(Excuse::WithoutHistory),
             _ if writes.len() - 1 - at > REPLACES_MAX => Some(Excuse::OverEightWritesLate),
             _ => collected.then_some(Excuse::AfterGc),
         };
@@ -244,7 +226,6 @@ impl Judged {
         self.excused_unchecked += other.excused_unchecked;
         self.excused_over_eight_writes_late += other.excused_over_eight_writes_late;
         self.excused_after_gc += other.excused_after_gc;
-        self.excused_without_history += other.excused_without_history;
     }
 }
 
@@ -254,14 +235,13 @@ impl fmt::Display for Judged {
             f,
             "sequential clients: {} writes ({} unchecked) to {} keys; keys excused: {} after an \
              unchecked write, {} after a retry more than eight writes late, {} after a retry that \
-             met tombstone GC, {} at feature level 0",
+             met tombstone GC",
             self.writes,
             self.unchecked_writes,
             self.keys,
             self.excused_unchecked,
             self.excused_over_eight_writes_late,
             self.excused_after_gc,
-            self.excused_without_history,
         )
     }
 }
@@ -278,8 +258,6 @@ mod tests {
             acknowledged: true,
             unchecked: false,
             repeated: false,
-            forwarded: false,
-            lacks_history: false,
         };
         values.iter().map(write).collect()
     }
@@ -303,23 +281,6 @@ mod tests {
         assert_eq!(after(8, false), Err("revived key"));
         assert_eq!(after(9, false), Ok(Some(Excuse::OverEightWritesLate)));
         assert_eq!(after(1, true), Ok(Some(Excuse::AfterGc)));
-    }
-
-    #[test]
-    fn feature_level_0_excuses_only_retried_and_forwarded_writes() {
-        let judge = |lacks_history, change: fn(&mut [Write])| {
-            let mut all = writes(&["a", "b"]);
-            for write in &mut all {
-                write.lacks_history = lacks_history;
-            }
-            change(&mut all);
-            verdict(&all, &["a".into()], false)
-        };
-        let excused = Ok(Some(Excuse::WithoutHistory));
-        assert_eq!(judge(true, |all| all[0].repeated = true), excused);
-        assert_eq!(judge(true, |all| all[1].forwarded = true), excused);
-        assert_eq!(judge(true, |_| {}), Err("stale value"));
-        assert_eq!(judge(false, |all| all[1].forwarded = true), Err("stale value"));
     }
 
     #[test]

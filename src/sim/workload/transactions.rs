@@ -10,7 +10,6 @@ use rand::{RngExt, SeedableRng};
 use super::pipelines;
 use crate::collections::{InsertAll as _, SmallMap};
 use crate::protocol::allowance::Allowance;
-use crate::protocol::feature::Capability;
 use crate::protocol::register::{
     Condition, Form, Operation, Query, RangeAction, RangeStep, Ranges, RegisterKey, Request,
     SortRange, StepResults, Transaction, TransactionBody, TransactionStep, Write, digest,
@@ -75,7 +74,7 @@ impl Transactions {
 
     pub(crate) fn burst(&mut self, world: &mut World) {
         (0..self.rng.random_range(1..=3)).for_each(|_| self.call(world));
-        if !world.may_lack(Capability::GroupSnapshots) && world.history.admit() {
+        if world.history.admit() {
             let node = self.rng.random_range(0..world.config.nodes);
             let lead = LEADS[self.rng.random_range(0..LEADS.len())];
             world.scan_group(node, self.prefix.clone(), self.rng.random_range(0..lead));
@@ -99,9 +98,6 @@ impl Transactions {
     }
 
     pub(crate) fn read_unread(&mut self, world: &mut World) {
-        if world.may_lack(Capability::Transactions) {
-            self.unread.remove(&self.prefix);
-        }
         for key in self.unread.clone() {
             let operation =
                 if key == self.prefix { self.query(Form::Basic) } else { Operation::Get };
@@ -136,8 +132,7 @@ impl Transactions {
     fn call(&mut self, world: &mut World) {
         // Each value is a unique integer, and long enough to be freed.
         let value = Bytes::from(format!("2{:012}000", world.history.registers.len()));
-        let kinds = if world.may_lack(Capability::GroupSnapshots) { 10 } else { 17 };
-        let mut request = match self.rng.random_range(0..kinds) {
+        let mut request = match self.rng.random_range(0..17) {
             10..12 => Request::new(self.prefix.clone(), self.query(Form::Snapshot)),
             12 => self.backup(),
             13 => self.restore(&value),

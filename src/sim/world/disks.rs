@@ -9,7 +9,6 @@ use rand::RngExt;
 use super::state::World;
 use crate::collections::SmallSet;
 use crate::protocol::control::{goes_on_as, was_removed};
-use crate::protocol::feature::Capability;
 use crate::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
 use crate::protocol::step::Space;
 use crate::sim::model::event::Event;
@@ -115,13 +114,9 @@ impl World {
     pub(crate) fn partitions_lost(&self) -> usize {
         let lost = |node: &SimNode| {
             let mut marks = node.disk.scan(Space::Meta, LOST_PREFIX, b"", usize::MAX).entries;
-            // Register partitions are rebuilt only from feature level 3.
-            let view = node.process.as_ref().and_then(|process| process.view.as_ref());
-            if view.is_none_or(|view| view.supports(Capability::Registers)) {
-                marks.extend(
-                    node.disk.scan(Space::Meta, LOST_REGISTERS_PREFIX, b"", usize::MAX).entries,
-                );
-            }
+            marks.extend(
+                node.disk.scan(Space::Meta, LOST_REGISTERS_PREFIX, b"", usize::MAX).entries,
+            );
             let lost = marks.iter().filter(|(_, mark)| Mark::is_loss(mark));
             let arc =
                 |key: &Bytes| Some(Partition(u16::from_be_bytes(*key.last_chunk()?)).ordinary());

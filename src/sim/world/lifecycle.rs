@@ -4,8 +4,7 @@
 use bytes::Bytes;
 
 use super::state::World;
-use crate::protocol::control::{Control, Departure, NodeReport, PolicyChange, goes_on_as};
-use crate::protocol::feature::Capability;
+use crate::protocol::control::{Control, Departure, NodeReport, goes_on_as};
 use crate::protocol::late::{LateOutcome, Selection};
 use crate::protocol::placement::Member;
 use crate::protocol::step::{Space, Ticket};
@@ -52,19 +51,8 @@ impl World {
             return;
         }
         lifecycle.last_turn.insert(at, now);
-        let after_ms = lifecycle.heal_after_ms;
         if self.nodes[at].control().is_some_and(Control::needs_node_reports) {
             self.collect_reports(at);
-        }
-        // An operator turns healing on in an upgraded cluster.
-        let (is_upgraded, now) = (self.upgraded.contains(&at), self.nodes[at].clock.now(self.time));
-        if let Some(control) = self.nodes[at].control_mut()
-            && at == 0
-            && is_upgraded
-            && control.policy().after_ms != after_ms
-        {
-            _ = control
-                .request_policy(now, PolicyChange { after_ms: Some(after_ms), hold_ms: None });
         }
         self.select_late_writes(at);
         self.offer_late_writes(at);
@@ -107,9 +95,7 @@ impl World {
             return;
         };
         let Some((id, disk)) = returning.disks.pop() else { return };
-        let is_supported =
-            control.view().is_some_and(|view| view.supports(Capability::LateDelivery));
-        if departure == Departure::HandedOff || !is_supported {
+        if departure == Departure::HandedOff {
             return;
         }
         let meta = disk.entries(Space::Meta).map(|(key, value)| (key.clone(), value.clone()));

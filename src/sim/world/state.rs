@@ -184,7 +184,7 @@ pub(crate) struct World {
     pub(crate) ring: Ring,
     pub(crate) orders: Orders,
     pub(crate) views: Views,
-    /// `None` if its drivers collect no reports, as those of the released interface.
+    /// `None` in a run without sized disks or healing, whose drivers collect no reports.
     pub(crate) lifecycle: Option<Lifecycle>,
     pub(crate) healing: HealingChecks,
     /// What cores want done is written here: empty between two steps, and not made anew for each.
@@ -339,9 +339,6 @@ impl World {
         self.sent.count(&bytes);
         self.use_streams(from, to);
         self.trace.event(self.time, from, b'S', &bytes);
-        if let Body::Data(_, PeerMessage::Pass(pass)) = &packet.body {
-            self.observer.forwarded.extend(pass.put.request);
-        }
         let bytes = Bytes::from(bytes);
         let tap = match (&mut self.tap, &packet.body) {
             (Some(tap), Body::Data(_, message)) => tap(from, to, message),
