@@ -108,6 +108,9 @@ mod term;
 mod transfer;
 
 /// The protocol buffers of `proto/coterie/v1`, generated.
+///
+/// A release can add fields, variants and methods. End each message that you construct with
+/// `..Default::default()`, each pattern with `..`, and each `match` with a wildcard arm.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod proto {
     include!("../proto/generated/coterie.v1.rs");

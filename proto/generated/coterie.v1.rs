@@ -3070,7 +3070,6 @@ pub struct RegisterScanResponse {
 /// With the request metadata `coterie-group-reports: true`, a message never ends inside a group that fits
 /// a snapshot, so it can have 8 MiB. A node that supports this at the scan's consistency level echoes the
 /// metadata, and the page_token of each response then holds this message.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterScanPage {
     /// What the response would have had instead.
@@ -5078,7 +5077,6 @@ pub mod groups_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5092,7 +5090,6 @@ pub struct CountRequest {
     #[prost(enumeration = "Consistency", tag = "4")]
     pub consistency: i32,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountResponse {
     /// The items that this call has counted. An item with siblings counts once.
@@ -5105,7 +5102,6 @@ pub struct CountResponse {
     #[prost(bool, tag = "3")]
     pub is_same_instant: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5114,7 +5110,6 @@ pub struct FindRequest {
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub sort: ::core::option::Option<::prost::bytes::Bytes>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindResponse {
     /// An ordinary key has the name.
@@ -5135,7 +5130,6 @@ pub struct FindResponse {
 }
 /// Nested message and enum types in `FindResponse`.
 pub mod find_response {
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Register {
         /// Only Redis clients use another than 0.
@@ -5147,7 +5141,7 @@ pub mod find_response {
     }
 }
 /// Generated client implementations.
-pub(crate) mod lookups_client {
+pub mod lookups_client {
     #![allow(
         unused_variables,
         dead_code,
@@ -5267,7 +5261,7 @@ pub(crate) mod lookups_client {
     }
 }
 /// Generated server implementations.
-pub(crate) mod lookups_server {
+pub mod lookups_server {
     #![allow(
         unused_variables,
         dead_code,
@@ -5437,7 +5431,6 @@ pub(crate) mod lookups_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5447,7 +5440,6 @@ pub struct TransactRequest {
     pub steps: ::prost::alloc::vec::Vec<TransactStep>,
 }
 /// The actions work like the calls of Registers with the same names.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactStep {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5461,10 +5453,8 @@ pub struct TransactStep {
 }
 /// Nested message and enum types in `TransactStep`.
 pub mod transact_step {
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Get {}
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Set {
         /// At most limits.value_bytes.
@@ -5477,10 +5467,8 @@ pub mod transact_step {
         #[prost(bool, tag = "3")]
         pub keep_ttl: bool,
     }
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Delete {}
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Increment {
         #[prost(sint64, tag = "1")]
@@ -5490,7 +5478,6 @@ pub mod transact_step {
         pub ttl_ms: u64,
     }
     /// It counts as a failed condition if the item does not exist.
-    #[non_exhaustive]
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Expire {
         /// The new time to live, or 0 to remove the expiry.
@@ -5498,7 +5485,6 @@ pub mod transact_step {
         pub ttl_ms: u64,
     }
     /// Required. To check an item without changing it, use get with a condition.
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
         #[prost(message, tag = "3")]
@@ -5513,7 +5499,6 @@ pub mod transact_step {
         Expire(Expire),
     }
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitRequest {
     /// If it is empty, the only step is on one item, and its sort key is the whole name of a register.
@@ -5524,7 +5509,6 @@ pub struct CommitRequest {
     #[prost(message, repeated, tag = "2")]
     pub steps: ::prost::alloc::vec::Vec<CommitStep>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitStep {
     /// Required. A step on a range needs its role on the group and the range's prefix.
@@ -5535,7 +5519,6 @@ pub struct CommitStep {
 pub mod commit_step {
     /// A step that requires its item to be a counter within bounds. An absent item counts as 0, and any
     /// other value than a counter fails with NOT_AN_INTEGER.
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Bounded {
         /// It must have no other condition.
@@ -5547,7 +5530,6 @@ pub mod commit_step {
         pub at_most: ::core::option::Option<i64>,
     }
     /// Required. A step on a range needs its role on the group and the range's prefix.
-    #[non_exhaustive]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
@@ -5566,7 +5548,6 @@ pub mod commit_step {
     }
 }
 /// It can exceed the 4 MiB that gRPC clients accept by default, so raise their limit to 5 MiB or more.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactResponse {
     /// False if a condition failed. Nothing was changed then.
@@ -5576,7 +5557,6 @@ pub struct TransactResponse {
     #[prost(message, repeated, tag = "2")]
     pub results: ::prost::alloc::vec::Vec<TransactResult>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactResult {
     /// The state after the transaction. All items that it has changed have the same version. A set or an
@@ -5594,7 +5574,6 @@ pub struct TransactResult {
     pub deleted_items: u64,
 }
 /// It needs the write role, and with missing_only the read role too.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterGroupLoadRequest {
     /// Up to 10,000 distinct registers of one slot, with 4 MiB of values. They must have no conditions.
@@ -5610,7 +5589,6 @@ pub struct RegisterGroupLoadRequest {
     #[prost(bool, tag = "4")]
     pub missing_only: bool,
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterGroupLoadResponse {
     #[prost(bool, tag = "1")]
@@ -5621,7 +5599,6 @@ pub struct RegisterGroupLoadResponse {
     #[prost(uint64, tag = "3")]
     pub deleted: u64,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterDumpRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5630,7 +5607,6 @@ pub struct RegisterDumpRequest {
     #[prost(uint32, tag = "2")]
     pub database: u32,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterDumpResponse {
     /// With the stored value.
@@ -5639,7 +5615,6 @@ pub struct RegisterDumpResponse {
     #[prost(enumeration = "RegisterType", tag = "2")]
     pub r#type: i32,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterQueryRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5666,7 +5641,6 @@ pub struct RegisterQueryRequest {
 /// A page ends at the limit, after 10,000 items, or once it has 1 MiB of names and values. It can be shorter, or even
 /// empty, if it passes more deleted items than a snapshot holds, or takes too long. Below feature level 7,
 /// it ends after 256 items, including deleted ones.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterQueryResponse {
     #[prost(message, repeated, tag = "1")]
@@ -5682,7 +5656,6 @@ pub struct RegisterQueryResponse {
     #[prost(bytes = "bytes", tag = "4")]
     pub range_version: ::prost::bytes::Bytes,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterItem {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5700,7 +5673,6 @@ pub struct RegisterItem {
     pub r#type: i32,
 }
 /// The fields are those of RegisterQueryRequest.
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterCountRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -5711,7 +5683,7 @@ pub struct RegisterCountRequest {
     pub page_token: ::prost::bytes::Bytes,
 }
 /// Generated client implementations.
-pub(crate) mod register_groups_client {
+pub mod register_groups_client {
     #![allow(
         unused_variables,
         dead_code,
@@ -5894,7 +5866,7 @@ pub(crate) mod register_groups_client {
     }
 }
 /// Generated server implementations.
-pub(crate) mod register_groups_server {
+pub mod register_groups_server {
     #![allow(
         unused_variables,
         dead_code,
@@ -6570,11 +6542,9 @@ pub mod diagnostics_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPolicyRequest {}
 /// Set at least one field. The other part of the policy stays as it is.
-#[non_exhaustive]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetPolicyRequest {
     /// 5 s to 365 days, or 0 to turn healing off
@@ -6584,7 +6554,6 @@ pub struct SetPolicyRequest {
     #[prost(uint64, optional, tag = "2")]
     pub hold_ms: ::core::option::Option<u64>,
 }
-#[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealingReport {
     /// whether the cluster has reached feature level 6
@@ -6616,7 +6585,7 @@ pub struct HealingReport {
     pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated client implementations.
-pub(crate) mod healing_client {
+pub mod healing_client {
     #![allow(
         unused_variables,
         dead_code,
@@ -6734,7 +6703,7 @@ pub(crate) mod healing_client {
     }
 }
 /// Generated server implementations.
-pub(crate) mod healing_server {
+pub mod healing_server {
     #![allow(
         unused_variables,
         dead_code,

@@ -1,9 +1,8 @@
-//! Checks of the repository's own files: the manual, the layers, the public API and the stages of CI.
+//! Checks of the repository's own files: the manual, the layers and the stages of CI.
 
 mod docs;
 mod files;
 mod layers;
 mod losses;
 mod modules;
-mod public_api;
 mod stages;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quote::ToTokens as _;
-use syn::{Attribute, Ident, Item, ItemUse, UseTree, Visibility};
+use syn::{Attribute, Ident, Item, UseTree};
 
 /// The path of a module. That of the crate root is empty.
 pub type ModulePath = Vec<String>;
@@ -24,8 +24,6 @@ pub struct Import {
     pub path: Vec<String>,
     /// `None` for a glob.
     pub name: Option<String>,
-    pub is_public: bool,
-    pub attributes: Vec<Attribute>,
 }
 
 pub enum Definition<'a> {
@@ -58,7 +56,7 @@ impl Modules {
         while let Some(item) = items.pop() {
             match &item {
                 _ if !tests && is_for_tests(&item) => continue,
-                Item::Use(it) => flatten(&it.tree, &[], it, &mut module.imports),
+                Item::Use(it) => flatten(&it.tree, &[], &mut module.imports),
                 // Only the crate root includes a file: the generated code.
                 Item::Macro(it) if segments(&it.mac.path) == ["include"] => {
                     let file = it.mac.parse_body::<syn::LitStr>().unwrap().value();
@@ -149,7 +147,7 @@ impl Modules {
 }
 
 impl Definition<'_> {
-    pub fn into_module(self) -> Option<ModulePath> {
+    fn into_module(self) -> Option<ModulePath> {
         match self {
             Self::Module(path) => Some(path),
             Self::Item(_) => None,
@@ -157,31 +155,27 @@ impl Definition<'_> {
     }
 }
 
-/// The name, visibility and attributes of an item that has a name.
-pub fn head(item: &Item) -> Option<(&Ident, &Visibility, &[Attribute])> {
+/// The name and attributes of an item that has a name.
+fn head(item: &Item) -> Option<(&Ident, &[Attribute])> {
     Some(match item {
-        Item::Const(it) => (&it.ident, &it.vis, &it.attrs),
-        Item::Enum(it) => (&it.ident, &it.vis, &it.attrs),
-        Item::Fn(it) => (&it.sig.ident, &it.vis, &it.attrs),
-        Item::Mod(it) => (&it.ident, &it.vis, &it.attrs),
-        Item::Static(it) => (&it.ident, &it.vis, &it.attrs),
-        Item::Struct(it) => (&it.ident, &it.vis, &it.attrs),
-        Item::Trait(it) => (&it.ident, &it.vis, &it.attrs),
-        Item::Type(it) => (&it.ident, &it.vis, &it.attrs),
+        Item::Const(it) => (&it.ident, &it.attrs),
+        Item::Enum(it) => (&it.ident, &it.attrs),
+        Item::Fn(it) => (&it.sig.ident, &it.attrs),
+        Item::Mod(it) => (&it.ident, &it.attrs),
+        Item::Static(it) => (&it.ident, &it.attrs),
+        Item::Struct(it) => (&it.ident, &it.attrs),
+        Item::Trait(it) => (&it.ident, &it.attrs),
+        Item::Type(it) => (&it.ident, &it.attrs),
         _ => return None,
     })
 }
 
-pub fn is_public(visibility: &Visibility) -> bool {
-    matches!(visibility, Visibility::Public(_))
-}
-
-pub fn segments(path: &syn::Path) -> Vec<String> {
+fn segments(path: &syn::Path) -> Vec<String> {
     path.segments.iter().map(|segment| segment.ident.to_string()).collect()
 }
 
 /// Whether these attributes leave an item out of the library that applications get.
-pub fn needs_cfg_test(attributes: &[Attribute]) -> bool {
+fn needs_cfg_test(attributes: &[Attribute]) -> bool {
     let conditions = attributes.iter().filter(|it| it.path().is_ident("cfg"));
     let mut conditions =
         conditions.map(|it| it.meta.to_token_stream().to_string().replace(' ', ""));
@@ -194,7 +188,7 @@ fn is_for_tests(item: &Item) -> bool {
     needs_cfg_test(match item {
         Item::Use(it) => &it.attrs,
         Item::Impl(it) => &it.attrs,
-        _ => head(item).map_or(&[], |it| it.2),
+        _ => head(item).map_or(&[], |it| it.1),
     })
 }
 
@@ -212,22 +206,17 @@ fn read(file: &Path) -> Vec<Item> {
     syn::parse_file(&fs::read_to_string(file).unwrap()).unwrap().items
 }
 
-fn flatten(tree: &UseTree, prefix: &[String], item: &ItemUse, imports: &mut Vec<Import>) {
+fn flatten(tree: &UseTree, prefix: &[String], imports: &mut Vec<Import>) {
     let with = |last: &Ident| [prefix, &[last.to_string()]].concat();
     let (path, name) = match tree {
-        UseTree::Path(it) => return flatten(&it.tree, &with(&it.ident), item, imports),
+        UseTree::Path(it) => return flatten(&it.tree, &with(&it.ident), imports),
         UseTree::Group(it) => {
-            return it.items.iter().for_each(|tree| flatten(tree, prefix, item, imports));
+            return it.items.iter().for_each(|tree| flatten(tree, prefix, imports));
         }
         UseTree::Name(it) if it.ident == "self" => (prefix.to_vec(), prefix.last().cloned()),
         UseTree::Name(it) => (with(&it.ident), Some(it.ident.to_string())),
         UseTree::Rename(it) => (with(&it.ident), Some(it.rename.to_string())),
         UseTree::Glob(_) => (prefix.to_vec(), None),
     };
-    imports.push(Import {
-        path,
-        name,
-        is_public: is_public(&item.vis),
-        attributes: item.attrs.clone(),
-    });
+    imports.push(Import { path, name });
 }

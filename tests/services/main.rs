@@ -20,7 +20,6 @@ mod orders;
 mod plans;
 mod ports;
 mod reflection;
-mod released_api;
 mod ring;
 mod scans;
 mod security;

@@ -1,7 +1,4 @@
 //! Compiles the protocol definitions into `proto/generated`. Run it with `proto/generate`.
-//!
-//! Generated items that `proto/frozen.txt` does not list can grow without breaking programs: types
-//! are `#[non_exhaustive]`, and services are private to the crate.
 
 mod stubs;
 
@@ -10,9 +7,6 @@ use std::{env, fs};
 
 use anyhow::Context as _;
 use protox::prost_reflect::{DescriptorPool, ServiceDescriptor};
-
-/// Full protobuf names, one on each line.
-const FROZEN: &str = include_str!("../../frozen.txt");
 
 const FILES: [&str; 12] = [
     "proto/coterie/v1/kv.proto",
@@ -45,10 +39,6 @@ fn main() -> anyhow::Result<()> {
         builder =
             builder.type_attribute(format!(".coterie.v1.{name}"), "#[derive(serde::Serialize)]");
     }
-    // Without a leading dot, a path does not also match the types that are nested in it.
-    for name in type_names(&pool).iter().filter(|name| !is_frozen(name)) {
-        builder = builder.type_attribute(name, "#[non_exhaustive]");
-    }
     builder.bytes(".").codec_path("crate::codec::SmallBuffers").compile_fds(descriptors)?;
 
     let path = out.join("coterie.v1.rs");
@@ -57,20 +47,6 @@ fn main() -> anyhow::Result<()> {
         edit_service(&mut file, &service)?;
     }
     Ok(fs::write(path, HEADER.to_owned() + &prettyplease::unparse(&file))?)
-}
-
-fn is_frozen(name: &str) -> bool {
-    FROZEN.lines().any(|line| line == name)
-}
-
-/// The full names of all messages, oneofs and enums, including nested ones.
-fn type_names(pool: &DescriptorPool) -> Vec<String> {
-    let mut names: Vec<_> = pool.all_enums().map(|it| it.full_name().to_owned()).collect();
-    for message in pool.all_messages() {
-        names.push(message.full_name().to_owned());
-        names.extend(message.oneofs().map(|it| it.full_name().to_owned()));
-    }
-    names
 }
 
 /// Makes the changes to a service's two modules for which tonic has no option.
@@ -82,9 +58,6 @@ fn edit_service(file: &mut syn::File, service: &ServiceDescriptor) -> anyhow::Re
             _ => None,
         });
         let module = module.with_context(|| format!("there is no module {name}"))?;
-        if !is_frozen(service.full_name()) {
-            module.vis = syn::parse_quote!(pub(crate));
-        }
         stubs::share_unary_code(module, service)?;
     }
     Ok(())

@@ -28,9 +28,6 @@ use crate::metrics::Limit;
 use crate::metrics::quiet::Quiet;
 use crate::security::{Port, Security};
 
-/// Users name this target in `log.level`.
-const LOG_TARGET: &str = "coterie::api::connection";
-
 /// The pause after a failed accept: it fails while file descriptors are used up.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 /// How often a new connection looks for room while others are being evicted.
@@ -186,13 +183,13 @@ impl Incoming {
                         return Poll::Ready((self.connection(stream, from, room), from));
                     }
                     let _ = stream.into_std().and_then(|mut it| it.write_all(self.refusal));
-                    tracing::debug!(target: LOG_TARGET, %from, "closed a connection: too many connections");
+                    tracing::debug!(%from, "closed a connection: too many connections");
                 }
                 Err(error) => {
                     if !Limit::report_if_out_of_files(&error)
                         && let Some(suppressed) = self.quiet.allow()
                     {
-                        tracing::warn!(target: LOG_TARGET, %error, suppressed, "failed to accept a connection");
+                        tracing::warn!(%error, suppressed, "failed to accept a connection");
                     }
                     self.pause = Some(Box::pin(sleep(PAUSE_AFTER_FAILURE)));
                 }

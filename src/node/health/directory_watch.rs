@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use crate::node::lifecycle::ending::Ending;
 
-const LOG_TARGET: &str = "coterie::node::directory_watch";
 /// A check takes a few system calls, all answered from the kernel's caches.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 const IDENTITY: &str = "IDENTITY";
@@ -129,7 +128,7 @@ fn report(lost: &Lost, ending: &Ending) {
          other replicas"
     );
     if ending.has_failed() {
-        tracing::error!(target: LOG_TARGET, "{reason}");
+        tracing::error!("{reason}");
     } else {
         ending.fail(reason);
     }

@@ -11,7 +11,6 @@ use crate::node::handle::NodeHandle;
 use crate::node::host::hosted::HostedWorker;
 use crate::node::top::collect::follow_distance;
 
-const LOG_TARGET: &str = "coterie::node::readiness";
 /// How often readiness is checked until the node is ready.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// How often a node checks for a majority, until it has reached one.
@@ -56,7 +55,7 @@ async fn log_progress<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHa
         tokio::time::sleep(CHECK_EVERY).await;
     }
     let after_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-    tracing::info!(target: LOG_TARGET, after_ms, "ready");
+    tracing::info!(after_ms, "ready");
 
     let unreachable = || missing_members(&handle.placements(), &handle.members());
     let mut missing = unreachable();
@@ -79,7 +78,7 @@ async fn log_isolation<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeH
             reachable <= 1 && (members.len() > 1 || !handle.has_reached_majority())
         };
         if let Some(alone_for) = isolation.warning(is_alone, Instant::now()) {
-            tracing::warn!(target: LOG_TARGET, "{}", alone(alone_for, handle.seeds()));
+            tracing::warn!("{}", alone(alone_for, handle.seeds()));
         }
         tokio::time::sleep(LOG_AFTER).await;
     }
@@ -133,7 +132,7 @@ impl WaitLog {
         }
         let line = line();
         if self.line.as_ref() != Some(&line) || self.at.elapsed() >= REPEAT_AFTER {
-            tracing::info!(target: LOG_TARGET, "{line}");
+            tracing::info!("{line}");
             *self = Self { at: Instant::now(), line: Some(line) };
         }
     }

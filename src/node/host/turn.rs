@@ -40,8 +40,6 @@ use crate::sync::pool::ThreadPool;
 use crate::telemetry::Traces;
 use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
 
-const LOG_TARGET: &str = "coterie::node::host";
-
 pub(super) const NEVER: u64 = u64::MAX;
 
 /// The reply to a request, unless it exceeds its allowance.
@@ -164,7 +162,7 @@ impl<C> Shared<C> {
     fn read_failed(&self, error: &StoreError) -> ReadFailed {
         if let Some(others) = self.quiet.allow() {
             let source = std::error::Error::source(error).map(ToString::to_string);
-            tracing::error!(target: LOG_TARGET, %error, source, others, "cannot read from storage");
+            tracing::error!(%error, source, others, "cannot read from storage");
         }
         ReadFailed
     }

@@ -15,8 +15,6 @@ use crate::store::removed::{self, Stage};
 use crate::store::{self, DataFolder, Flag, Opened, Resources, StoreOptions};
 use crate::types::NodeId;
 
-const LOG_TARGET: &str = "coterie::node::start";
-
 /// An open data directory.
 pub(super) struct Directory {
     pub opened: Opened,
@@ -43,14 +41,13 @@ impl Directory {
         if control::was_removed(&directory.meta, id) {
             if let Err(error) = removed::note_removal(path) {
                 tracing::warn!(
-                    target: LOG_TARGET, %error,
+                    %error,
                     "failed to record the removal in the data directory, so this node does not \
                      deliver its unsent writes"
                 );
             }
             let quarantined = store::set_aside(directory.opened)?;
             tracing::warn!(
-                target: LOG_TARGET,
                 "node ID {id} was removed from the cluster; its data is quarantined in {}; this \
                  node starts empty with a new ID",
                 quarantined.display(),
@@ -68,7 +65,7 @@ impl Directory {
             recovery::check_partitions(settings, &directory.opened, &directory.meta)?;
         }
         if let Err(error) = Flag::Consent.set(path, settings.recovery.rollback) {
-            tracing::warn!(target: LOG_TARGET, %error, "failed to record the recovery setting in the data directory");
+            tracing::warn!(%error, "failed to record the recovery setting in the data directory");
         }
         warn_of_quarantined_engines(path);
         Ok(directory)
@@ -105,7 +102,6 @@ impl<'a> Opener<'a> {
         let (directory, loss) = self.open_quietly()?;
         if let Some(loss) = loss {
             tracing::warn!(
-                target: LOG_TARGET,
                 "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
                  node ID ({}) and is rebuilt from the other replicas",
                 directory.opened.folder.id()
@@ -153,7 +149,6 @@ fn warn_of_quarantined_engines(directory: &Path) {
     let engines = store::quarantined_engines(directory).unwrap_or_default();
     for engine in engines.iter().filter(|engine| Stage::of(engine) == Stage::Kept) {
         tracing::warn!(
-            target: LOG_TARGET,
             "{0} is a quarantined engine, which may hold the last copy of some data. Keep it until \
              you have checked the cluster's data, or move it to another volume to free space. \
              `coterie salvage {0}` reads it",

@@ -7,8 +7,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sync::lock;
 
-const LOG_TARGET: &str = "coterie::node::ending";
-
 /// A node had to stop. Its log has said why when it found out: see [`Ending::fail`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -39,7 +37,7 @@ impl Ending {
         let mut first = lock(&self.0.reason);
         if first.is_none() {
             let reason = reason.into();
-            tracing::error!(target: LOG_TARGET, "this node is stopping: {reason}");
+            tracing::error!("this node is stopping: {reason}");
             *first = Some(reason);
         }
         drop(first);
@@ -54,7 +52,7 @@ impl Ending {
 
     /// The node has left the ring for good, and stops as if it were told to.
     pub fn leave(&self, reason: &str) {
-        tracing::info!(target: LOG_TARGET, "{reason}; this node is stopping");
+        tracing::info!("{reason}; this node is stopping");
         self.0.left.cancel();
     }
 

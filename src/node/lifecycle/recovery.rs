@@ -21,7 +21,6 @@ use crate::store::{
 use crate::text::{count, some_of};
 use crate::types::{Boot, CommitNumber, Generation, Key, NodeId, Partition};
 
-const LOG_TARGET: &str = "coterie::node::start";
 /// How much of the records is checked against the configured number of partitions.
 const SAMPLE_BYTES: usize = 16 << 20;
 
@@ -90,7 +89,6 @@ pub(super) fn recover(
             report(store, &survey, &problems);
         }
         None => tracing::warn!(
-            target: LOG_TARGET,
             "recovered nothing, because the data directory has no readable engine. All of this \
              node's data is missing, unless other replicas have it"
         ),
@@ -145,7 +143,7 @@ fn choose_source(settings: &Config, current: &[(Bytes, Bytes)]) -> anyhow::Resul
     let mut without_data = None;
     let engines = store::quarantined_engines(&settings.node.data);
     for engine in engines.context("listing the data directory")? {
-        tracing::info!(target: LOG_TARGET, "reading {} to recover it", engine.display());
+        tracing::info!("reading {} to recover it", engine.display());
         let store = OfflineStore::open_quarantined(&engine)?;
         let control: Entries = store.scan(Space::Meta, META_PREFIX).collect();
         if !control::may_recover(&control, current) {
@@ -224,7 +222,7 @@ fn report(store: &OfflineStore, survey: &Survey, problems: &[String]) {
         )
     };
     let records = count(survey.entries, "record");
-    tracing::warn!(target: LOG_TARGET, "recovered {records} from {}. {missing}", store.path.display());
+    tracing::warn!("recovered {records} from {}. {missing}", store.path.display());
 }
 
 /// The partitions whose keys or registers are in a corrupt block.

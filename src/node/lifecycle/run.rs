@@ -31,7 +31,6 @@ use crate::node::telemetry::hint_age;
 use crate::redis;
 use crate::telemetry::{self, TelemetryError};
 
-const LOG_TARGET: &str = "coterie::node::run";
 /// Requests under way may end for so long after the node was told to stop.
 const DRAIN_FOR: Duration = Duration::from_secs(5);
 /// Calls that have been answered may close for so long.
@@ -189,7 +188,7 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     let _ = tokio::time::timeout(CLOSE_FOR, closed).await;
     let reason = ending.reason();
     if reason.is_none() {
-        tracing::info!(target: LOG_TARGET, "stopped");
+        tracing::info!("stopped");
     }
     if let Some(logs) = logs {
         logs.flush().await;
@@ -232,7 +231,6 @@ fn log_addresses(settings: &Config) {
         settings.redis.addresses().map(|it| it.map(tracing::field::display));
     let listen = &settings.listen;
     tracing::info!(
-        target: LOG_TARGET,
         name = %settings.node.name, client = %listen.client, internal = %listen.internal,
         admin = %listen.admin, redis = standalone, redis_cluster = cluster,
         data = %settings.node.data.display(), "listening"
@@ -267,7 +265,7 @@ async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
         }
     };
     tokio::select! {
-        () = shutdown => tracing::info!(target: LOG_TARGET, "stopping: no longer accepting requests"),
+        () = shutdown => tracing::info!("stopping: no longer accepting requests"),
         () = node.ending().left() => {}
         () = node.ending().failed() => {}
     }
@@ -293,7 +291,7 @@ async fn stop<W: HostedWorker, K: ControlCore + Reports>(node: Node<W, K>) {
     }
     match tokio::time::timeout(STOP_FOR, stopped).await {
         Ok(Ok(())) => {}
-        Ok(Err(_)) => tracing::error!(target: LOG_TARGET, "shutdown failed"),
+        Ok(Err(_)) => tracing::error!("shutdown failed"),
         Err(_) => ending.fail("the store did not close in time"),
     }
 }
@@ -335,7 +333,7 @@ async fn drain<W: HostedWorker, K: ControlCore + Reports>(
     node.drain();
     while let left @ 1.. = node.handle.in_flight() {
         if Instant::now() > deadline {
-            return tracing::warn!(target: LOG_TARGET, left, "aborting requests that are still running");
+            return tracing::warn!(left, "aborting requests that are still running");
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

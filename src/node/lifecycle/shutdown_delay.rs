@@ -9,7 +9,6 @@ use crate::node::health::collector::{self, LocalNode};
 use crate::proto::{ClusterView, NodeView};
 use crate::protocol::control::Cause;
 
-const LOG_TARGET: &str = "coterie::node::shutdown_delay";
 /// The grace period of manifests that do not state theirs.
 const GRACE_DEFAULT: Duration = Duration::from_secs(3630);
 /// The part of the grace period that the `preStop` hook and the shutdown itself need.
@@ -26,11 +25,11 @@ pub(crate) async fn wait(node: &impl LocalNode, grace: Option<Duration>) {
         let ring_size = node.placements().first().map_or(0, |it| it.members.len());
         let Some(peer) = rebuilding_peer(&view, ring_size, awaited.as_deref()) else { return };
         if start.elapsed() >= limit {
-            return tracing::warn!(target: LOG_TARGET, "stopping although {peer} is still rebuilding");
+            return tracing::warn!("stopping although {peer} is still rebuilding");
         }
         if awaited.replace(peer.to_owned()).is_none() {
             let seconds = limit.as_secs();
-            tracing::warn!(target: LOG_TARGET, "delaying the shutdown for up to {seconds} s, until {peer} is rebuilt");
+            tracing::warn!("delaying the shutdown for up to {seconds} s, until {peer} is rebuilt");
         }
         tokio::time::sleep(POLL_EVERY).await;
     }

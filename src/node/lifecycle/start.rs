@@ -34,7 +34,6 @@ use crate::store::{self, Committer, DataFolder, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
 use crate::types::{Boot, NodeId, NodeName, Now, Stamp};
 
-const LOG_TARGET: &str = "coterie::node::start";
 /// The data path's loop turns at least this often, so that one can see that it does.
 const BEAT_EVERY: Duration = Duration::from_secs(1);
 
@@ -258,7 +257,7 @@ fn inject_read_delay(store: &FjallStore) -> anyhow::Result<()> {
         let delay = units::duration(&text).with_context(|| {
             format!("{READ_DELAY_VARIABLE} is `{text}`: expected a duration such as 1ms")
         })?;
-        tracing::warn!(target: LOG_TARGET, "{READ_DELAY_VARIABLE} is set: uncached reads are delayed by {text}");
+        tracing::warn!("{READ_DELAY_VARIABLE} is set: uncached reads are delayed by {text}");
         store.delay_reads(delay);
     }
     Ok(())
@@ -313,7 +312,7 @@ async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
     let (directory, initial) = (settings.node.data.clone(), settings.control().founders);
     let note = move || DataFolder::note_cluster(&settings.node.data, &settings.cluster.name);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(note).await {
-        tracing::warn!(target: LOG_TARGET, %error, "failed to record the cluster name in the data directory");
+        tracing::warn!(%error, "failed to record the cluster name in the data directory");
     }
     note_resizing(host, directory, &initial).await;
 }

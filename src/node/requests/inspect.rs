@@ -16,7 +16,6 @@ use crate::protocol::worker::inspect::{
 use crate::store::{Space, Store, StoreError};
 use crate::types::{Key, NodeName, Partition};
 
-const LOG_TARGET: &str = "coterie::node::inspect";
 /// Bytes of hints that are read at a time.
 const PAGE_BYTES: usize = 1 << 20;
 
@@ -47,7 +46,7 @@ pub(crate) async fn key_in(
         found.map(|found| (!is_newer).then_some(found))
     };
     elsewhere(look).await?.ok_or_else(|| {
-        tracing::error!(target: LOG_TARGET, "a stored record is in a newer format than this build can read");
+        tracing::error!("a stored record is in a newer format than this build can read");
         ReadFailed
     })
 }
@@ -61,13 +60,12 @@ async fn elsewhere<T: Send + 'static>(
     look: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, ReadFailed> {
     let looked = tokio::task::spawn_blocking(look).await;
-    let looked = looked.map_err(
-        |error| tracing::error!(target: LOG_TARGET, %error, "the stored data was not inspected"),
-    );
+    let looked =
+        looked.map_err(|error| tracing::error!(%error, "the stored data was not inspected"));
     let found = looked.map_err(|()| ReadFailed)?;
     found.map_err(|error| {
         let source = std::error::Error::source(&error).map(ToString::to_string);
-        tracing::error!(target: LOG_TARGET, %error, source, "cannot read from storage");
+        tracing::error!(%error, source, "cannot read from storage");
         ReadFailed
     })
 }

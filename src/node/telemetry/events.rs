@@ -3,53 +3,49 @@
 use crate::protocol::worker::WorkerEvent;
 use crate::types::NodeId;
 
-const LOG_TARGET: &str = "coterie::node::events";
-
 /// Logs one event. `name_of` gives the name of a peer.
 #[expect(clippy::too_many_lines, reason = "one arm for each event")]
 pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
     match event {
         WorkerEvent::RecordLost(partition, key) => {
-            tracing::error!(target: LOG_TARGET, %partition, ?key, "a stored record is corrupt; rebuilding it");
+            tracing::error!(%partition, ?key, "a stored record is corrupt; rebuilding it");
         }
         WorkerEvent::RecordRebuilt(partition, key) => {
-            tracing::warn!(target: LOG_TARGET, %partition, ?key, "rebuilt a corrupt record from the other replicas");
+            tracing::warn!(%partition, ?key, "rebuilt a corrupt record from the other replicas");
         }
         WorkerEvent::TenureEnded(partition, why) => {
-            tracing::debug!(target: LOG_TARGET, %partition, why, "started a new actor epoch");
+            tracing::debug!(%partition, why, "started a new actor epoch");
         }
         WorkerEvent::PassedAgain(_) | WorkerEvent::OfferRetried(_) => {
-            tracing::debug!(target: LOG_TARGET, "repeating a write: a replica that may have it did not answer");
+            tracing::debug!("repeating a write: a replica that may have it did not answer");
         }
         WorkerEvent::HintUnknown { from, name, target } => {
             let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);
-            tracing::warn!(target: LOG_TARGET, peer, %target, "a peer sent a hint for a node that is not a member");
+            tracing::warn!(peer, %target, "a peer sent a hint for a node that is not a member");
         }
         WorkerEvent::HintsFull => tracing::warn!(
-            target: LOG_TARGET,
             "hint storage is full (hints.max_bytes); writes that need a sloppy quorum may \
              fail until the unavailable replicas return"
         ),
         WorkerEvent::ReplayStarted(target) => {
-            tracing::info!(target: LOG_TARGET, peer = name_of(*target), "replaying hints");
+            tracing::info!(peer = name_of(*target), "replaying hints");
         }
         WorkerEvent::ReplayDone(target, delivered) => {
-            tracing::info!(target: LOG_TARGET, peer = name_of(*target), delivered, "hinted handoff is complete");
+            tracing::info!(peer = name_of(*target), delivered, "hinted handoff is complete");
         }
         WorkerEvent::Mended(peer, records) => {
             let peer = name_of(*peer);
-            tracing::debug!(target: LOG_TARGET, peer, records, "anti-entropy exchanged records");
+            tracing::debug!(peer, records, "anti-entropy exchanged records");
         }
         WorkerEvent::PartitionRebuilt(partition, left) => {
-            tracing::debug!(target: LOG_TARGET, %partition, left, "rebuilt a lost partition");
+            tracing::debug!(%partition, left, "rebuilt a lost partition");
             if *left == 0 {
-                tracing::info!(target: LOG_TARGET, "rebuilt all lost partitions from the other replicas");
+                tracing::info!("rebuilt all lost partitions from the other replicas");
             }
         }
         WorkerEvent::RecordRefused(peer, what) => {
             let peer = name_of(*peer);
             tracing::warn!(
-                target: LOG_TARGET,
                 peer,
                 what,
                 "rejected a corrupt or unexpected record from a peer; further ones are \
@@ -58,45 +54,44 @@ pub(crate) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
         }
         WorkerEvent::SyncRefused(peer, why) => {
             let peer = name_of(*peer);
-            tracing::warn!(target: LOG_TARGET, peer, why, "anti-entropy aborted: invalid message from the peer");
+            tracing::warn!(peer, why, "anti-entropy aborted: invalid message from the peer");
         }
         WorkerEvent::SyncStopped(peer, why) => {
             let peer = name_of(*peer);
-            tracing::info!(target: LOG_TARGET, peer, why, "anti-entropy was interrupted and will be retried");
+            tracing::info!(peer, why, "anti-entropy was interrupted and will be retried");
         }
         WorkerEvent::TreeRebuilt(partition) => {
-            tracing::warn!(target: LOG_TARGET, %partition, "rebuilt a Merkle tree that did not match the data");
+            tracing::warn!(%partition, "rebuilt a Merkle tree that did not match the data");
         }
         WorkerEvent::RoundOver(partition, records) => {
-            tracing::debug!(target: LOG_TARGET, %partition, records, "tombstone GC finished on all members");
+            tracing::debug!(%partition, records, "tombstone GC finished on all members");
         }
         WorkerEvent::RoundWaits(partition, members) => {
-            tracing::warn!(target: LOG_TARGET, %partition, ?members, "tombstone GC is waiting for these members");
+            tracing::warn!(%partition, ?members, "tombstone GC is waiting for these members");
         }
         WorkerEvent::GcWaits(members) => {
             let members: Vec<_> = members.iter().map(crate::types::NodeName::as_str).collect();
-            tracing::warn!(target: LOG_TARGET, ?members, "tombstone GC is paused until these members are reachable or removed");
+            tracing::warn!(
+                ?members,
+                "tombstone GC is paused until these members are reachable or removed"
+            );
         }
         WorkerEvent::CaughtUp(partition) => tracing::info!(
-            target: LOG_TARGET,
             %partition,
             "this replica missed a tombstone GC round; it has caught up and is being rebuilt"
         ),
         WorkerEvent::KeptAll(partition) => tracing::warn!(
-            target: LOG_TARGET,
             %partition,
             "this replica missed a tombstone GC round whose contents are no longer known; its \
              data is kept, so a deleted value may reappear"
         ),
         WorkerEvent::SetAside(partition) => tracing::error!(
-            target: LOG_TARGET,
             %partition,
             "this replica missed tombstone GC rounds that no other replica remembers; its \
              records that a newer replica lacks are deleted if every other replica is newer and \
              fully rebuilt, and otherwise quarantined"
         ),
         WorkerEvent::QuarantineChecked { freed, kept } => tracing::info!(
-            target: LOG_TARGET,
             freed_bytes = freed,
             kept_bytes = kept,
             "checked the quarantined records; those that may be a last copy are kept"

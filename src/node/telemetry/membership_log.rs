@@ -11,7 +11,6 @@ use crate::protocol::step::Reach;
 use crate::sync::lock;
 use crate::types::{NodeId, NodeName};
 
-const LOG_TARGET: &str = "coterie::node::membership_log";
 /// Enough for a rolling restart of 30 nodes.
 const EVENTS_MAX: usize = 64;
 
@@ -157,15 +156,15 @@ fn log(name: &NodeName, change: Change) {
     let peer = name.as_str();
     match change {
         Change::Joined => {
-            tracing::info!(target: LOG_TARGET, peer, "member {peer} joined the cluster");
+            tracing::info!(peer, "member {peer} joined the cluster");
         }
-        Change::Left => tracing::info!(target: LOG_TARGET, peer, "member {peer} left the cluster"),
+        Change::Left => tracing::info!(peer, "member {peer} left the cluster"),
         Change::Replaced => {
-            tracing::info!(target: LOG_TARGET, peer, "member {peer} has a new node ID");
+            tracing::info!(peer, "member {peer} has a new node ID");
         }
-        Change::Down => tracing::warn!(target: LOG_TARGET, peer, "member {peer} is down"),
-        Change::Back => tracing::info!(target: LOG_TARGET, peer, "member {peer} is back up"),
-        Change::Up => tracing::info!(target: LOG_TARGET, peer, "member {peer} is up"),
+        Change::Down => tracing::warn!(peer, "member {peer} is down"),
+        Change::Back => tracing::info!(peer, "member {peer} is back up"),
+        Change::Up => tracing::info!(peer, "member {peer} is up"),
     }
 }
 

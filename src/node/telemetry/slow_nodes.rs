@@ -7,8 +7,6 @@ use crate::protocol::placement::View;
 use crate::sync::lock;
 use crate::types::NodeId;
 
-const LOG_TARGET: &str = "coterie::node::slow_nodes";
-
 #[derive(Default)]
 pub(crate) struct SlowNodes(Mutex<Vec<NodeId>>);
 
@@ -18,14 +16,13 @@ impl SlowNodes {
         let before = std::mem::replace(&mut *lock(&self.0), slow.to_vec());
         for &node in slow.iter().filter(|node| !before.contains(node)) {
             tracing::warn!(
-                target: LOG_TARGET,
                 member = name_of(node),
                 "a member responds much more slowly than the others, so requests avoid it; check \
                  its disk, network and CPU"
             );
         }
         for &node in before.iter().filter(|node| !slow.contains(node)) {
-            tracing::info!(target: LOG_TARGET, member = name_of(node), "a member no longer counts as slow");
+            tracing::info!(member = name_of(node), "a member no longer counts as slow");
         }
     }
 

@@ -11,8 +11,6 @@ use crate::metrics::Reason;
 use crate::redis::reply::Error;
 use crate::text::printable;
 
-/// Users name this target in `log.level`.
-const LOG_TARGET: &str = "coterie::metrics::commands";
 /// Bounds what a client can put into the log, and the size of `status` metadata.
 const NAME_BYTES_MAX: usize = 48;
 const MESSAGE_BYTES_MAX: usize = 192;
@@ -60,7 +58,6 @@ pub(super) fn report<B>(
         let [command, name, library, user] =
             [command, name, library, user].map(|it| Some(it).filter(|it| !it.is_empty()));
         tracing::warn!(
-            target: LOG_TARGET,
             reason,
             command,
             client,

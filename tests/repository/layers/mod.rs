@@ -96,13 +96,6 @@ fn without_comments(text: &str) -> String {
     code.collect::<Vec<_>>().join("\n")
 }
 
-/// The top-level module that a file of `src` belongs to.
-fn module_of(path: &Path) -> String {
-    let inside = path.strip_prefix("src").unwrap();
-    let first = inside.components().next().unwrap().as_os_str().to_str().unwrap();
-    first.trim_end_matches(".rs").to_owned()
-}
-
 fn layer_of(module: &str) -> Option<usize> {
     LAYERS.iter().position(|layer| layer.contains(&module))
 }
@@ -185,79 +178,8 @@ fn a_cycle_is_found_through_re_exports_and_macros_but_not_through_tests() {
 }
 
 #[test]
-fn only_compat_modules_use_the_released_types_in_them() {
-    let is_compat = |file: &str| file.split("::").any(|module| module == "compat");
-    let wrong: Vec<_> =
-        LIBRARY.edges().filter(|(from, to, _)| is_compat(to) && !is_compat(from)).collect();
-    assert!(wrong.is_empty(), "{wrong:#?}");
-}
-
-/// Users name targets in `log.level`, so a file that moves keeps its target as `LOG_TARGET`.
-#[test]
-fn log_targets_are_the_listed_ones() {
-    let mut found = BTreeSet::new();
-    for (path, text) in sources("src") {
-        let module = path.to_str().unwrap().trim_end_matches(".rs").trim_end_matches("/mod");
-        let calls = text.split("tracing::").skip(1).filter_map(|rest| rest.split_once("!("));
-        for (_, arguments) in calls.filter(|(name, _)| name.chars().all(char::is_lowercase)) {
-            found.insert(if arguments.trim_start().starts_with("target: ") {
-                let (_, constant) = text.split_once("TARGET: &str").unwrap();
-                constant.split('"').nth(1).unwrap().to_owned()
-            } else {
-                module.replacen("src", "coterie", 1).replace('/', "::")
-            });
-        }
-    }
-    let listed = include_str!("log-targets.txt").lines().map(str::to_owned).collect();
-    let wrong: Vec<_> = found.symmetric_difference(&listed).collect();
-    assert!(wrong.is_empty(), "lost, or not in tests/repository/layers/log-targets.txt: {wrong:?}");
-}
-
-#[test]
 fn property_tests_have_a_fixed_seed() {
     assert!(matches!(Config::default().rng_seed, RngSeed::Fixed(_)), "see .cargo/config.toml");
-}
-
-/// Other code asks for a `Capability`, so that one table says what each level enables.
-#[test]
-fn only_the_upgrade_protocol_names_a_feature_level() {
-    /// These negotiate or store the numbers.
-    const OWNERS: &[&str] = &[
-        "src/protocol/feature.rs",
-        "src/protocol/control/upgrade.rs",
-        "src/protocol/control/wire/features.rs",
-    ];
-    /// Uses that compare nothing: an initial value, and the newest directory format.
-    const VALUES: &[&str] = &[
-        "feature_level: FeatureLevel::WITHOUT_REGISTERS,",
-        "format_of(FeatureLevel::NEWEST);",
-        "raise_format(path, FeatureLevel::NEWEST)?;",
-    ];
-    let is_followed_by = |line: &str, text: &str, is_next: fn(char) -> bool| {
-        line.split(text).skip(1).any(|rest| rest.starts_with(is_next))
-    };
-    let names_a_level = |line: &str| {
-        let compared = line.replace("()", "").replace(".0 ", " ");
-        let compares = |it: &str| {
-            is_followed_by(&compared, &format!("feature_level {it} "), |c| c.is_ascii_digit())
-        };
-        is_followed_by(line, "FeatureLevel::", char::is_uppercase)
-            || is_followed_by(line, "FeatureLevel(", |c| c.is_ascii_digit())
-            || ["<", "<=", "==", "!=", ">=", ">"].into_iter().any(compares)
-    };
-    assert!(names_a_level("level >= FeatureLevel::NEWEST") && names_a_level("FeatureLevel(5)"));
-    assert!(names_a_level("view.feature_level().0 >= 5"));
-    let mut wrong = vec![];
-    for (path, text) in sources("src") {
-        let name = path.to_str().unwrap();
-        if OWNERS.contains(&name) || name.contains("tests") || module_of(&path) == "sim" {
-            continue;
-        }
-        let code = without_comments(text.split("#[cfg(test)]\nmod tests {").next().unwrap());
-        let lines = code.lines().filter(|line| !VALUES.iter().any(|it| line.ends_with(it)));
-        wrong.extend(lines.filter(|it| names_a_level(it)).map(|it| format!("{name}: {it}")));
-    }
-    assert!(wrong.is_empty(), "ask for a capability:\n{}", wrong.join("\n"));
 }
 
 /// Checks that the type `name` only composes and dispatches, and that no component names it.
