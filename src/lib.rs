@@ -141,8 +141,6 @@ pub mod proto {
     pub(crate) const UNAVAILABLE: &str = "coterie-unavailable-partitions";
     /// The response metadata of `Health` with the number of partitions whose registers may lag.
     pub(crate) const LAGGING: &str = "coterie-lagging-register-partitions";
-    /// The response metadata of `Health` with the number of membership changes so far.
-    pub(crate) const MEMBERSHIP_CHANGES: &str = "coterie-membership-changes";
     /// Request metadata of `Status` that asks for the node's vitals, and the response metadata with them.
     pub(crate) const VITALS: &str = "coterie-vitals-bin";
     /// The response metadata of `Health` with the commit of each node.

@@ -21,7 +21,6 @@ use crate::proto::{
     self, CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterHealthRequest, ClusterView,
     CollectRequest, MemberStatus, NodeView, RingResponse,
 };
-use crate::protocol::control::LogUsage;
 
 /// The current health of the cluster.
 ///
@@ -51,9 +50,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let refusals = metadata.and_then(|it| it.get_bin(proto::REFUSALS)?.to_bytes().ok());
         let redis_refusals =
             refusals.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
-        let changes = answer.as_ref().and_then(|it| number(it, proto::MEMBERSHIP_CHANGES));
         let capacity = answer.as_ref().map(wire::capacity).unwrap_or_default();
-        let log_usage = LogUsage(changes.unwrap_or(0) as usize);
         let (verdict, commits) = match answer.map(|it| with_counts(with_commits(it)).into_inner()) {
             Some(((verdict, commits), Some(counts)))
                 if verdict.view.as_ref().is_some_and(is_complete) =>
@@ -63,13 +60,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
                     None => judge_zones(&client, &address, &verdict, counts).await,
                 };
                 let health = Health::new(verdict, Some(counts), &commits).with_capacity(capacity);
-                return Ok(Health {
-                    cluster_fingerprint,
-                    zones,
-                    redis_refusals,
-                    log_usage,
-                    ..health
-                });
+                return Ok(Health { cluster_fingerprint, zones, redis_refusals, ..health });
             }
             answer => answer.map(|(answer, _)| answer).unzip(),
         };
@@ -82,7 +73,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let verdict = security.add_to(health::judge(view, &availability));
         let health = Health::new(verdict, availability.counts(), &commits.unwrap_or_default())
             .with_capacity(capacity);
-        Ok(Health { cluster_fingerprint, zones, redis_refusals, log_usage, ..health })
+        Ok(Health { cluster_fingerprint, zones, redis_refusals, ..health })
     };
     ask_any(client, ask).await
 }

@@ -23,8 +23,8 @@ do so only while it is safe. If the member returns, it rejoins by itself. The po
 whole cluster. A new cluster takes it from membership.heal_after, and an upgraded one starts with
 healing off. Without flags, the command shows the policy and what the cluster is doing.
 
-Exit codes: 0 success, 1 a change needs a higher feature level, 4 no majority of the members is
-reachable, 5 the outcome of a change is unknown.
+Exit codes: 0 success, 4 no majority of the members is reachable, 5 the outcome of a change is
+unknown.
 
 Examples:
   coterie heal
@@ -110,9 +110,6 @@ fn document(report: &HealingReport, advice: &[Advice]) -> serde_json::Value {
 fn lines(report: &HealingReport, advice: &[Advice]) -> Vec<String> {
     let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms.div_ceil(1000)));
     let mut lines = vec![match report.after_ms {
-        _ if !report.supported => "Healing is unavailable below feature level 6. Upgrade every \
-                                   node, and check upgrade.max_feature_level."
-            .to_owned(),
         0 => format!("Healing is off. To turn it on, {}.", WayOut::enable_healing().text),
         after_ms => format!(
             "Healing is on: a member is replaced once it has been down for {}.",

@@ -3,7 +3,6 @@
 use serde::Serialize;
 
 use crate::proto::FeatureLevelResponse;
-use crate::protocol::feature::{Capability, FeatureLevel};
 
 /// What a node runs.
 #[derive(Clone, Debug, Serialize)]
@@ -63,12 +62,6 @@ impl ClusterLevel {
 
     pub(crate) fn label(&self) -> String {
         self.feature_level.map_or_else(|| "unknown".to_owned(), |level| level.to_string())
-    }
-
-    /// Whether all nodes run builds that copy their data before a ring change is acknowledged.
-    pub(crate) fn has_early_copy(&self) -> bool {
-        self.feature_level
-            .is_some_and(|it| FeatureLevel::reported(it).supports(Capability::EarlyCopy))
     }
 
     pub(crate) fn blockers(&self) -> &[String] {

@@ -13,7 +13,6 @@ use super::under_way::UnderWay;
 use super::zones::ZoneTolerance;
 use crate::collections::ColdSort as _;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
-use crate::protocol::control::LogUsage;
 
 /// The health of a cluster.
 #[derive(Debug, Serialize)]
@@ -60,9 +59,6 @@ pub struct Health {
     /// It changes neither the verdict nor an exit code.
     #[serde(flatten)]
     pub(crate) capacity: Capacity,
-    /// Only for people. Programs read the metric.
-    #[serde(skip)]
-    pub(crate) log_usage: LogUsage,
     /// Every member, the worst first.
     pub members: Vec<Row>,
 }
@@ -204,7 +200,6 @@ impl Health {
             ),
             redis_refusals: Vec::new(),
             capacity: Capacity::default(),
-            log_usage: LogUsage::default(),
             members,
         }
     }

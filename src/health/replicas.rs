@@ -13,7 +13,6 @@ use crate::collections::SmallSet;
 use crate::proto::{ClusterView, NodeView, RingResponse, StatusResponse};
 use crate::protocol::control::Cause;
 use crate::protocol::expiry::ClockFault;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::placement::Placement;
 use crate::text::count;
 use crate::types::Partition;
@@ -395,11 +394,7 @@ impl Reports<'_> {
 
 /// Whether a node has `replication.min_zones = 2`, if that is known.
 pub(super) fn needs_two_zones(node: &NodeView, vitals: &BTreeMap<String, Vitals>) -> Option<bool> {
-    let features = node.report.as_ref()?.features.as_ref();
-    let build = features.map(|it| FeatureLevel::reported(it.supported_level));
-    if build.is_some_and(|it| !it.supports(Capability::MinZones)) {
-        return Some(false);
-    }
+    node.report.as_ref()?;
     vitals.get(&node.member().node_id).map(|it| it.needs_two_zones)
 }
 

@@ -140,7 +140,7 @@ impl UnderWay {
     }
 
     /// What happens while an unreachable member has not acknowledged the change, a line each.
-    pub(crate) fn meanwhile(&self, has_early_copy: bool) -> Vec<String> {
+    pub(crate) fn meanwhile(&self) -> Vec<String> {
         let is_awaited = |held: &&Held| !held.reachable && held.stage == "ack";
         let awaited: Vec<&str> = self.waits.iter().filter(is_awaited).map(|it| &*it.name).collect();
         let who = match awaited[..] {
@@ -149,9 +149,6 @@ impl UnderWay {
             _ => format!("these {} members acknowledge", awaited.len()),
         };
         let copy = match self.partitions_left {
-            _ if !has_early_copy => {
-                "may not copy their data yet, because the feature level is below 5"
-            }
             0 => "have copied their data to the new replicas that are up",
             _ => "are copying their data to the new replicas",
         };

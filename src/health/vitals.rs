@@ -14,7 +14,6 @@ use crate::protocol::control::{
     Cause, Control, HealingStatus, MembershipReport, NodeReport, NotReady,
 };
 use crate::protocol::expiry::ClockFault;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::worker::ReplicaLag;
 use crate::types::{NodeName, Now};
@@ -123,8 +122,8 @@ impl Vitals {
     pub(crate) fn add_control(&mut self, control: &Control, now: Now) {
         let silent = control.silent_members(now).into_iter();
         self.silent = silent.map(|(name, silent_ms)| (name.to_string(), silent_ms)).insert_all();
-        self.has_unlimited_log = !control.has_log_limit();
-        let can_heal = control.view().is_some_and(|view| view.supports(Capability::Healing));
+        self.has_unlimited_log = true;
+        let can_heal = control.view().is_some();
         let status = control.healing_status(now);
         self.healing = (can_heal || !status.waiting_joins.is_empty()).then_some(status);
         (self.membership, self.namesake) = (control.membership_report(), control.namesake(now));

@@ -64,8 +64,6 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
         let vitals = self.0.vitals();
         let commits = Commits::of(&vitals).encode(&view);
-        let changes = vitals.values().map(|it| it.membership_changes).max().unwrap_or(0);
-        let has_log_limit = !vitals.values().any(|it| it.has_unlimited_log);
         let refusals = refusals_in(&view, &vitals);
         let (verdict, availability, zones) = verdict(&self.0, view, vitals.clone()).await;
         let mut response = with_counts(verdict, &availability);
@@ -80,9 +78,6 @@ impl<B: NodeApi> Cluster for ClusterService<B> {
             response.metadata_mut().insert_bin(proto::REFUSALS, MetadataValue::from_bytes(&json));
         }
         response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
-        if has_log_limit {
-            response.metadata_mut().insert(proto::MEMBERSHIP_CHANGES, changes.into());
-        }
         if let Ok(commits) = commits.parse() {
             response.metadata_mut().insert(proto::COMMITS, commits);
         }

@@ -13,7 +13,6 @@ use crate::api::register_error::register_failed;
 use crate::api::request::Fields;
 use crate::proto::fencing_server::Fencing;
 use crate::proto::{BallotsRequest, BallotsResponse};
-use crate::protocol::feature::Capability;
 use crate::protocol::op::Action;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, Ballot, Operation, Refusal, RegisterError, RegisterKey};
@@ -36,7 +35,7 @@ impl<B: NodeApi> Fencing for FencingService<B> {
         request: Request<BallotsRequest>,
     ) -> Result<Response<BallotsResponse>, Status> {
         let BallotsRequest { first_partition, mut ballot } = request.into_inner();
-        let (window, partitions) = self.window(first_partition, Capability::Registers)?;
+        let (window, partitions) = self.window(first_partition)?;
         // A majority has promised every ballot that was used.
         let promise = |index| {
             let query = ScanQuery {
@@ -69,7 +68,7 @@ impl<B: NodeApi> Fencing for FencingService<B> {
             fields.refuse::<()>("ballot", format!("the maximum is {}", Ballot::FLOOR_MAX.0));
             return Err(fields.into_status());
         }
-        let (window, partitions) = self.window(first_partition, Capability::Fencing)?;
+        let (window, partitions) = self.window(first_partition)?;
         let fence = |key| (register::Request::new(key, Operation::Fence(Ballot(ballot))), None);
         let requests =
             RegisterKey::one_in_each(&window, partitions).into_iter().map(fence).collect();
@@ -81,12 +80,9 @@ impl<B: NodeApi> Fencing for FencingService<B> {
 
 impl<B: NodeApi> FencingService<B> {
     /// The partitions of a call, and the number of all partitions.
-    fn window(&self, first: u32, needed: Capability) -> Result<(Range<u16>, u16), Status> {
+    fn window(&self, first: u32) -> Result<(Range<u16>, u16), Status> {
         let refused = |why| register_failed(RegisterError::NotStarted(why), &self.0);
         let view = self.0.view().ok_or_else(|| refused(Refusal::NotBootstrapped))?;
-        if !view.supports(needed) {
-            return Err(refused(Refusal::UpgradeRequired));
-        }
         let (first, partitions) = (u16::try_from(first).unwrap_or(u16::MAX), view.partitions());
         let is_near = self.0.distance_micros() == 0;
         let count = if is_near { PARTITIONS_PER_CALL } else { PARTITIONS_IF_DISTANT };

@@ -13,7 +13,6 @@ use crate::consistency::majority;
 use crate::proto::healing_server::Healing;
 use crate::proto::{CollectRequest, GetPolicyRequest, HealingReport, SetPolicyRequest};
 use crate::protocol::control::{PolicyChange, PolicyRefused};
-use crate::protocol::feature::Capability;
 
 pub(crate) struct HealingService<B>(pub(crate) B);
 
@@ -71,7 +70,10 @@ fn parse(request: &SetPolicyRequest) -> Result<PolicyChange, Status> {
 
 /// The policy as this node knows it, and the activity that the membership coordinator reports.
 async fn report(backend: &impl Administration) -> Result<HealingReport, Status> {
-    let supported = is_supported(backend)?;
+    if backend.view().is_none() {
+        let message = "this node has not bootstrapped or joined a cluster yet";
+        return Err(error::not_begun("NOT_READY", Code::Unavailable, message));
+    }
     let view = backend.cluster_view(CollectRequest::default(), None).await.unwrap_or_default();
     let vitals = backend.vitals();
     let status_of = |id: &str| vitals.get(id)?.healing.as_ref();
@@ -79,7 +81,7 @@ async fn report(backend: &impl Administration) -> Result<HealingReport, Status> 
     let fresh = || view.statuses().filter_map(|status| status_of(&status.node_id));
     let activity = fresh().find_map(|status| status.activity.as_ref());
     Ok(HealingReport {
-        supported,
+        supported: true,
         has_majority: has_majority(backend),
         after_ms: own.map_or(0, |it| it.after_ms),
         hold_ms: own.map_or(0, |it| it.hold_ms),
@@ -89,14 +91,6 @@ async fn report(backend: &impl Administration) -> Result<HealingReport, Status> 
         removed: own.iter().flat_map(|it| &it.removed).map(|it| it.name.clone()).collect(),
         waiting_joins: fresh().flat_map(|status| status.waiting_joins.clone()).collect(),
     })
-}
-
-/// Fails if the node is in no cluster yet.
-fn is_supported(backend: &impl ClusterState) -> Result<bool, Status> {
-    let message = "this node has not bootstrapped or joined a cluster yet";
-    let view =
-        backend.view().ok_or_else(|| error::not_begun("NOT_READY", Code::Unavailable, message))?;
-    Ok(view.supports(Capability::Healing))
 }
 
 fn has_majority(backend: &impl ClusterState) -> bool {

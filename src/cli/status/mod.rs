@@ -199,9 +199,6 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
     for warning in &health.security_warnings {
         say(format!("Warning on {}: {}", warning.nodes.join(", "), warning.message))?;
     }
-    if let Some(warning) = health.log_usage.warning() {
-        term::line(format_args!("Warning: {warning}."))?;
-    }
     let advice = health.capacity.advice();
     for note in health.capacity.notes().into_iter().chain(advice.iter().flat_map(Advice::lines)) {
         say(note)?;
@@ -216,7 +213,7 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
         for held in brief::lines(change.waits_beside_advice()) {
             term::line(format_args!("  waiting for {held}"))?;
         }
-        for line in change.meanwhile(level.has_early_copy()) {
+        for line in change.meanwhile() {
             term::line(format_args!("  {line}"))?;
         }
         term::line("")?;

@@ -13,7 +13,6 @@ use crate::health::{in_sync_without, lost_hints, removal_risks};
 use crate::proto::{ClusterView, NodeView, StatusResponse};
 use crate::protocol::control::guards::{self, Facts, Verdict};
 use crate::protocol::control::{Cause, NodeReport, Policy, Room, Situation, may_be_last_copy};
-use crate::protocol::feature::Capability;
 use crate::protocol::quorum::is_majority_lost;
 use crate::types::{NodeName, Wall};
 
@@ -156,8 +155,7 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
         !matches!(verdict, Verdict::Blocked(_))
     };
     let purpose = format!("to let healing replace {dead}");
-    let can_heal = known.ring.supports(Capability::Healing);
-    let heals_unheld = can_heal && healing.hold_ms == 0 && would_heal(membership.baseline);
+    let heals_unheld = healing.hold_ms == 0 && would_heal(membership.baseline);
     match healing.after_ms {
         0 => heals_unheld.then(|| WayOut::enable_healing().followed_by(&purpose)),
         _ if heals_unheld => Some(WayOut::wait_for_healing(dead)),

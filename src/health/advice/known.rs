@@ -6,7 +6,6 @@ use crate::health::causes::Causes;
 use crate::health::vitals::Vitals;
 use crate::proto::{ClusterView, NodeView};
 use crate::protocol::control::{Cause, Disks, HealingStatus, MembershipReport, Situation};
-use crate::protocol::feature::Capability;
 use crate::protocol::placement::View;
 use crate::types::NodeName;
 
@@ -44,7 +43,6 @@ impl<'a> Known<'a> {
         let situation = Situation {
             down,
             removed,
-            may_overlap: ring.supports(Capability::DeferredCopies),
             ..Situation::new(live, ring.reads().placement.clone(), disks)
         };
         let own = vitals.get(&view.asked().node_id);

@@ -49,7 +49,7 @@ pub(crate) struct Capacity {
     /// The nodes that are to receive data in the current ring change, but are low on space.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     receivers_low_on_space: Vec<String>,
-    /// How many more changes may start before a stalled one ends. `None` below feature level 6.
+    /// How many more changes may start before a stalled one ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     further_changes: Option<usize>,
     /// The nodes that a proposal sends data to, but that have not reported their disks.
@@ -117,7 +117,7 @@ impl Capacity {
             this.receivers_low_on_space =
                 situation.low_receivers().map(ToString::to_string).collect();
             let spare = LIVE_MAX.saturating_sub(situation.live.len());
-            this.further_changes = (situation.may_overlap && this.is_stalled()).then_some(spare);
+            this.further_changes = this.is_stalled().then_some(spare);
         }
         this
     }

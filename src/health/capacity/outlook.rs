@@ -59,12 +59,10 @@ impl Preview {
 
 fn unchecked(Known { view, situation, .. }: &Known<'_>, next: &Placement) -> Vec<String> {
     let is_known = |name: &NodeName| view.asked().members.iter().any(|it| it.name == name.as_str());
-    // Below feature level 6, the nodes may all be too old to report.
-    let expects_reports = situation.may_overlap || !situation.disks.is_empty();
     let to_all =
         situation.sends_to_all() || sends_to_all([&**situation.newest(), next].into_iter());
     receivers(&situation.reads, next, to_all)
-        .filter(|it| expects_reports && !situation.disks.contains_key(*it) && is_known(it))
+        .filter(|it| !situation.disks.contains_key(*it) && is_known(it))
         .map(ToString::to_string)
         .collect()
 }

@@ -9,7 +9,7 @@ use crate::proto::{
     ClusterHealth, MemberStatus, NewWeight, NodeReport, Repair, RingChange, StatusResponse,
 };
 use crate::protocol::control::{Activity, HealingState, MembershipReport};
-use crate::protocol::feature::{Capability, FeatureLevel};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::{Change, Member, Placement};
 use crate::types::{Boot, ClusterId, NodeId, NodeName};
 
@@ -22,7 +22,6 @@ struct Cluster {
     read: Placement,
     /// The versions that follow the one that is read.
     later: Vec<Placement>,
-    level: FeatureLevel,
 }
 
 fn name(at: usize) -> NodeName {
@@ -64,13 +63,7 @@ impl Cluster {
             });
             node.report = Some(NodeReport { status, ..NodeReport::default() });
         }
-        let mut this = Self {
-            view,
-            vitals: BTreeMap::new(),
-            read,
-            later: Vec::new(),
-            level: FeatureLevel::NEWEST,
-        };
+        let mut this = Self { view, vitals: BTreeMap::new(), read, later: Vec::new() };
         this.own(0).membership = Some(MembershipReport {
             voters: size,
             has_majority: true,
@@ -119,7 +112,7 @@ impl Cluster {
         let ids = (0..self.view.nodes.len()).map(|at| (name(at), id(at))).collect();
         View::new(id(0), name(0), Boot(0), ClusterId(0), live[0].clone(), ids)
             .with_live(&live, self.read.tag, None)
-            .at_feature_level(self.level)
+            .at_feature_level(FeatureLevel::NEWEST)
     }
 
     fn acts(&self, problem: Problem) -> Vec<Act> {
@@ -174,11 +167,6 @@ fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
     assert!(cluster.capacity().allows_further_change());
     assert_eq!(cluster.acts(Problem::DiskSpace), [Act::AddNodes, Act::FreeSpace]);
 
-    cluster.level = Capability::TimeChecks.level();
-    assert!(!cluster.capacity().allows_further_change());
-    assert_eq!(cluster.acts(Problem::DiskSpace), [Act::FreeSpace], "changes cannot overlap");
-
-    cluster.level = FeatureLevel::NEWEST;
     for weight in [160, 170] {
         let change = Change { reweighed: vec![(name(3), weight)], ..Change::default() };
         cluster.later.push(cluster.later.last().unwrap().next(&change).unwrap());

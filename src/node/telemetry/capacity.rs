@@ -3,7 +3,6 @@
 use crate::health::capacity::needed_after_loss;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Kind, Page};
-use crate::protocol::control::LogUsage;
 use crate::protocol::placement::View;
 
 /// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
@@ -16,8 +15,7 @@ pub(crate) fn write(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
         "Joins, disk replacements, departures and removals since the cluster was bootstrapped.";
     page.gauge("coterie_membership_changes", help, vitals.membership_changes);
     let help = "Limit on the membership changes in a cluster's life, or 2^53 if there is none.";
-    let limit = if vitals.has_unlimited_log { NO_LIMIT } else { LogUsage::MAX as u64 };
-    page.gauge("coterie_membership_changes_max", help, limit);
+    page.gauge("coterie_membership_changes_max", help, NO_LIMIT);
 }
 
 fn disk(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
@@ -73,7 +71,6 @@ mod tests {
         let vitals = Vitals {
             healing: Some(HealingStatus { hold_ms: 1_500, activity, ..HealingStatus::default() }),
             returned: Some(Returned { refused: 7, refused_path, ..Returned::default() }),
-            has_unlimited_log: true,
             ..Vitals::default()
         };
         let mut page = Page::default();

@@ -12,7 +12,6 @@ use crate::health::top::merge::Reports;
 use crate::health::top::report::NodeTop;
 use crate::node::health::collector::LocalNode;
 use crate::proto::LargeKey;
-use crate::protocol::feature::Capability;
 
 /// How long a node reads its store for one report.
 const MEASURE_FOR: Duration = Duration::from_millis(800);
@@ -53,12 +52,7 @@ pub(crate) async fn own(node: &impl LocalNode) -> NodeTop {
 async fn ask(node: &impl LocalNode, member: &MemberStatus) -> Result<NodeTop, String> {
     match member.node_id.parse() {
         Ok(id) if node.id() == id => Ok(own(node).await),
-        Ok(id) if member.reachable => {
-            if node.view().is_none_or(|view| !view.supports(Capability::Top)) {
-                return Err("other nodes report only once every node is upgraded".to_owned());
-            }
-            node.collector().calls.call_top(node.outlet(), id).await
-        }
+        Ok(id) if member.reachable => node.collector().calls.call_top(node.outlet(), id).await,
         _ => Err("not connected".to_owned()),
     }
 }
