@@ -33,6 +33,7 @@
 
 // The client shares some modules with the server, and uses only a part of each.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
+#![cfg_attr(internal_docs, allow(missing_docs))]
 
 pub mod client;
 mod clock_rate;
@@ -43,64 +44,66 @@ mod files;
 mod item;
 mod number;
 mod register_item;
-mod security;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod security;
 mod sync;
 mod text;
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod types;
 
-// The server. Its public modules are released API, but no application needs them. To see them in the
-// documentation, pass `--cfg internal_docs` in RUSTDOCFLAGS.
+// The server. Modules are public only for this workspace's tests and tools, and are no API. To see them
+// in the documentation, pass `--cfg internal_docs` in RUSTDOCFLAGS.
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod api;
 #[cfg(feature = "server")]
 mod backup;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod cli;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod config;
 #[cfg(all(feature = "server", any(test, fuzzing)))]
 pub mod fuzz;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod gossip;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod harness;
 #[cfg(feature = "server")]
-mod health;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod health;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod http;
 #[cfg(feature = "server")]
 mod keepalive;
 #[cfg(feature = "server")]
 mod linearizability;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod metrics;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod node;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod peers;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod protocol;
 #[cfg(feature = "server")]
 mod redis;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod sim;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod store;
 #[cfg(feature = "server")]
-#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod telemetry;
 #[cfg(feature = "server")]
 mod term;

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use super::compat::{Backend, Reply};
 use crate::protocol::control::{ChangeReport, MemberReport, MemberState};
 use crate::protocol::step::{RepairReport, Stats};
 use crate::types::{NodeName, Wall};
@@ -132,13 +131,5 @@ impl MemberStatus {
             zone: member.zone,
             weight: member.weight,
         }
-    }
-}
-
-impl MemberStatus {
-    /// Whether the node with the ID `me` reaches a majority of the members that store data.
-    pub(crate) fn is_majority_reached(members: &[Self], me: &str) -> bool {
-        let members = || members.iter().filter(|member| member.home);
-        2 * members().filter(|it| it.reachable || it.node_id == me).count() > members().count()
     }
 }

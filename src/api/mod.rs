@@ -16,13 +16,10 @@ pub(crate) mod admission;
 pub mod backend;
 pub(crate) mod cache;
 pub mod calls;
-pub mod codec;
-pub(crate) mod compat;
 mod data;
 mod dispatch;
 pub(crate) mod error;
-pub(crate) mod full_reply;
-pub(crate) mod node;
+pub mod node;
 mod node_clock;
 pub(crate) mod operator;
 pub(crate) mod register_error;
@@ -38,7 +35,6 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-pub use self::compat::serve;
 use self::dispatch::Dispatch;
 use self::node::NodeApi;
 pub(crate) use self::request::TTL_MS_MAX;
@@ -52,7 +48,7 @@ const FIRST_WORD_WITHIN: Duration = Duration::from_secs(10);
 
 /// Serves until `shutdown` completes; then no new calls are taken, and those under way may end
 /// within [`Settings::grace`].
-pub(crate) async fn serve_node<B: NodeApi>(
+pub async fn serve<B: NodeApi>(
     listener: TcpListener,
     backend: B,
     settings: Settings,

@@ -10,7 +10,6 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::backend::{HintsHeld, NodeStatus};
 use super::calls::Calls;
-use super::full_reply::FullReply;
 use crate::health::top::merge::Reports;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
@@ -27,17 +26,35 @@ use crate::protocol::scan::Agreement;
 use crate::protocol::scan::{ProbeQuery, RangeScan, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
+use crate::protocol::zones::ZoneShortage;
 use crate::security::Security;
 use crate::telemetry::Traces;
 use crate::types::{ClusterId, Key, Partition, TraceContext, Wall};
 
-pub(crate) type Trace = Option<TraceContext>;
+pub type Trace = Option<TraceContext>;
 /// A page of a partition, and how the replicas have served it.
-pub(crate) type Scanned = Result<(MergedPage, Agreement), Failure>;
+pub type Scanned = Result<(MergedPage, Agreement), Failure>;
+
+/// How a read or a write of an ordinary key has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    pub(crate) outcome: Outcome,
+    /// Whether a write without a context was acknowledged although it did not read, or was not
+    /// stored by, a majority of its replicas.
+    pub(crate) unchecked: bool,
+    /// The cause of a failure, if it is `replication.min_zones`.
+    pub(crate) zone_shortage: Option<ZoneShortage>,
+}
+
+impl From<Outcome> for Reply {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, unchecked: false, zone_shortage: None }
+    }
+}
 
 /// Why a change of the healing policy has not taken effect.
 #[derive(Debug)]
-pub(crate) enum PolicyFailure {
+pub enum PolicyFailure {
     /// Nothing has changed.
     Refused(PolicyRefused),
     /// The cluster has not agreed in time, but still may.
@@ -45,7 +62,7 @@ pub(crate) enum PolicyFailure {
 }
 
 /// What a node knows about the cluster without asking a peer.
-pub(crate) trait ClusterState: Clone + Send + Sync + 'static {
+pub trait ClusterState: Clone + Send + Sync + 'static {
     /// The cluster's ID and number of partitions, after the bootstrap.
     fn cluster(&self) -> Option<(ClusterId, u16)>;
     fn view(&self) -> Option<Arc<View>>;
@@ -64,7 +81,7 @@ pub(crate) trait ClusterState: Clone + Send + Sync + 'static {
 }
 
 /// Reads and writes. Each call ends soon after its timeout.
-pub(crate) trait DataPath: ClusterState {
+pub trait DataPath: ClusterState {
     fn get(&self, op: Op, timeout: Duration, trace: Trace) -> impl Future<Output = Outcome> + Send;
     /// Yields each outcome with its position as soon as it is known.
     fn get_each(
@@ -73,32 +90,25 @@ pub(crate) trait DataPath: ClusterState {
         timeout: Duration,
         trace: Trace,
     ) -> impl Stream<Item = (usize, Outcome)> + Send;
-    fn put(
-        &self,
-        op: Op,
-        timeout: Duration,
-        trace: Trace,
-    ) -> impl Future<Output = FullReply> + Send;
+    fn put(&self, op: Op, timeout: Duration, trace: Trace) -> impl Future<Output = Reply> + Send;
     fn put_many(
         &self,
         ops: Vec<Op>,
         timeout: Duration,
         trace: Trace,
-    ) -> impl Future<Output = Vec<FullReply>> + Send;
+    ) -> impl Future<Output = Vec<Reply>> + Send;
     fn registers(
         &self,
         requests: Vec<(register::Request, Trace)>,
         timeout: Duration,
     ) -> impl Future<Output = Vec<RegisterResult>> + Send;
-    /// Returns the answers in order. By default, nothing is granted.
+    /// Returns the answers in order.
     fn reserve(
         &self,
         claims: &[register::Claim],
-    ) -> impl Future<Output = Vec<register::Reservation>> + Send {
-        std::future::ready(vec![register::Reservation::NoProposer; claims.len()])
-    }
+    ) -> impl Future<Output = Vec<register::Reservation>> + Send;
     /// Gives up places that no request will fill.
-    fn release(&self, _places: Vec<register::Place>) {}
+    fn release(&self, places: Vec<register::Place>);
     /// Returns the program's output, or `None` if it was not started in time.
     fn run_keyless(
         &self,
@@ -121,25 +131,19 @@ pub(crate) trait DataPath: ClusterState {
         query: ProbeQuery,
         timeout: Duration,
     ) -> impl Future<Output = Vec<Partition>> + Send;
-    /// The bytes that scans may read ahead. `None` unless all replicas serve bounded pages.
-    fn scan_pool(&self) -> Option<Arc<Semaphore>>;
+    /// The bytes that scans may read ahead.
+    fn scan_pool(&self) -> Arc<Semaphore>;
     /// The bytes that large transactions may hold, from their first byte until their answer.
-    fn transaction_pool(&self) -> usize {
-        usize::MAX / 2
-    }
+    fn transaction_pool(&self) -> usize;
     /// Where requests are counted by key. The methods above count the reads and writes of ordinary keys.
     /// Their callers count queries and registers, of which one request can take several calls, or share one.
-    fn traffic(&self) -> Option<&Traffic> {
-        None
-    }
+    fn traffic(&self) -> &Traffic;
     /// Where the ports record their slow requests.
-    fn slow_log(&self) -> Option<&Arc<SlowLog>> {
-        None
-    }
+    fn slow_log(&self) -> &Arc<SlowLog>;
 }
 
 /// Whether clients should use a node. Probes ask often.
-pub(crate) trait Readiness: Clone + Send + Sync + 'static {
+pub trait Readiness: Clone + Send + Sync + 'static {
     /// Why the node cannot serve every kind of request.
     fn not_ready(&self) -> Option<String>;
     /// Why a load balancer should avoid it. A full disk is no reason.
@@ -155,7 +159,7 @@ pub(crate) trait Readiness: Clone + Send + Sync + 'static {
 }
 
 /// What operators ask of a node.
-pub(crate) trait Administration: ClusterState {
+pub trait Administration: ClusterState {
     /// Reads only this node's disk.
     fn inspect(
         &self,
@@ -172,10 +176,8 @@ pub(crate) trait Administration: ClusterState {
     /// Returns once the cluster has agreed to the change of its healing policy.
     fn change_policy(
         &self,
-        _: PolicyChange,
-    ) -> impl Future<Output = Result<(), PolicyFailure>> + Send {
-        std::future::ready(Err(PolicyFailure::Refused(PolicyRefused::UpgradeRequired)))
-    }
+        change: PolicyChange,
+    ) -> impl Future<Output = Result<(), PolicyFailure>> + Send;
     /// Collects every node's report. With `max_age`, callers of the default request share one.
     fn cluster_view(
         &self,
@@ -183,16 +185,13 @@ pub(crate) trait Administration: ClusterState {
         max_age: Option<Duration>,
     ) -> impl Future<Output = Option<ClusterView>> + Send;
     /// Asks every node about its keys and requests. The reports name keys that the caller may not read.
-    fn top(&self) -> impl Future<Output = Arc<Reports>> + Send {
-        let own = (self.status().name, Err("this backend records no keys".to_owned()));
-        std::future::ready(Arc::new(vec![own]))
-    }
+    fn top(&self) -> impl Future<Output = Arc<Reports>> + Send;
     fn permissive_nodes(&self) -> Vec<String>;
     fn gossip(&self) -> serde_json::Value;
 }
 
 /// A whole node, with the security and telemetry that its servers share.
-pub(crate) trait NodeApi: DataPath + Readiness + Administration {
+pub trait NodeApi: DataPath + Readiness + Administration {
     fn security(&self) -> Option<Security>;
     fn calls(&self) -> Arc<Calls>;
     fn traces(&self) -> Traces;

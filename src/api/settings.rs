@@ -36,7 +36,7 @@ pub struct Settings {
 impl Settings {
     /// What the configuration says; limits that it does not have are fixed here.
     #[must_use]
-    pub(crate) fn from_config(settings: &Config) -> Self {
+    pub(crate) fn of(settings: &Config) -> Self {
         let telemetry = &settings.telemetry;
         Self {
             value_bytes_max: settings.limits.value_bytes,

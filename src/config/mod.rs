@@ -13,7 +13,6 @@
 
 pub(crate) mod budget;
 mod cgroup;
-mod compat;
 mod cores;
 mod error;
 pub(crate) mod file;
@@ -33,7 +32,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 pub use self::budget::Memory;
-pub use self::compat::{Settings, Upgrade};
 pub use self::error::{ConfigError, Origin, Problem};
 pub use self::layers::DEFAULTS;
 use self::layers::Layers;
@@ -167,18 +165,14 @@ impl Config {
             advertise,
             bootstrap,
             replication,
-            min_zones: match layers.number("replication.min_zones", 1_u8, 2) {
-                1 => MinZones::One,
-                _ => MinZones::Two,
-            },
             storage: Storage::of(layers, &memory),
             memory,
             limits: Limits::of(layers),
             membership: Membership {
                 auto_join: layers.get("membership.auto_join"),
                 settle: duration(layers, "membership.settle", seconds(2), seconds(3600)),
+                heal_after: layers.get::<HealAfter>("membership.heal_after").0,
             },
-            heal_after: layers.get::<HealAfter>("membership.heal_after").0,
             clock: ClockSettings {
                 max_skew: duration(layers, "clock.max_skew", seconds(1), seconds(3600)),
             },
@@ -488,7 +482,14 @@ impl Replication {
             );
             layers.refuse("replication.replicas", why);
         }
-        Self { replicas, partitions: layers.number("replication.partitions", 1, 16_384) }
+        Self {
+            replicas,
+            partitions: layers.number("replication.partitions", 1, 16_384),
+            min_zones: match layers.number("replication.min_zones", 1_u8, 2) {
+                1 => MinZones::One,
+                _ => MinZones::Two,
+            },
+        }
     }
 }
 

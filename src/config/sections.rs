@@ -1,4 +1,4 @@
-//! The sections that [`Config`](super::Config) shares with the released settings. They cannot gain fields.
+//! The sections of [`Config`](super::Config).
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
 use crate::collections::ColdSort as _;
+use crate::protocol::zones::MinZones;
 use crate::store::Durability;
 use crate::types::NodeName;
 
@@ -81,6 +82,8 @@ pub struct Replication {
     pub replicas: u8,
     /// Q.
     pub partitions: u16,
+    /// How many zones must store a write before it is acknowledged.
+    pub min_zones: MinZones,
 }
 
 /// How data is kept.
@@ -116,6 +119,8 @@ pub struct Membership {
     pub auto_join: bool,
     /// They do once no node has come or gone for this long.
     pub settle: Duration,
+    /// How long a member may be down before the cluster replaces it. Zero means never.
+    pub heal_after: Duration,
 }
 
 /// What is expected of clocks.

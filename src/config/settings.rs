@@ -10,7 +10,6 @@ use super::sections::{
     Timeouts,
 };
 use crate::protocol::control::Consent;
-use crate::protocol::zones::MinZones;
 use crate::security::SecuritySettings;
 
 /// The settings of one node, by section.
@@ -22,14 +21,10 @@ pub(crate) struct Config {
     pub advertise: Advertise,
     pub bootstrap: Bootstrap,
     pub replication: Replication,
-    /// `replication.min_zones`.
-    pub min_zones: MinZones,
     pub storage: Storage,
     pub memory: Memory,
     pub limits: Limits,
     pub membership: Membership,
-    /// `membership.heal_after`. Zero means off.
-    pub heal_after: Duration,
     pub clock: ClockSettings,
     pub timeouts: Timeouts,
     pub hints: Hints,

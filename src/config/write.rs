@@ -64,7 +64,7 @@ impl Config {
             ("membership.heal_after", self.heal_after_literal()),
             ("replication.replicas", self.replication.replicas.to_string()),
             ("replication.partitions", self.replication.partitions.to_string()),
-            ("replication.min_zones", self.min_zones.count().to_string()),
+            ("replication.min_zones", self.replication.min_zones.count().to_string()),
             ("storage.durability", quoted(self.storage.durability.name())),
             ("storage.min_free", size(self.storage.min_free)),
             ("storage.cache", unless(shares.block_cache, self.storage.cache)),
@@ -124,10 +124,10 @@ impl Config {
     }
 
     fn heal_after_literal(&self) -> String {
-        if self.heal_after.is_zero() {
+        if self.membership.heal_after.is_zero() {
             quoted("off")
         } else {
-            quoted(&duration_text(self.heal_after))
+            quoted(&duration_text(self.membership.heal_after))
         }
     }
 

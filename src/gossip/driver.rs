@@ -101,21 +101,11 @@ pub struct Gossip {
 
 impl Gossip {
     /// Starts the thread. The core is locked while it is stepped; whoever else locks it, for a
-    /// report or a hello, must be quick.
+    /// report or a hello, must be quick. The datagrams are encrypted if `sessions` is given.
     ///
     /// # Errors
     /// If the system has no thread, timer or socket left.
-    pub fn start<C: ControlCore>(
-        core: Arc<Mutex<C>>,
-        mail: (Mailbox, Letters),
-        outlet: Arc<dyn Outlet>,
-        options: Options,
-    ) -> std::io::Result<Self> {
-        Self::start_with_sessions(core, mail, outlet, options, None)
-    }
-
-    /// Like [`Self::start`], and encrypts the datagrams if `sessions` is given.
-    pub(crate) fn start_with_sessions<C: ControlCore>(
+    pub(crate) fn start<C: ControlCore>(
         core: Arc<Mutex<C>>,
         (mailbox, letters): (Mailbox, Letters),
         outlet: Arc<dyn Outlet>,

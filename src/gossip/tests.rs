@@ -108,7 +108,8 @@ fn rig(seeds: Vec<Seed>) -> Rig {
     let options = Options { socket, seeds, clock: SystemClock::start() };
     let core = Arc::<Mutex<Toy>>::default();
     let gossip =
-        Gossip::start(core.clone(), (mailbox.clone(), letters), log.clone(), options).unwrap();
+        Gossip::start(core.clone(), (mailbox.clone(), letters), log.clone(), options, None)
+            .unwrap();
     Rig { gossip, core, mailbox, log, address, other }
 }
 

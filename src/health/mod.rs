@@ -38,10 +38,10 @@ mod security;
 mod skew;
 mod slow;
 mod tolerance;
-pub(crate) mod top;
+pub mod top;
 mod under_way;
 mod view;
-pub(crate) mod vitals;
+pub mod vitals;
 mod zones;
 
 pub(crate) use availability::{Availability, Counts, PartitionState};

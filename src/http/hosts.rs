@@ -20,7 +20,7 @@ const REFUSAL: &str = "the admin port does not answer to this host name: use an 
 
 /// The names that requests may use besides `localhost`. `None` allows all.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Hosts(Option<Arc<[String]>>);
+pub struct Hosts(Option<Arc<[String]>>);
 
 impl Hosts {
     pub(crate) fn of(settings: &Config) -> Self {

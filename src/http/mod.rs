@@ -16,7 +16,6 @@
 //! On a secured node, everything but the two probes needs TLS, and a role: `guard.rs` has the rules.
 //! Requests are small, or refused before they are read.
 
-mod compat;
 mod console;
 mod debug;
 mod evicting;
@@ -37,10 +36,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
 
-pub use self::compat::{router, serve};
 use self::evicting::Evicting;
 use self::guard::Origin;
-pub(crate) use self::hosts::Hosts;
+pub use self::hosts::Hosts;
 use self::index::INDEX;
 use self::unavailable::{NO_PEERS, NO_RING, unavailable};
 use crate::api::node::NodeApi;
@@ -65,7 +63,10 @@ const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Serves the requests that name one of `hosts`, until `shutdown` completes.
-pub(crate) async fn serve_to<B: NodeApi>(
+///
+/// # Errors
+/// If the listener cannot be used.
+pub async fn serve<B: NodeApi>(
     hosts: Hosts,
     listener: TcpListener,
     backend: B,
@@ -92,7 +93,8 @@ pub(crate) async fn serve_to<B: NodeApi>(
     }
 }
 
-fn routes<B: NodeApi>(backend: B) -> Router {
+/// All endpoints. If security is enforced, they answer only probes unless [`serve`] runs them.
+pub fn routes<B: NodeApi>(backend: B) -> Router {
     Router::new()
         .route("/", get(index::page))
         .route("/healthz", get(healthz::<B>))

@@ -13,12 +13,10 @@ use tokio::sync::{Notify, Semaphore};
 use super::health::collector::{self, Collector, LocalNode};
 use super::health::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::health::majority::{MajorityLatch, QuorumCache, missing_members, no_majority};
-use super::health::reports::Reports;
 use super::health::strict::{CutOff, has_intact_peer};
 use super::health::watched_store::WatchedStore;
 use super::health::{availability, healing, node_reports, vitals};
 use super::host::Host;
-use super::host::hosted::HostedWorker;
 use super::lifecycle::wires::{Completions, Switchboard};
 use super::requests::window::Window;
 use super::requests::{Requests, micros};
@@ -30,22 +28,23 @@ use super::top::recorder::Recorder;
 use crate::api::backend::{HintsHeld, MemberStatus, NodeStatus};
 use crate::api::cache::Cache;
 use crate::api::calls::Calls;
-use crate::api::full_reply::FullReply;
 use crate::api::node::{
-    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Scanned, Trace,
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
+    Trace,
 };
 use crate::api::operator::admin;
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed};
-use crate::gossip::{ControlCore, Outlet};
+use crate::gossip::Outlet;
 use crate::health::top::merge;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
-use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, PolicyChange, Refusal};
-use crate::protocol::feature::Capability;
+use crate::protocol::control::{
+    Agreed, Control, FeatureReport, NotReady, Order, PolicyChange, Refusal,
+};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
@@ -70,10 +69,10 @@ pub(super) struct Beats {
     pub(super) gossip: Arc<AtomicU64>,
 }
 
-struct Shared<W, K> {
+struct Shared {
     settings: Config,
     security: Option<Security>,
-    node: Arc<Switchboard<W, K>>,
+    node: Arc<Switchboard>,
     completions: Arc<Completions>,
     beats: Beats,
     meters: Meters,
@@ -91,19 +90,14 @@ struct Shared<W, K> {
 }
 
 /// A running node. Cheap to clone; outlives the node, and then says that it has stopped.
-pub struct NodeHandle<W, K>(Arc<Shared<W, K>>);
+#[derive(Clone)]
+pub struct NodeHandle(Arc<Shared>);
 
-impl<W, K> Clone for NodeHandle<W, K> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
+impl NodeHandle {
     pub(super) fn new(
         settings: Config,
         security: Option<Security>,
-        node: Arc<Switchboard<W, K>>,
+        node: Arc<Switchboard>,
         completions: Arc<Completions>,
         beats: Beats,
         store: Arc<WatchedStore>,
@@ -156,7 +150,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         &self.0.settings
     }
 
-    pub(super) fn switchboard(&self) -> &Switchboard<W, K> {
+    pub(super) fn switchboard(&self) -> &Switchboard {
         &self.0.node
     }
 
@@ -193,7 +187,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     }
 
     pub(super) fn has_reached_majority(&self) -> bool {
-        self.0.majority.update(&*self.core())
+        self.0.majority.update(&self.core())
     }
 
     /// Times how long the node has been cut off.
@@ -218,7 +212,8 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     }
 
     pub(super) fn members(&self) -> Vec<MemberStatus> {
-        self.core().members(self.0.node.clock.now())
+        let members = self.core().members(self.0.node.clock.now());
+        members.into_iter().map(MemberStatus::new).collect()
     }
 
     pub(super) fn seeds(&self) -> &[Seed] {
@@ -237,31 +232,31 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         // Before the core is locked: workers are locked for it.
         let serves = shared.node.host.is_serving();
         let core = self.core();
-        let not_ready = core.why_not_ready(shared.node.clock.now());
-        let waits = core.has_placement() && !serves;
+        let not_ready = core.why_not_ready();
+        let waits = core.cluster().is_some() && !serves;
         not_ready.or_else(|| {
             waits.then(|| NotReady::other("the node is loading its partition state from disk"))
         })
     }
 
-    pub(super) fn host(&self) -> &Host<W> {
+    pub(super) fn host(&self) -> &Host {
         &self.0.node.host
     }
 
-    fn requests(&self, timeout: Duration) -> Requests<'_, W> {
+    fn requests(&self, timeout: Duration) -> Requests<'_> {
         let start = Instant::now();
         // An `Instant` cannot hold every duration.
         let deadline = start + timeout.min(Duration::from_secs(u32::MAX.into()));
         Requests { host: &self.0.node.host, window: &self.0.window, deadline, start }
     }
 
-    pub(super) fn core(&self) -> MutexGuard<'_, K> {
+    pub(super) fn core(&self) -> MutexGuard<'_, Control> {
         // A core that panicked stops the node; reports may still look at it.
         lock(&self.0.node.core)
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
+impl LocalNode for NodeHandle {
     fn id(&self) -> NodeId {
         self.0.node.me
     }
@@ -292,7 +287,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> ClusterState for NodeHandle<W, K> {
+impl ClusterState for NodeHandle {
     fn cluster(&self) -> Option<(ClusterId, u16)> {
         self.0.node.host.view().map(|view| (view.cluster, view.partitions()))
     }
@@ -302,7 +297,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> ClusterState for NodeHandle<W, K
     }
 
     fn placements(&self) -> Vec<Arc<Placement>> {
-        self.core().placements()
+        self.core().live_placements()
     }
 
     fn expiry_time(&self) -> Wall {
@@ -326,8 +321,9 @@ impl<W: HostedWorker, K: ControlCore + Reports> ClusterState for NodeHandle<W, K
         let now = shared.node.clock.now();
         let (members, anew, change) = {
             let core = self.core();
-            (core.members(now), core.began_anew(), core.change(now))
+            (core.members(now), core.began_anew(), core.change_report(now))
         };
+        let members: Vec<_> = members.into_iter().map(MemberStatus::new).collect();
         let repair = shared.node.host.repair_report();
         let lost = stats.partitions_rebuilding;
         let rebuilding = rebuilding(lost, repair.partitions, anew, &members, now);
@@ -357,7 +353,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> ClusterState for NodeHandle<W, K
     }
 
     fn features(&self) -> FeatureReport {
-        self.core().features()
+        self.core().feature_report()
     }
 
     fn vitals(&self) -> BTreeMap<String, Vitals> {
@@ -365,7 +361,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> ClusterState for NodeHandle<W, K
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
+impl DataPath for NodeHandle {
     async fn get(&self, op: Op, timeout: Duration, trace: Trace) -> Outcome {
         self.requests(timeout).one(op, trace).await.outcome
     }
@@ -379,7 +375,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
         let begun = stream::once(self.requests(timeout).begin_reads(ops, trace));
         begun.flat_map(move |replies| {
             let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
-                let FullReply { outcome, .. } = reply.await;
+                let Reply { outcome, .. } = reply.await;
                 self.0.meters.calls.count_keys_read(std::iter::once(&outcome));
                 (at, outcome)
             });
@@ -387,11 +383,11 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
         })
     }
 
-    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> FullReply {
+    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> Reply {
         self.requests(timeout).one(op, trace).await
     }
 
-    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<FullReply> {
+    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Reply> {
         let replies = self.requests(timeout).many(ops, trace).await;
         self.0.meters.calls.count_keys_written(replies.iter().map(|reply| &reply.outcome));
         replies
@@ -444,24 +440,24 @@ impl<W: HostedWorker, K: ControlCore + Reports> DataPath for NodeHandle<W, K> {
         self.0.node.host.probe(query, micros(timeout)).await
     }
 
-    fn traffic(&self) -> Option<&Traffic> {
-        Some(&self.host().recorder().traffic)
+    fn traffic(&self) -> &Traffic {
+        &self.host().recorder().traffic
     }
 
-    fn slow_log(&self) -> Option<&Arc<SlowLog>> {
-        Some(&self.host().recorder().slow)
+    fn slow_log(&self) -> &Arc<SlowLog> {
+        &self.host().recorder().slow
     }
 
     fn transaction_pool(&self) -> usize {
         self.0.settings.memory.transaction_pool()
     }
 
-    fn scan_pool(&self) -> Option<Arc<Semaphore>> {
-        self.view()?.supports(Capability::ScanReadAhead).then(|| self.0.scan_pool.clone())
+    fn scan_pool(&self) -> Arc<Semaphore> {
+        self.0.scan_pool.clone()
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> Readiness for NodeHandle<W, K> {
+impl Readiness for NodeHandle {
     fn not_ready(&self) -> Option<String> {
         NodeHandle::not_ready(self)
     }
@@ -516,7 +512,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Readiness for NodeHandle<W, K> {
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> Administration for NodeHandle<W, K> {
+impl Administration for NodeHandle {
     async fn inspect(&self, view: Arc<View>, key: Key) -> Result<Inspection, ReadFailed> {
         inspect::key(self.0.store.clone(), view, key).await
     }
@@ -563,17 +559,14 @@ impl<W: HostedWorker, K: ControlCore + Reports> Administration for NodeHandle<W,
 
     fn gossip(&self) -> serde_json::Value {
         let report = self.core().gossip_report(self.0.node.clock.now());
-        let mut report = match report {
-            serde_json::Value::Object(report) => report,
-            other => serde_json::Map::from_iter([("gossip".to_owned(), other)]),
-        };
-        report.insert("datagrams".into(), json!(self.0.node.mailbox.report()));
-        report.insert("streams".into(), json!(self.0.node.peers.report()));
-        report.into()
+        let mut report = json!(report);
+        report["datagrams"] = json!(self.0.node.mailbox.report());
+        report["streams"] = json!(self.0.node.peers.report());
+        report
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> NodeApi for NodeHandle<W, K> {
+impl NodeApi for NodeHandle {
     fn security(&self) -> Option<Security> {
         self.0.security.clone()
     }

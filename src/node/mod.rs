@@ -16,10 +16,9 @@
 //! what is queued, write the mark, close. A store that failed, or a defect, stops the node at
 //! once and loudly; from then on it acknowledges nothing.
 
-mod compat;
 mod handle;
 mod health;
-pub mod host;
+mod host;
 mod lifecycle;
 mod requests;
 mod returning;
@@ -28,14 +27,8 @@ mod telemetry;
 mod tests;
 mod top;
 
-pub use compat::{Cores, RealCores, Serve, Services, Start, run, serve};
-pub use handle::NodeHandle;
-pub use health::reports::Reports;
-pub(crate) use lifecycle::cores::run_server;
 pub(crate) use lifecycle::cores::seeded_defect;
-pub use lifecycle::ending::{ComesBack, Ending, Failed};
+pub(crate) use lifecycle::ending::{ComesBack, Failed};
 pub(crate) use lifecycle::enforced;
 pub(crate) use lifecycle::ports::Reserved;
-pub use lifecycle::ports::{PortError, Ports};
-pub use lifecycle::run::Served;
-pub use lifecycle::start::{Node, Prepared};
+pub(crate) use lifecycle::run::run_server;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::inbox::PacketInbox;
+use super::inbox::Inbox;
 use super::quiet::{OnceByPeer, Quiet, QuietByCause, QuietByPeer};
 use crate::protocol::codec::DecodeError;
 use crate::types::NodeId;
@@ -26,7 +26,7 @@ pub(super) struct Counters {
 
 impl Counters {
     /// Counts a message that could not be read.
-    pub(super) fn unreadable(&self, inbox: &dyn PacketInbox, peer: NodeId, error: &DecodeError) {
+    pub(super) fn unreadable(&self, inbox: &dyn Inbox, peer: NodeId, error: &DecodeError) {
         self.unreadable.fetch_add(1, Ordering::Relaxed);
         if self.quiet_unreadable.allow(peer) {
             let peer = inbox.name(peer);

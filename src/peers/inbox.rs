@@ -10,7 +10,7 @@ use crate::protocol::message::Packet;
 use crate::types::{NodeId, NodeName};
 
 /// Where what comes over the streams goes.
-pub(crate) trait PacketInbox: Send + Sync + 'static {
+pub(crate) trait Inbox: Send + Sync + 'static {
     /// The messages of one read, in order, from one accepted peer. What is left in `batch` is
     /// dropped.
     fn packets(&self, from: NodeId, batch: &mut Vec<Packet>);

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::counters::Counters;
 use super::frame::{self, Decoder, Frame, FrameError};
-use super::inbox::PacketInbox;
+use super::inbox::Inbox;
 use super::liveness::{Liveness, SILENCE_MAX};
 use super::pool::Account;
 use super::queue::Queue;
@@ -352,7 +352,7 @@ impl ReadHalf {
         &mut self,
         link: &Link,
         peer: NodeId,
-        inbox: &dyn PacketInbox,
+        inbox: &dyn Inbox,
         counters: &Counters,
     ) -> Ended {
         self.decoder.trust();
@@ -387,7 +387,7 @@ impl ReadHalf {
         &mut self,
         peer: NodeId,
         batch: &mut Vec<Packet>,
-        inbox: &dyn PacketInbox,
+        inbox: &dyn Inbox,
         counters: &Counters,
     ) -> Result<bool, Ended> {
         let mut is_ping = false;

@@ -29,7 +29,6 @@
 //! takes all of it at once and writes it in one go. While it writes, the next batch gathers.
 
 pub(crate) mod bus;
-mod compat;
 #[cfg(test)]
 mod compat_tests;
 mod counters;
@@ -53,7 +52,6 @@ mod security_tests;
 #[cfg(test)]
 mod tests;
 
-pub use compat::Inbox;
-pub(crate) use inbox::PacketInbox;
+pub(crate) use inbox::Inbox;
 pub use link::Wake;
 pub use registry::{Limits, Peers, Report};

@@ -58,13 +58,11 @@ impl Queue {
 mod tests {
     use super::*;
     use crate::peers::frame::{Decoder, Frame, PREAMBLE};
-    use crate::protocol::message::{
-        CallId, DataMessage, Envelope, Message, PlacementTag, WriteRequest,
-    };
+    use crate::protocol::message::{Body, CallId, PeerMessage, PlacementTag, WriteRequest};
     use crate::protocol::record::Sealed;
     use crate::types::{CommitNumber, Key, NodeId, Partition, RoundNumber};
 
-    fn write(bytes: usize) -> Envelope {
+    fn write(bytes: usize) -> Packet {
         let write = WriteRequest {
             call: CallId(bytes as u64),
             key: Key::new("k").unwrap(),
@@ -74,13 +72,12 @@ mod tests {
             from_hint: false,
         };
         let (placement, synced) = (PlacementTag::default(), CommitNumber(0));
-        let message = Message::Data(Partition(1), DataMessage::Write(write));
-        Envelope { from: NodeId(1), placement, synced, confirmed: true, trace: None, message }
+        let header = Header { from: NodeId(1), placement, synced, confirmed: true, trace: None };
+        Packet { header, body: Body::Data(Partition(1), PeerMessage::Write(write)) }
     }
 
     /// Checks that the messages arrive as they were sent, and returns how many each frame held.
-    fn frame_sizes(sent: &[Envelope], may_share: bool) -> Vec<usize> {
-        let sent: Vec<_> = sent.iter().cloned().map(Packet::from).collect();
+    fn frame_sizes(sent: &[Packet], may_share: bool) -> Vec<usize> {
         let mut queue = Queue::default();
         queue.frames().extend_from_slice(&PREAMBLE);
         sent.iter().for_each(|packet| queue.push(packet, may_share).unwrap());
@@ -97,8 +94,9 @@ mod tests {
 
     #[test]
     fn only_data_messages_with_one_header_share_a_frame() {
-        let control = Envelope { message: Message::Control("c".into()), ..write(8) };
-        let later = Envelope { synced: CommitNumber(1), ..write(8) };
+        let control = Packet { body: Body::Control("c".into()), ..write(8) };
+        let mut later = write(8);
+        later.header.synced = CommitNumber(1);
         let sent = [write(8), write(9), control.clone(), control, write(8), later.clone(), later];
         assert_eq!(frame_sizes(&sent, true), [2, 1, 1, 1, 2]);
         assert_eq!(frame_sizes(&sent, false), [1; 7]);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::counters::Counters;
 use super::frame::{self, FrameError};
 use super::handshakes::{Handshakes, Slot};
-use super::inbox::PacketInbox;
+use super::inbox::Inbox;
 use super::link::{self, Ended, Link, Presented, Queued, ReadHalf, Wake, Writer};
 use super::liveness::Liveness;
 use super::pool::Pool;
@@ -82,9 +82,6 @@ pub struct Report {
     pub refused: u64,
 }
 
-/// Returns the inbox without keeping it alive.
-type WeakInbox = Box<dyn Fn() -> Option<Arc<dyn PacketInbox>> + Send + Sync>;
-
 struct Inner {
     limits: Limits,
     pool: Arc<Pool>,
@@ -92,7 +89,7 @@ struct Inner {
     dials: Semaphore,
     counters: Arc<Counters>,
     /// Held by whoever holds the node: its end is the streams' end.
-    inbox: OnceLock<WeakInbox>,
+    inbox: OnceLock<Weak<dyn Inbox>>,
     runtime: tokio::runtime::Handle,
     streams: Mutex<Streams>,
     /// The stream to send on, for each peer that has one.
@@ -127,14 +124,8 @@ pub struct Peers(Arc<Inner>);
 
 impl Peers {
     /// No streams yet; their tasks will run on `runtime`.
-    #[must_use]
-    pub fn new(limits: Limits, runtime: tokio::runtime::Handle) -> Self {
-        Self::with_security(limits, usize::MAX, runtime, None)
-    }
-
-    /// Like [`Self::new`], with mutual TLS if `security` is given. The queues and buffers of all
-    /// streams share `memory_bytes`.
-    pub(crate) fn with_security(
+    /// They use mutual TLS if `security` is given. Their queues and buffers share `memory_bytes`.
+    pub(crate) fn new(
         limits: Limits,
         memory_bytes: usize,
         runtime: tokio::runtime::Handle,
@@ -159,7 +150,7 @@ impl Peers {
     }
 
     /// Begins to take in streams. To be called once, before [`Self::connect`].
-    pub(crate) fn start_with(&self, listener: TcpListener, inbox: WeakInbox) {
+    pub(crate) fn start(&self, listener: TcpListener, inbox: Weak<dyn Inbox>) {
         assert!(self.0.inbox.set(inbox).is_ok(), "the streams are started once");
         self.0.runtime.spawn(self.clone().listen(listener).boxed());
         if let Some(sessions) = self.sessions() {
@@ -259,7 +250,7 @@ impl Peers {
     }
 
     /// Queues a message for a peer. The writer must be woken if this says so.
-    pub(crate) fn send_packet(&self, to: NodeId, packet: &Packet) -> Option<Wake> {
+    pub(crate) fn send(&self, to: NodeId, packet: &Packet) -> Option<Wake> {
         let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
         let counters = &self.0.counters;
         let may_share = self.0.shares_frames.load(Ordering::Relaxed);
@@ -301,8 +292,8 @@ impl Peers {
         self.0.sessions.as_deref().map(Sessions::security)
     }
 
-    fn inbox(&self) -> Option<Arc<dyn PacketInbox>> {
-        self.0.inbox.get().and_then(|upgrade| upgrade())
+    fn inbox(&self) -> Option<Arc<dyn Inbox>> {
+        self.0.inbox.get()?.upgrade()
     }
 
     fn tell(&self, input: ControlInput) {
@@ -552,7 +543,7 @@ impl Peers {
         link: &Link,
         tls: Option<TlsPeer>,
         hello: Bytes,
-        inbox: &dyn PacketInbox,
+        inbox: &dyn Inbox,
     ) -> Result<Option<Session>, String> {
         let Some(security) = self.security() else { return Ok(None) };
         if self.forbids(link) {
@@ -578,7 +569,7 @@ impl Peers {
         tls: Option<TlsPeer>,
         read: &mut ReadHalf,
         write: &mut Writer,
-        inbox: &dyn PacketInbox,
+        inbox: &dyn Inbox,
     ) -> Result<NodeId, Ended> {
         let before = self.security().map(Security::current);
         let shaking = async {
@@ -662,7 +653,7 @@ impl Drop for Forget<'_> {
 }
 
 /// What a peer has given as its reason is for the control core to judge.
-fn pass_on_refusal(inbox: &dyn PacketInbox, id: ConnId, ended: &Ended) {
+fn pass_on_refusal(inbox: &dyn Inbox, id: ConnId, ended: &Ended) {
     if let Ended::Refused(reason) = ended {
         inbox.control(ControlInput::Rejected(id, reason.clone()));
     }

@@ -13,7 +13,7 @@ use super::free_ports::free_address;
 use super::*;
 use crate::protocol::codec::DecodeError;
 use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::message::{Envelope, Message, PlacementTag};
+use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::security::Security;
 use crate::types::{CommitNumber, NodeId, NodeName};
 
@@ -34,12 +34,12 @@ pub(super) struct Toy {
 pub(super) type Received = mpsc::UnboundedReceiver<(NodeId, Bytes)>;
 
 impl Inbox for Toy {
-    fn messages(&self, from: NodeId, batch: &mut Vec<Envelope>) {
+    fn packets(&self, from: NodeId, batch: &mut Vec<Packet>) {
         while self.stand_still.load(Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(1));
         }
-        for envelope in batch.drain(..) {
-            let Message::Control(bytes) = envelope.message else { panic!("not sent here") };
+        for packet in batch.drain(..) {
+            let Body::Control(bytes) = packet.body else { panic!("not sent here") };
             let _ = self.received.send((from, bytes));
         }
     }
@@ -88,7 +88,7 @@ impl Toy {
         security: Option<Security>,
     ) -> (Arc<Self>, Received) {
         let listener = TcpListener::bind(bind).await.unwrap();
-        let peers = Peers::with_security(
+        let peers = Peers::new(
             Limits { queue_bytes_max: 32 << 20, ..Limits::default() },
             96 << 20,
             tokio::runtime::Handle::current(),
@@ -115,7 +115,7 @@ impl Toy {
     }
 
     pub(super) fn send(&self, to: u128, bytes: impl Into<Bytes>) {
-        if let Some(wake) = self.peers.send(NodeId(to), &envelope(self.me, bytes.into())) {
+        if let Some(wake) = self.peers.send(NodeId(to), &packet(self.me, bytes.into())) {
             wake.wake();
         }
     }
@@ -125,10 +125,10 @@ impl Toy {
     }
 }
 
-fn envelope(from: NodeId, bytes: Bytes) -> Envelope {
+fn packet(from: NodeId, bytes: Bytes) -> Packet {
     let (placement, synced) = (PlacementTag::default(), CommitNumber(0));
-    let message = Message::Control(bytes);
-    Envelope { from, placement, synced, confirmed: false, trace: None, message }
+    let header = Header { from, placement, synced, confirmed: false, trace: None };
+    Packet { header, body: Body::Control(bytes) }
 }
 
 pub(super) async fn until(what: &str, done: impl Fn() -> bool) {
@@ -318,8 +318,8 @@ async fn a_peer_that_names_another_sender_is_disconnected() {
     let mut bytes = bytes::BytesMut::new();
     frame::encode_hello(&mut bytes, &7u128.to_le_bytes());
     for from in [7, 8] {
-        let envelope = envelope(NodeId(from), "x".into());
-        frame::encode_message(&mut bytes, |out| envelope.encode(out)).unwrap();
+        let packet = packet(NodeId(from), "x".into());
+        frame::encode_message(&mut bytes, |out| packet.encode(out)).unwrap();
     }
     say(a.address, &bytes).await;
     assert_eq!(next(&mut at_a).await, (NodeId(7), "x".into()));
@@ -363,8 +363,8 @@ async fn messages_of_an_unknown_format_are_counted_and_told_once_and_the_stream_
         frame::encode_message(&mut bytes, |out| out.extend_from_slice(&[0xff; 64])).unwrap();
     }
     let from = NodeId(7);
-    let envelope = envelope(from, "x".into());
-    frame::encode_message(&mut bytes, |out| envelope.encode(out)).unwrap();
+    let packet = packet(from, "x".into());
+    frame::encode_message(&mut bytes, |out| packet.encode(out)).unwrap();
     let mut stream = TcpStream::connect(a.address).await.unwrap();
     stream.write_all(&bytes).await.unwrap();
     assert_eq!(next(&mut at_a).await, (from, "x".into()));

@@ -65,7 +65,7 @@ pub use self::env::Traffic;
 pub(crate) use self::failure_detection::swim::DATAGRAM_BYTES_MAX;
 pub use self::failure_detection::views::{Difference, Says};
 pub(crate) use self::healing::guards;
-pub(crate) use self::healing::policy::{PolicyChange, PolicyRefused};
+pub use self::healing::policy::{PolicyChange, PolicyRefused};
 pub(crate) use self::healing::status::{
     Activity, HealingState, HealingStatus, Removal, explain as explain_guard,
 };

@@ -45,7 +45,7 @@ pub(crate) mod query;
 pub mod quorum;
 pub(crate) mod range_delete;
 pub mod record;
-pub(crate) mod register;
+pub mod register;
 pub mod rounds;
 pub mod scan;
 pub mod spelling;

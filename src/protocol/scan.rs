@@ -64,7 +64,7 @@ pub struct ProbeQuery {
 
 /// How the replicas have served a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Agreement {
+pub enum Agreement {
     /// R replicas have returned the same registers. Pages of ordinary keys are not compared.
     Unanimous,
     Divergent,

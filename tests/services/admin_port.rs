@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coterie::api::backend::NodeStatus;
+use coterie::http::{self, Hosts};
 use coterie::protocol::step::{RepairReport, Stats};
 use coterie::types::NodeName;
 use rand::{Rng, RngExt, SeedableRng};
@@ -14,7 +15,9 @@ use crate::fake::{Fake, Server};
 async fn serve(node: &Fake) -> Server {
     let node = node.clone();
     Server::start("127.0.0.1:0".parse().unwrap(), |listener, stopped| async move {
-        coterie::http::serve(listener, node, async { stopped.await.unwrap_or(()) }).await.unwrap();
+        http::serve(Hosts::default(), listener, node, async { stopped.await.unwrap_or(()) })
+            .await
+            .unwrap();
     })
     .await
 }

@@ -3,31 +3,48 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use coterie::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, TargetHints};
+use coterie::api::backend::{HintsHeld, MemberStatus, NodeStatus, TargetHints};
 use coterie::api::calls::Calls;
+use coterie::api::node::{
+    Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
+    Trace,
+};
 use coterie::api::{self, Settings};
 use coterie::client::{Client, Options};
+use coterie::health::top::merge::Reports;
+use coterie::health::top::slow_log::SlowLog;
+use coterie::health::top::traffic::Traffic;
+use coterie::health::vitals::Vitals;
 use coterie::metrics::Page;
 use coterie::proto::kv_client::KvClient;
-use coterie::protocol::control::{Agreed, Order, Refusal};
+use coterie::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
+use coterie::protocol::control::{
+    Agreed, FeatureReport, Order, PolicyChange, PolicyRefused, Refusal,
+};
 use coterie::protocol::op::{
     Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt, VisibleSibling,
 };
 use coterie::protocol::placement::{Member, Placement, View};
 use coterie::protocol::quorum::Consistency;
 use coterie::protocol::record::{Content, Record, Sibling, VersionVector};
+use coterie::protocol::register::{
+    self, Claim, Place, Program, RegisterError, RegisterKey, RegisterResult, Reservation, Time,
+};
+use coterie::protocol::scan::{Agreement, ProbeQuery, RangeScan, ScanQuery};
 use coterie::protocol::step::{MergedPage, ReadFailed};
 use coterie::protocol::worker::inspect::{Inspection, StoredCopy};
+use coterie::security::Security;
 use coterie::telemetry::Traces;
 use coterie::types::{
     Actor, Boot, ClusterId, Dot, Key, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext,
     Wall,
 };
+use futures_util::stream::{self, Stream, StreamExt as _};
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
@@ -46,7 +63,20 @@ pub struct Fake {
     /// Where the spans of requests go.
     pub traces: Traces,
     calls: Arc<Calls>,
+    top: Arc<Top>,
     released: CancellationToken,
+}
+
+/// Where the services record keys and slow requests.
+struct Top {
+    traffic: Traffic,
+    slow: Arc<SlowLog>,
+}
+
+impl Default for Top {
+    fn default() -> Self {
+        Self { traffic: Traffic::new(Instant::now()), slow: Arc::new(SlowLog::new()) }
+    }
 }
 
 #[derive(Default)]
@@ -129,9 +159,7 @@ impl Fake {
     pub async fn serve_at(&self, address: SocketAddr, settings: Settings) -> Server {
         let node = self.clone();
         Server::start(address, |listener, stopped| async move {
-            api::serve(listener, node, settings, async { stopped.await.unwrap_or(()) })
-                .await
-                .unwrap();
+            api::serve(listener, node, settings, async { stopped.await.unwrap_or(()) }).await;
         })
         .await
     }
@@ -235,8 +263,8 @@ fn wall() -> u64 {
     u64::try_from(since.as_millis()).unwrap()
 }
 
-impl Backend for Fake {
-    async fn run(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Outcome {
+impl Fake {
+    async fn run(&self, op: Op, timeout: Duration, trace: Trace) -> Outcome {
         let delay = {
             let mut state = self.state();
             state.begun += 1;
@@ -257,12 +285,7 @@ impl Backend for Fake {
         }
     }
 
-    async fn run_many(
-        &self,
-        ops: Vec<Op>,
-        timeout: Duration,
-        trace: Option<TraceContext>,
-    ) -> Vec<Outcome> {
+    async fn run_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Outcome> {
         self.state().batches.push(ops.len());
         let mut outcomes = Vec::new();
         for op in ops {
@@ -270,16 +293,55 @@ impl Backend for Fake {
         }
         outcomes
     }
+}
+
+/// The fake node has ordinary keys only.
+const NO_REGISTERS: RegisterError = RegisterError::NotStarted(register::Refusal::NotBootstrapped);
+
+impl DataPath for Fake {
+    async fn get(&self, op: Op, timeout: Duration, trace: Trace) -> Outcome {
+        self.run(op, timeout, trace).await
+    }
+
+    fn get_each(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Trace,
+    ) -> impl Stream<Item = (usize, Outcome)> {
+        let all = stream::once(self.run_many(ops, timeout, trace));
+        all.flat_map(|outcomes| stream::iter(outcomes.into_iter().enumerate()))
+    }
+
+    async fn put(&self, op: Op, timeout: Duration, trace: Trace) -> Reply {
+        self.run(op, timeout, trace).await.into()
+    }
+
+    async fn put_many(&self, ops: Vec<Op>, timeout: Duration, trace: Trace) -> Vec<Reply> {
+        self.run_many(ops, timeout, trace).await.into_iter().map(Reply::from).collect()
+    }
+
+    async fn registers(
+        &self,
+        requests: Vec<(register::Request, Trace)>,
+        _: Duration,
+    ) -> Vec<RegisterResult> {
+        vec![Err(NO_REGISTERS); requests.len()]
+    }
+
+    async fn reserve(&self, claims: &[Claim]) -> Vec<Reservation> {
+        vec![Reservation::NoProposer; claims.len()]
+    }
+
+    fn release(&self, _: Vec<Place>) {}
+
+    async fn run_keyless(&self, _: Program, _: Time, _: Duration) -> Option<Bytes> {
+        None
+    }
 
     /// Pages of two entries, so that most partitions have several.
-    async fn scan(
-        &self,
-        partition: Partition,
-        after: Bytes,
-        _: u32,
-        _: Consistency,
-        _: Duration,
-    ) -> Result<MergedPage, Failure> {
+    async fn scan(&self, query: ScanQuery, _: Duration) -> Scanned {
+        let ScanQuery { partition, after, .. } = query;
         let mut state = self.state();
         state.scans += 1;
         if state.scans_fail_from.is_some_and(|from| partition.0 >= from) {
@@ -291,9 +353,42 @@ impl Backend for Fake {
         let entries: Vec<_> = behind.by_ref().take(2).collect();
         let more = behind.peek().is_some();
         let next = entries.last().filter(|_| more).map(|(key, _)| key.clone());
-        Ok(MergedPage { entries, next })
+        Ok((MergedPage { entries, next }, Agreement::Divergent))
     }
 
+    /// It has no groups.
+    async fn range(
+        &self,
+        _: Partition,
+        _: RangeScan,
+        _: Consistency,
+        _: Duration,
+    ) -> Result<MergedPage, Failure> {
+        Ok(MergedPage::default())
+    }
+
+    async fn empty_partitions(&self, _: ProbeQuery, _: Duration) -> Vec<Partition> {
+        Vec::new()
+    }
+
+    fn scan_pool(&self) -> Arc<Semaphore> {
+        Arc::new(Semaphore::new(0))
+    }
+
+    fn transaction_pool(&self) -> usize {
+        usize::MAX / 2
+    }
+
+    fn traffic(&self) -> &Traffic {
+        &self.top.traffic
+    }
+
+    fn slow_log(&self) -> &Arc<SlowLog> {
+        &self.top.slow
+    }
+}
+
+impl ClusterState for Fake {
     fn cluster(&self) -> Option<(ClusterId, u16)> {
         let unfounded = self.state().unfounded;
         (!unfounded).then_some((CLUSTER, PARTITIONS))
@@ -311,6 +406,72 @@ impl Backend for Fake {
         Some(Arc::new(view))
     }
 
+    fn status(&self) -> NodeStatus {
+        if let Some(status) = self.state().status.clone() {
+            return status;
+        }
+        let member = MemberStatus { name: "node-1".to_owned(), ..MemberStatus::default() };
+        NodeStatus {
+            name: "node-0".to_owned(),
+            replicas: 3,
+            not_ready: self.state().not_ready.clone(),
+            members: vec![member],
+            ..NodeStatus::default()
+        }
+    }
+
+    fn placements(&self) -> Vec<Arc<Placement>> {
+        self.view().iter().map(|view| view.newest().placement.clone()).collect()
+    }
+
+    fn expiry_time(&self) -> Wall {
+        Wall(wall())
+    }
+
+    fn cluster_time(&self) -> Wall {
+        Wall(wall())
+    }
+
+    fn distance_micros(&self) -> u64 {
+        0
+    }
+
+    fn features(&self) -> FeatureReport {
+        FeatureReport::default()
+    }
+
+    fn vitals(&self) -> BTreeMap<String, Vitals> {
+        BTreeMap::new()
+    }
+}
+
+impl Readiness for Fake {
+    fn not_ready(&self) -> Option<String> {
+        self.status().not_ready
+    }
+
+    fn stuck(&self) -> Option<String> {
+        self.state().stuck.clone()
+    }
+
+    fn not_serving(&self) -> Option<String> {
+        self.not_ready()
+    }
+
+    fn disruption(&self) -> Option<String> {
+        None
+    }
+
+    fn reaches_majority(&self) -> bool {
+        true
+    }
+
+    fn disconnect_signal(&self) -> Option<Arc<Notify>> {
+        None
+    }
+}
+
+impl Administration for Fake {
     /// The record is its own copy; what is under `damaged` is damaged, and kept for node-1 whole.
     async fn inspect(&self, view: Arc<View>, key: Key) -> Result<Inspection, ReadFailed> {
         let state = self.state();
@@ -351,24 +512,6 @@ impl Backend for Fake {
         }
     }
 
-    fn not_ready(&self) -> Option<String> {
-        self.status().not_ready
-    }
-
-    fn status(&self) -> NodeStatus {
-        if let Some(status) = self.state().status.clone() {
-            return status;
-        }
-        let member = MemberStatus { name: "node-1".to_owned(), ..MemberStatus::default() };
-        NodeStatus {
-            name: "node-0".to_owned(),
-            replicas: 3,
-            not_ready: self.state().not_ready.clone(),
-            members: vec![member],
-            ..NodeStatus::default()
-        }
-    }
-
     fn gossip(&self) -> serde_json::Value {
         serde_json::json!({
             "node": "node-0",
@@ -377,8 +520,33 @@ impl Backend for Fake {
         })
     }
 
-    fn stuck(&self) -> Option<String> {
-        self.state().stuck.clone()
+    async fn inspect_register(
+        &self,
+        _: RegisterKey,
+    ) -> Result<InspectRegisterResponse, RegisterError> {
+        Err(NO_REGISTERS)
+    }
+
+    async fn change_policy(&self, _: PolicyChange) -> Result<(), PolicyFailure> {
+        Err(PolicyFailure::Refused(PolicyRefused::NotConfirmed))
+    }
+
+    async fn cluster_view(&self, _: CollectRequest, _: Option<Duration>) -> Option<ClusterView> {
+        None
+    }
+
+    async fn top(&self) -> Arc<Reports> {
+        Arc::default()
+    }
+
+    fn permissive_nodes(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+impl NodeApi for Fake {
+    fn security(&self) -> Option<Security> {
+        None
     }
 
     fn calls(&self) -> Arc<Calls> {

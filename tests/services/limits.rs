@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use coterie::api::Settings;
-use coterie::api::backend::Backend as _;
+use coterie::api::node::NodeApi as _;
+use coterie::http::{self, Hosts};
 use coterie::proto::ScanRequest;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -138,7 +139,7 @@ async fn idle_and_slow_admin_connections_do_not_starve_probes() {
     let node = Fake::default();
     let listener = TcpListener::bind(free_address()).await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(coterie::http::serve(listener, node.clone(), std::future::pending()));
+    tokio::spawn(http::serve(Hosts::default(), listener, node.clone(), std::future::pending()));
     let before = reached(&node, "admin_connections");
     let mut in_use = TcpStream::connect(address).await.unwrap();
     let mut held = Vec::new();

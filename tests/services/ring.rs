@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::api::Settings;
-use coterie::api::backend::{Backend as _, MemberStatus, NodeStatus};
+use coterie::api::backend::{MemberStatus, NodeStatus};
+use coterie::api::node::ClusterState as _;
 use coterie::client::{Client, ClientBuilder, Options, SetEntry};
 use coterie::types::Key;
 

@@ -21,7 +21,7 @@ use tonic_types::StatusExt;
 use super::convert::{self, Answering};
 use crate::api::admission::access::Grant;
 use crate::api::error;
-use crate::api::full_reply::FullReply;
+use crate::api::node::Reply;
 use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::op::{Op, Outcome};
@@ -161,7 +161,7 @@ impl Batch {
 
     pub(crate) fn written(
         self,
-        replies: Vec<FullReply>,
+        replies: Vec<Reply>,
         cluster: ClusterId,
     ) -> Vec<proto::BatchSetResult> {
         use proto::batch_set_result::Result as Is;

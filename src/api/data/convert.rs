@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::api::error;
-use crate::api::full_reply::FullReply;
+use crate::api::node::Reply;
 use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::context::Context;
@@ -124,7 +124,7 @@ pub(super) fn shown(
 
 /// The context and the receipt of a write.
 pub(super) fn written(
-    reply: FullReply,
+    reply: Reply,
     cluster: ClusterId,
     asked: &Answering,
 ) -> Result<(Bytes, proto::Receipt), Status> {

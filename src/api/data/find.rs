@@ -69,9 +69,7 @@ pub(super) async fn find<B: NodeApi>(
     let is_allowed = places.iter().all(|place| call.grant.may_read(&place.name));
     places.retain(|place| call.grant.may_read(&place.name));
     let _places = Gate::enter(&service.requests, places.len())?;
-    if let Some(traffic) = backend.traffic() {
-        traffic.count_keyless(Instant::now());
-    }
+    backend.traffic().count_keyless(Instant::now());
     let findings = join_all(places.iter().map(|place| place.search(backend, call.timeout))).await;
 
     let mut response = proto::FindResponse { complete: is_allowed, ..Default::default() };

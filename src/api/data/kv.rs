@@ -127,8 +127,8 @@ impl<B: NodeApi> KvService<B> {
             traced.details.connection = extensions.remove::<Arc<Usage>>();
             (traced.details.consistency, traced.details.strict) = message.level();
         }
-        let timer = match self.backend.slow_log().zip(message.asked()) {
-            Some((log, asked)) => Timer::start(log, asked, &grant, timeout),
+        let timer = match message.asked() {
+            Some(asked) => Timer::start(self.backend.slow_log(), asked, &grant, timeout),
             None => Timer::default(),
         };
         (Call { metadata, grant, timeout, traced, timer, unchecked: None }, message)

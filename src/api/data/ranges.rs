@@ -172,9 +172,7 @@ impl Selection {
             }
         }
         let partition = first.partition(partitions);
-        if let Some(traffic) = backend.traffic() {
-            traffic.count_ops(Instant::now(), &[Op::get(first, consistency)]);
-        }
+        backend.traffic().count_ops(Instant::now(), &[Op::get(first, consistency)]);
         Ok(Self { cluster, partition, consistency, direction, prefix, fingerprint, keys })
     }
 

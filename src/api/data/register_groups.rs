@@ -205,9 +205,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
     }
 
     fn count_traffic(&self, key: &RegisterKey, is_write: bool) {
-        if let Some(traffic) = self.0.backend.traffic() {
-            traffic.count_register(Instant::now(), key, is_write);
-        }
+        self.0.backend.traffic().count_register(Instant::now(), key, is_write);
     }
 }
 

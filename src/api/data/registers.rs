@@ -176,9 +176,7 @@ impl<B: NodeApi> RegisterService<B> {
     }
 
     fn count(&self, key: &RegisterKey, is_write: bool) {
-        if let Some(traffic) = self.keys.backend.traffic() {
-            traffic.count_register(std::time::Instant::now(), key, is_write);
-        }
+        self.keys.backend.traffic().count_register(std::time::Instant::now(), key, is_write);
     }
 
     async fn attempt(

@@ -1,9 +1,9 @@
 //! Scans of both key spaces.
 
-#[cfg(test)]
-mod compat_tests;
 mod expired;
 mod fetch;
+#[cfg(test)]
+mod golden_tests;
 pub(crate) mod groups;
 mod journals;
 pub(super) mod names;

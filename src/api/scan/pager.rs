@@ -278,7 +278,7 @@ impl<B: DataPath> Pager<B> {
 
     /// Memory for one fetch, if distance limits the scan and the pool has room.
     fn reserve(&self) -> Option<OwnedSemaphorePermit> {
-        let pool = (self.window.extra() > 0).then(|| self.backend.scan_pool())??;
+        let pool = (self.window.extra() > 0).then(|| self.backend.scan_pool())?;
         pool.try_acquire_many_owned((2 * self.peak_bytes).max(RESERVED_BYTES_MIN)).ok()
     }
 

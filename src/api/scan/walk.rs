@@ -338,9 +338,7 @@ impl Show {
 
 /// Counts the start of a message for `coterie top`, so that a long scan shows while it runs.
 fn count(backend: &impl DataPath) {
-    if let Some(traffic) = backend.traffic() {
-        traffic.count_keyless(std::time::Instant::now());
-    }
+    backend.traffic().count_keyless(std::time::Instant::now());
 }
 
 /// Converts an entry of a register scan, whose context holds the version, the database and the type.

@@ -18,7 +18,7 @@ const SHARE_ALWAYS: f64 = 0.035;
 const SHARE_MIN: f64 = 0.01;
 
 /// The name of each node, and its report or why it has none.
-pub(crate) type Reports = Vec<(String, Result<NodeTop, String>)>;
+pub type Reports = Vec<(String, Result<NodeTop, String>)>;
 
 pub(crate) fn merge(
     all: &Reports,

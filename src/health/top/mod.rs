@@ -10,9 +10,9 @@
 pub(crate) mod details;
 pub(crate) mod document;
 mod key;
-pub(crate) mod merge;
+pub mod merge;
 pub(crate) mod origin;
 pub(crate) mod report;
-pub(crate) mod slow_log;
+pub mod slow_log;
 pub(crate) mod subject;
-pub(crate) mod traffic;
+pub mod traffic;

@@ -17,7 +17,7 @@ const PART_BYTES_MAX: usize = 256 << 10;
 
 /// Each list has its most important entries first.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct NodeTop {
+pub struct NodeTop {
     /// Of the requests that name a key.
     #[prost(double, tag = "1")]
     pub(crate) requests_per_second: f64,

@@ -28,7 +28,7 @@ const ALIKE_PER_SECOND: usize = 5;
 
 pub(crate) const OK: &str = "ok";
 
-pub(crate) struct SlowLog {
+pub struct SlowLog {
     threshold_micros: AtomicU64,
     state: Mutex<State>,
 }
@@ -72,7 +72,7 @@ struct Row {
 }
 
 impl SlowLog {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self { threshold_micros: THRESHOLD_MICROS.into(), state: Mutex::default() }
     }
 

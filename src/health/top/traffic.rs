@@ -21,7 +21,7 @@ pub(super) const WINDOW_SECONDS: u64 = 10;
 /// A key with 5% of the traffic then has about 130 samples. With the longest keys, all take 11 MiB.
 const SAMPLES_PER_SECOND: u64 = 256;
 
-pub(crate) struct Traffic {
+pub struct Traffic {
     start: Instant,
     seed: u64,
     seconds: [Second; 11],
@@ -52,7 +52,7 @@ struct Sample {
 }
 
 impl Traffic {
-    pub(crate) fn new(start: Instant) -> Self {
+    pub fn new(start: Instant) -> Self {
         Self { start, seed: rand::random(), seconds: Default::default() }
     }
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::api::backend::MemberStatus;
 use crate::collections::SmallSet;
-use crate::gossip::ControlCore;
 use crate::health::vitals::Vitals;
+use crate::protocol::control::Control;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Member, Placement};
 use crate::protocol::quorum::majority;
@@ -26,8 +26,8 @@ pub(crate) struct MajorityLatch(AtomicBool);
 
 impl MajorityLatch {
     /// Sets the latch if the core reaches a majority now, and returns whether it is set.
-    pub(crate) fn update(&self, core: &impl ControlCore) -> bool {
-        if !self.0.load(Ordering::Relaxed) && core.settled() {
+    pub(crate) fn update(&self, core: &Control) -> bool {
+        if !self.0.load(Ordering::Relaxed) && core.is_settled() {
             self.0.store(true, Ordering::Relaxed);
         }
         self.0.load(Ordering::Relaxed)

@@ -15,7 +15,6 @@ pub(super) mod read_failures;
 pub(super) mod readiness;
 pub(super) mod rebuild_reports;
 mod redis_host;
-pub(super) mod reports;
 pub(super) mod strict;
 pub(super) mod vitals;
 pub(super) mod watched_store;

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use super::collector::{self, LocalNode};
-use super::healing::Healing as _;
-use super::reports::Reports;
 use crate::collections::SmallMap;
 use crate::node::lifecycle::wires::Switchboard;
-use crate::protocol::control::{Control, ControlInput, NodeReport};
+use crate::protocol::control::{ControlInput, NodeReport};
 use crate::sync::lock;
 use crate::types::NodeId;
 
@@ -17,12 +15,9 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 const COLLECT_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs for as long as the node does.
-pub(crate) async fn supply<W, K: Reports + 'static>(
-    node: &impl LocalNode,
-    wires: &Switchboard<W, K>,
-) {
+pub(crate) async fn supply(node: &impl LocalNode, wires: &Switchboard) {
     loop {
-        let is_needed = lock(&wires.core).control().is_some_and(Control::needs_node_reports);
+        let is_needed = lock(&wires.core).needs_node_reports();
         if is_needed {
             tokio::join!(refresh(node, wires), tokio::time::sleep(COLLECT_EVERY));
         } else {
@@ -32,15 +27,10 @@ pub(crate) async fn supply<W, K: Reports + 'static>(
 }
 
 /// Collects the reports once, and gives them to the control core.
-pub(crate) async fn refresh<W, K: Reports + 'static>(
-    node: &impl LocalNode,
-    wires: &Switchboard<W, K>,
-) {
+pub(crate) async fn refresh(node: &impl LocalNode, wires: &Switchboard) {
     let began = wires.clock.mono();
     let reports = collect(node).await;
-    if let Some(control) = lock(&wires.core).control_mut() {
-        control.on_node_reports(began, reports);
-    }
+    lock(&wires.core).on_node_reports(began, reports);
     wires.mailbox.input(ControlInput::Tick);
 }
 

@@ -3,12 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::majority::missing_members;
-use super::reports::Reports;
 use crate::api::node::ClusterState as _;
 use crate::config::Seed;
-use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;
-use crate::node::host::hosted::HostedWorker;
 use crate::node::top::collect::follow_distance;
 
 /// How often readiness is checked until the node is ready.
@@ -27,7 +24,7 @@ const ALONE_WARNING_AFTER: Duration = Duration::from_secs(8);
 const ALONE_WARNING_EVERY: Duration = Duration::from_secs(60);
 
 /// Runs for as long as the node does.
-pub(crate) async fn watch<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+pub(crate) async fn watch(handle: NodeHandle) {
     // The latch must be set even if no probe arrives while the majority is there.
     let track_majority = async {
         while !handle.has_reached_majority() {
@@ -47,7 +44,7 @@ pub(crate) async fn watch<W: HostedWorker, K: ControlCore + Reports>(handle: Nod
 }
 
 /// Runs until the node is ready and has reached every member once.
-async fn log_progress<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+async fn log_progress(handle: &NodeHandle) {
     let start = Instant::now();
     let mut log = WaitLog { at: start, line: None };
     while let Some(why) = handle.not_ready() {
@@ -68,7 +65,7 @@ async fn log_progress<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHa
 }
 
 /// Warns while the node reaches no other node, unless it is a cluster of one.
-async fn log_isolation<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+async fn log_isolation(handle: &NodeHandle) {
     let mut isolation = Isolation::default();
     loop {
         let is_alone = !handle.reaches_all_members() && {

@@ -3,18 +3,15 @@
 use std::time::Duration;
 
 use super::collector;
-use super::reports::Reports;
-use crate::gossip::ControlCore;
 use crate::health::in_sync_without;
 use crate::node::handle::NodeHandle;
-use crate::node::host::hosted::HostedWorker;
 use crate::proto::CollectRequest;
 
 /// A replacement tries to be admitted about once a second.
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs until the node is ready.
-pub(crate) async fn collect<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+pub(crate) async fn collect(handle: NodeHandle) {
     while handle.not_ready().is_some() {
         if handle.core().needs_rebuild_reports() {
             let view = collector::view(&handle, CollectRequest::default(), None).await;

@@ -3,17 +3,14 @@
 use std::sync::Arc;
 
 use super::collector::LocalNode as _;
-use super::reports::Reports;
 use crate::api::backend::MemberStatus;
 use crate::collections::SmallMap;
-use crate::gossip::ControlCore;
 use crate::health::refusals::RecentRefusals;
 use crate::node::handle::NodeHandle;
-use crate::node::host::hosted::HostedWorker;
 use crate::redis::{Announcement, Host};
 use crate::types::NodeId;
 
-impl<W: HostedWorker, K: ControlCore + Reports> Host for NodeHandle<W, K> {
+impl Host for NodeHandle {
     fn members(&self) -> Vec<MemberStatus> {
         NodeHandle::members(self)
     }

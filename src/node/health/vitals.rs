@@ -7,26 +7,23 @@ use std::time::Instant;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::healing::Healing as _;
-use super::reports::Reports;
 use crate::api::calls::Calls;
 use crate::config::Config;
 use crate::health::own_commit;
 use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
-use crate::node::host::hosted::HostedWorker;
 use crate::node::lifecycle::wires::Switchboard;
 use crate::store::{DiskSpace, Store};
 use crate::sync::lock;
 
-pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
-    node: &Switchboard<W, K>,
+pub(crate) fn read(
+    node: &Switchboard,
     calls: &Calls,
     store: &dyn Store,
     settings: &Config,
 ) -> Vitals {
     let stats = node.host.stats();
     let hears = lock(&node.core).only_heard(node.clock.now());
-    let is_confirmed = lock(&node.core).is_confirmed();
+    let is_confirmed = lock(&node.core).conditions().confirmed;
     let membership_changes = lock(&node.core).membership_changes();
     let disk = disk(store, &settings.node.data);
     let fault = if node.collector.read_failures.is_recent(stats.store_reads_failed, Instant::now())
@@ -57,7 +54,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
         refusals: node.collector.refusals.list(),
         full_ports: calls.ports().refusing(Instant::now()),
         commit: own_commit().map(str::to_owned),
-        needs_two_zones: settings.min_zones.count() > 1,
+        needs_two_zones: settings.replication.min_zones.count() > 1,
         events: node.collector.timeline.events(),
         copied: node.host.copied_version().map(|tag| (tag.number, tag.hash)),
         returned: node.collector.returned.report(),
@@ -69,9 +66,7 @@ pub(crate) fn read<W: HostedWorker, K: Reports + 'static>(
         sum.bytes += bytes;
     }
     vitals.add_replica_lag(node.host.replica_lag());
-    if let Some(control) = lock(&node.core).control() {
-        vitals.add_control(control, node.clock.now());
-    }
+    vitals.add_control(&lock(&node.core), node.clock.now());
     vitals
 }
 

@@ -3,13 +3,12 @@
 use tokio::sync::oneshot;
 
 use super::Host;
-use super::hosted::HostedWorker;
 use super::turn::Waiter;
 use crate::protocol::late::{LateOutcome, LateWrite};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::worker::WorkerInput;
 
-impl<C: HostedWorker> Host<C> {
+impl Host {
     /// The placement version to which every worker has completed its early copy.
     pub(in crate::node) fn copied_version(&self) -> Option<PlacementTag> {
         let mut copied =

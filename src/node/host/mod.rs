@@ -41,11 +41,9 @@ use self::script_pool::ScriptPool;
 pub use self::surroundings::{Commits, Surroundings};
 pub(super) use self::turn::Attempt;
 use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
-pub use super::compat::DataCore;
 use super::telemetry::slow_nodes::SlowNodes;
 use super::top::recorder::Recorder;
-use crate::api::full_reply::FullReply;
-use crate::config::budget::Threads;
+use crate::api::node::Reply;
 use crate::peers::bus::Bus;
 use crate::peers::quiet::Quiet;
 use crate::protocol::allowance::Allowance;
@@ -54,14 +52,13 @@ use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::query::RangeQuery;
-use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{
     Claim, Job, Place, Program, Refusal, RegisterError, RegisterResult, Request, Reservation, Time,
 };
 use crate::protocol::scan::Agreement;
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
+use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
-use crate::protocol::worker::{RegisterStats, ReplicaLag, WorkerInput};
+use crate::protocol::worker::{RegisterStats, ReplicaLag, Worker, WorkerInput};
 use crate::redis;
 use crate::sync::lock;
 use crate::sync::pool::ThreadPool;
@@ -69,7 +66,7 @@ use crate::telemetry::Traces;
 use crate::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 
 /// All workers of a node. Cheap to clone.
-pub struct Host<C>(Arc<Shared<C>>);
+pub struct Host<C = Worker>(Arc<Shared<C>>);
 
 impl<C> Clone for Host<C> {
     fn clone(&self) -> Self {
@@ -82,16 +79,11 @@ const OPS_A_TURN: usize = 128;
 
 impl<C: HostedWorker> Host<C> {
     /// A host of these workers; worker i owns the partitions whose `worker(len)` is i.
+    /// At most `readers` threads serve the reads that wait for the disk.
     ///
     /// # Panics
     /// Unless their number is a power of two.
-    #[must_use]
-    pub fn new(around: Surroundings, cores: Vec<C>) -> Self {
-        Self::with_readers(around, cores, Threads::READERS_MAX)
-    }
-
-    /// Like [`Self::new`], with at most `readers` threads for reads that wait for the disk.
-    pub(super) fn with_readers(around: Surroundings, cores: Vec<C>, readers: usize) -> Self {
+    pub(super) fn new(around: Surroundings, cores: Vec<C>, readers: usize) -> Self {
         assert!(cores.len().is_power_of_two(), "{} workers: not a power of two", cores.len());
         let (traces, workers) = (around.traces.clone(), cores.len());
         let slot = |core: C| Slot {
@@ -123,12 +115,6 @@ impl<C: HostedWorker> Host<C> {
     }
 
     /// Runs one request to its end.
-    pub async fn run(&self, op: Op, timeout_micros: u64, trace: Option<TraceContext>) -> Outcome {
-        let attempt = self.attempt(op, Allowance::UNLIMITED, timeout_micros, trace).await;
-        attempt.unwrap_or_else(|_| overloaded()).outcome
-    }
-
-    /// Like [`Host::run`], with an allowance and the whole reply.
     pub(super) async fn attempt(
         &self,
         op: Op,
@@ -161,22 +147,8 @@ impl<C: HostedWorker> Host<C> {
         answered.await.unwrap_or_else(|_| Ok(Outcome::Failed(cut_off(is_put)).into()))
     }
 
-    /// Runs requests together, each to its own end; the outcomes are in their order. Those of one
-    /// worker share turns: its lock, and the wake-ups of committer and streams at a turn's end.
-    pub async fn run_many(
-        &self,
-        ops: Vec<Op>,
-        timeout_micros: u64,
-        trace: Option<TraceContext>,
-    ) -> Vec<Outcome> {
-        let mut outcomes = Vec::with_capacity(ops.len());
-        for attempt in self.begin_all(ops, Allowance::UNLIMITED, timeout_micros, trace).await {
-            outcomes.push(attempt.await.unwrap_or_else(|_| overloaded()).outcome);
-        }
-        outcomes
-    }
-
-    /// Starts requests together, and returns their future replies in order.
+    /// Starts requests together, and returns their future replies in order. Those of one worker share
+    /// turns: its lock, and the wake-ups of committer and streams at a turn's end.
     pub(super) async fn begin_all(
         &self,
         ops: Vec<Op>,
@@ -335,23 +307,6 @@ impl<C: HostedWorker> Host<C> {
         Some(answered.await.ok()?.evaluation.results.pop()?.ok()?.value)
     }
 
-    /// One page of a partition, merged from R homes.
-    ///
-    /// # Errors
-    /// The worker's answer if it has no page, or the node's end.
-    pub async fn scan(
-        &self,
-        partition: Partition,
-        after: Bytes,
-        bytes_max: u32,
-        consistency: Consistency,
-        timeout_micros: u64,
-    ) -> Result<MergedPage, Failure> {
-        let (partial, filter) = (false, ScanFilter::default());
-        let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
-        Ok(self.page(query, timeout_micros).await?.0)
-    }
-
     /// Returns a page, and how the replicas have served it.
     pub(super) async fn page(
         &self,
@@ -436,14 +391,6 @@ impl<C: HostedWorker> Host<C> {
         });
     }
 
-    /// Whether every worker has been told of a placement, and has read since what its disk says of its
-    /// copies: before that it serves nothing, and counts none of them as lost.
-    #[must_use]
-    pub fn is_serving(&self) -> bool {
-        let serves = |slot: &Slot<C>| slot.state.lock().is_ok_and(|state| state.core.serves());
-        self.0.workers.iter().all(serves)
-    }
-
     /// Tells every worker whether a peer can be reached.
     pub fn set_reachability(&self, peer: NodeId, reach: Reach) {
         self.each_turn(|turn| turn.input(WorkerInput::Reachability(peer, reach)));
@@ -480,29 +427,12 @@ impl<C: HostedWorker> Host<C> {
         self.each_turn(|turn| turn.input(WorkerInput::ShrinkCache(each)));
     }
 
-    /// Sum over the workers.
-    pub(super) fn register_stats(&self) -> RegisterStats {
-        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
-        states.fold(RegisterStats::default(), |sum, state| sum + state.core.register_stats())
-    }
-
     pub(super) fn recorder(&self) -> &Arc<Recorder> {
         &self.0.recorder
     }
 
     pub(super) fn slow_nodes(&self) -> &SlowNodes {
         &self.0.slow
-    }
-
-    /// [`HostedWorker::distance_micros`] of the first worker. All use the same connections.
-    pub(super) fn distance_micros(&self) -> u64 {
-        self.0.workers[0].state.lock().map_or(0, |state| state.core.distance_micros())
-    }
-
-    /// [`HostedWorker::replica_lag`] of every worker.
-    pub(super) fn replica_lag(&self) -> Vec<ReplicaLag> {
-        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
-        states.flat_map(|state| state.core.replica_lag()).collect()
     }
 
     /// The cluster as it was last told.
@@ -529,18 +459,6 @@ impl<C: HostedWorker> Host<C> {
         sum
     }
 
-    /// [`HostedWorker::hints_by_target`] of every worker. A target can appear once for each.
-    pub(super) fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
-        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
-        states.flat_map(|state| state.core.hints_by_target()).collect()
-    }
-
-    /// [`HostedWorker::rebuilding_partitions`] of every worker.
-    pub(super) fn rebuilding_partitions(&self) -> Vec<Partition> {
-        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
-        states.flat_map(|state| state.core.rebuilding_partitions()).collect()
-    }
-
     /// How many writes this node has acknowledged as unchecked.
     pub(super) fn unchecked_writes(&self) -> u64 {
         self.0.unchecked.load(Ordering::Relaxed)
@@ -549,18 +467,6 @@ impl<C: HostedWorker> Host<C> {
     /// How many reads were left to the readers.
     pub(super) fn deferred_reads(&self) -> u64 {
         self.0.readers.total()
-    }
-
-    /// How whole the copies of all workers are.
-    #[must_use]
-    pub fn repair_report(&self) -> RepairReport {
-        let mut all = RepairReport::default();
-        for slot in &self.0.workers {
-            if let Ok(mut state) = slot.state.lock() {
-                all.add(&state.core.repair_report());
-            }
-        }
-        all
     }
 
     /// Steps workers whose timers are due, for ever. Sleeps while there is nothing to do.
@@ -623,6 +529,58 @@ impl<C: HostedWorker> Host<C> {
     }
 }
 
+/// What the workers report.
+impl Host {
+    /// Whether every worker has been told of a placement, and has read since what its disk says of its
+    /// copies: before that it serves nothing, and counts none of them as lost.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        let serves = |slot: &Slot<Worker>| slot.state.lock().is_ok_and(|state| state.core.serves());
+        self.0.workers.iter().all(serves)
+    }
+
+    /// Sum over the workers.
+    pub(super) fn register_stats(&self) -> RegisterStats {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.fold(RegisterStats::default(), |sum, state| sum + state.core.register_stats())
+    }
+
+    /// [`Worker::distance_micros`] of the first worker. All use the same connections.
+    pub(super) fn distance_micros(&self) -> u64 {
+        self.0.workers[0].state.lock().map_or(0, |state| state.core.distance_micros())
+    }
+
+    /// [`Worker::replica_lag`] of every worker.
+    pub(super) fn replica_lag(&self) -> Vec<ReplicaLag> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.replica_lag()).collect()
+    }
+
+    /// [`Worker::hint_usage`] of every worker. A target can appear once for each.
+    pub(super) fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.hint_usage()).collect()
+    }
+
+    /// [`Worker::incomplete_partitions`] of every worker.
+    pub(super) fn rebuilding_partitions(&self) -> Vec<Partition> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.incomplete_partitions()).collect()
+    }
+
+    /// How whole the copies of all workers are.
+    #[must_use]
+    pub fn repair_report(&self) -> RepairReport {
+        let mut all = RepairReport::default();
+        for slot in &self.0.workers {
+            if let Ok(mut state) = slot.state.lock() {
+                all.add(&state.core.repair_report());
+            }
+        }
+        all
+    }
+}
+
 impl<C> Host<C> {
     /// Whether the node has failed and is stopping.
     pub(super) fn has_failed(&self) -> bool {
@@ -636,7 +594,7 @@ impl<C> Host<C> {
 }
 
 /// The reply to a request that got no room.
-pub(super) fn overloaded() -> FullReply {
+pub(super) fn overloaded() -> Reply {
     Outcome::Failed(Failure::before(Reason::Overloaded)).into()
 }
 

@@ -14,7 +14,7 @@ use super::hosted::HostedWorker;
 use super::publisher::Publisher;
 use super::script_pool::ScriptPool;
 use super::surroundings::Surroundings;
-use crate::api::full_reply::FullReply;
+use crate::api::node::Reply;
 use crate::metrics::Limit;
 use crate::node::telemetry::events;
 use crate::node::telemetry::slow_nodes::SlowNodes;
@@ -43,7 +43,7 @@ use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
 pub(super) const NEVER: u64 = u64::MAX;
 
 /// The reply to a request, unless it exceeds its allowance.
-pub(in crate::node) type Attempt = Result<FullReply, Oversized>;
+pub(in crate::node) type Attempt = Result<Reply, Oversized>;
 
 /// The same for a page of a range.
 pub(in crate::node) type RangeAttempt = Result<Result<MergedPage, Failure>, Oversized>;
@@ -310,12 +310,12 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         match effect {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.host.unchecked.fetch_add(1, Ordering::Relaxed);
-                let reply = FullReply::from(Outcome::Written(receipt));
-                self.reply(ticket, Ok(FullReply { unchecked: true, ..reply }));
+                let reply = Reply::from(Outcome::Written(receipt));
+                self.reply(ticket, Ok(Reply { unchecked: true, ..reply }));
             }
             WorkerEffect::ZoneFailure(ticket, why, failure) => {
-                let reply = FullReply::from(Outcome::Failed(failure));
-                self.reply(ticket, Ok(FullReply { zone_shortage: Some(why), ..reply }));
+                let reply = Reply::from(Outcome::Failed(failure));
+                self.reply(ticket, Ok(Reply { zone_shortage: Some(why), ..reply }));
             }
             WorkerEffect::RegisterReply(ticket, result) => self.reply_register(ticket, result),
             WorkerEffect::Reserved(ticket, answers) => {
@@ -400,7 +400,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         let (around, State { placement, conditions, .. }) = (&self.host.around, &*self.state);
         let (from, placement, confirmed) = (around.me, *placement, conditions.confirmed);
         let header = Header { from, placement, synced: self.synced, confirmed, trace };
-        if let Some(wake) = around.peers.send_packet(to, &Packet { header, body }) {
+        if let Some(wake) = around.peers.send(to, &Packet { header, body }) {
             self.wakeups.streams.push(wake);
         }
     }

@@ -1,60 +1,18 @@
-//! The cores of a real node: joins the core's own types to what the drivers ask of them.
+//! Makes a node's workers and its control core from its configuration.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::recovery::traces_of_past;
-use super::run::{Servers, run_node};
-use super::start::Startup;
-use crate::api::backend::MemberStatus;
 use crate::config::{Config, Seed};
 use crate::gossip::ControlCore;
-use crate::node::handle::NodeHandle;
-use crate::node::health::reports::Reports;
-use crate::protocol::control::{
-    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, Identity, NotReady,
-    SeedKind, Site,
-};
+use crate::protocol::control::{Control, ControlEffect, ControlInput, Identity, SeedKind, Site};
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::placement::Placement;
 use crate::protocol::worker::{Worker, WorkerOptions};
-use crate::types::{Mono, NodeId, Now, Stamp, Wall};
-use crate::{api, http, redis};
-
-/// Runs one node as the configuration says, until `shutdown` or until it fails: see [`run_node`].
-///
-/// # Errors
-/// Why it could not start, or had to stop; each says what to do.
-pub(crate) fn run_server(
-    settings: &Config,
-    shutdown: impl Future<Output = ()>,
-) -> anyhow::Result<()> {
-    let servers: Servers<NodeHandle<Worker, Control>> = Servers {
-        grpc: Box::new(|listener, node, settings, close| {
-            let settings = api::Settings::from_config(settings);
-            Box::pin(async move {
-                api::serve_node(listener, node, settings, close.cancelled_owned()).await;
-                Ok(())
-            })
-        }),
-        admin: Box::new(|listener, node, settings, close| {
-            let hosts = http::Hosts::of(settings);
-            Box::pin(async move {
-                Ok(http::serve_to(hosts, listener, node, close.cancelled_owned()).await?)
-            })
-        }),
-    };
-    let cores = |start: Startup| {
-        let Startup { identity, workers, clock, meta, now } = start;
-        let make = |index| worker(settings, index, workers, &identity, clock);
-        Ok(((0..workers).map(make).collect(), control(settings, identity, meta, now)?))
-    };
-    run_node(settings, cores, servers, shutdown)
-}
+use crate::redis;
+use crate::types::{Mono, Now, Stamp};
 
 pub(crate) fn worker(
     settings: &Config,
@@ -75,7 +33,7 @@ pub(crate) fn worker(
         defects: seeded_defect().into(),
     })
     .with_interpreter(redis::INTERPRETER)
-    .with_min_zones(settings.min_zones)
+    .with_min_zones(settings.replication.min_zones)
 }
 
 pub(crate) fn control(
@@ -92,7 +50,9 @@ pub(crate) fn control(
     if settings.on_kubernetes {
         control.use_detected_zones();
     }
-    control.configure_healing(u64::try_from(settings.heal_after.as_millis()).unwrap_or(u64::MAX));
+    control.configure_healing(
+        u64::try_from(settings.membership.heal_after.as_millis()).unwrap_or(u64::MAX),
+    );
     control.configure_recovery(settings.recovery.clone());
     if let Some(traces) = traces {
         control.note_past(traces);
@@ -144,72 +104,5 @@ impl ControlCore for Control {
 
     fn settled(&self) -> bool {
         self.is_settled()
-    }
-}
-
-impl Reports for Control {
-    fn members(&self, now: Now) -> Vec<MemberStatus> {
-        Control::members(self, now).into_iter().map(MemberStatus::new).collect()
-    }
-
-    fn reaches_all_members(&self) -> bool {
-        Control::reaches_all_members(self)
-    }
-
-    fn not_ready(&self, _: Now) -> Option<String> {
-        Control::not_ready(self)
-    }
-
-    fn why_not_ready(&self, _: Now) -> Option<NotReady> {
-        Control::why_not_ready(self)
-    }
-
-    fn has_placement(&self) -> bool {
-        self.cluster().is_some()
-    }
-
-    fn placements(&self) -> Vec<Arc<Placement>> {
-        self.live_placements()
-    }
-
-    fn is_confirmed(&self) -> bool {
-        self.conditions().confirmed
-    }
-
-    fn began_anew(&self) -> Option<(Wall, NodeId)> {
-        Control::began_anew(self)
-    }
-
-    fn change(&self, now: Now) -> ChangeReport {
-        self.change_report(now)
-    }
-
-    fn features(&self) -> FeatureReport {
-        self.feature_report()
-    }
-
-    fn clock_skew_ms(&self, now: Now) -> u64 {
-        Control::clock_skew_ms(self, now)
-    }
-
-    fn membership_changes(&self) -> usize {
-        Control::membership_changes(self)
-    }
-
-    fn only_heard(&self, now: Now) -> Vec<String> {
-        Control::only_heard(self, now)
-    }
-
-    fn needs_rebuild_reports(&self) -> bool {
-        Control::needs_rebuild_reports(self)
-    }
-
-    fn on_rebuild_reports(&mut self, in_sync: BTreeSet<NodeId>) {
-        Control::on_rebuild_reports(self, in_sync);
-    }
-
-    fn gossip_report(&self, now: Now) -> serde_json::Value {
-        // A report has only text for keys: nothing in it cannot be written.
-        serde_json::to_value(Control::gossip_report(self, now)).unwrap_or_default()
     }
 }

@@ -18,19 +18,6 @@ const REDIS_CLUSTER: Role = ("Redis Cluster clients", "listen.redis_cluster");
 
 type Role = (&'static str, &'static str);
 
-/// All ports, bound.
-#[derive(Debug)]
-pub struct Ports {
-    /// gRPC for clients.
-    pub client: TcpListener,
-    /// Streams between nodes.
-    pub internal: TcpListener,
-    /// Gossip, on the same number.
-    pub gossip: UdpSocket,
-    /// HTTP for operators.
-    pub admin: TcpListener,
-}
-
 /// All ports, bound but not listening. A conflict shows at once, and a client that calls during a
 /// slow start is refused instead of waiting in the listen queue.
 pub(crate) struct Reserved {
@@ -60,22 +47,6 @@ pub struct PortError {
     hint: &'static str,
     #[source]
     source: Error,
-}
-
-impl Ports {
-    /// Binds them all.
-    ///
-    /// # Errors
-    /// The first that cannot be bound, what it is for, and what to do.
-    pub fn bind(listen: &Listen) -> Result<Self, PortError> {
-        let Reserved { client, internal, gossip, admin, .. } = Reserved::bind(listen, [None; 2])?;
-        Ok(Self {
-            client: client.listen()?,
-            internal: internal.listen()?,
-            gossip,
-            admin: admin.listen()?,
-        })
-    }
 }
 
 impl Reserved {
@@ -157,7 +128,7 @@ mod tests {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let admin = taken.local_addr().unwrap();
         let listen = Listen { client: free(), internal: free(), admin, insecure: false };
-        let error = Ports::bind(&listen).unwrap_err().to_string();
+        let error = Reserved::bind(&listen, [None; 2]).err().unwrap().to_string();
         for part in [&admin.to_string(), "operators (HTTP)", "listen.admin", "another process"] {
             assert!(error.contains(part), "{error}");
         }
@@ -166,7 +137,8 @@ mod tests {
     #[test]
     fn gossip_and_streams_share_a_number() {
         let listen = Listen { client: free(), internal: free(), admin: free(), insecure: false };
-        let ports = Ports::bind(&listen).unwrap();
-        assert_eq!(ports.gossip.local_addr().unwrap(), ports.internal.local_addr().unwrap());
+        let ports = Reserved::bind(&listen, [None; 2]).unwrap();
+        let streams = ports.internal.listen().unwrap();
+        assert_eq!(ports.gossip.local_addr().unwrap(), streams.local_addr().unwrap());
     }
 }

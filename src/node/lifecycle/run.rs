@@ -1,6 +1,6 @@
 //! One node from its start to its end.
 
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -14,22 +14,19 @@ use tokio_util::sync::CancellationToken;
 use super::ending::{ComesBack, Ending, Failed};
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::shutdown_delay;
-use super::start::{Node, Prepared, Startup};
+use super::start::{Node, Prepared};
 use crate::api::node::NodeApi;
 use crate::config::Config;
 use crate::config::budget::{Budget, Threads};
-use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;
 use crate::node::health::collector::LocalNode as _;
-use crate::node::health::reports::Reports;
 use crate::node::health::{
     availability, disk_watch, node_reports, peer_answers, readiness, rebuild_reports,
 };
-use crate::node::host::hosted::HostedWorker;
 use crate::node::returning;
 use crate::node::telemetry::hint_age;
-use crate::redis;
 use crate::telemetry::{self, TelemetryError};
+use crate::{api, http, redis};
 
 /// Requests under way may end for so long after the node was told to stop.
 const DRAIN_FOR: Duration = Duration::from_secs(5);
@@ -40,29 +37,13 @@ const STOP_FOR: Duration = Duration::from_secs(10);
 /// Between two looks at requests under way: at the end only.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A service that runs.
-pub type Served = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
-
-/// Serves one port until the token is cancelled.
-type Server<B> = Box<dyn FnOnce(TcpListener, B, &Config, CancellationToken) -> Served + Send>;
-
-/// The servers of a node's ports.
-pub(crate) struct Servers<B> {
-    /// Runs on the data path's threads.
-    pub grpc: Server<B>,
-    /// Runs on the admin threads.
-    pub admin: Server<B>,
-}
-
 /// Runs a node until `shutdown`, or until it fails. Binds every port before anything is written
 /// to disk.
 ///
 /// # Errors
 /// Why it could not start, or had to stop; each says what to do.
-pub(crate) fn run_node<W: HostedWorker, K: ControlCore + Reports>(
+pub(crate) fn run_server(
     settings: &Config,
-    cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
-    services: Servers<NodeHandle<W, K>>,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let budget = Budget::claim(settings)?;
@@ -80,7 +61,7 @@ pub(crate) fn run_node<W: HostedWorker, K: ControlCore + Reports>(
     if is_asked {
         return Ok(());
     }
-    let prepared = telemetry::before_start(&settings.log, || Prepared::from_config(settings))?;
+    let prepared = telemetry::before_start(&settings.log, || Prepared::open(settings))?;
     // Health must answer even if the data path does not.
     let admin = Builder::new_multi_thread()
         .worker_threads(Threads::ADMIN)
@@ -89,7 +70,7 @@ pub(crate) fn run_node<W: HostedWorker, K: ControlCore + Reports>(
         .enable_all()
         .build()
         .context("starting the admin threads")?;
-    let result = data.block_on(live(settings, cores, services, ports, prepared, &admin, shutdown));
+    let result = data.block_on(live(settings, ports, prepared, &admin, shutdown));
     admin.shutdown_background();
     // Scans that still run hold the store; the process ends anyway.
     data.shutdown_timeout(CLOSE_FOR);
@@ -109,10 +90,8 @@ fn data_runtime(threads: Threads) -> std::io::Result<Runtime> {
     builder.enable_all().max_blocking_threads(threads.scanners).build()
 }
 
-async fn live<W: HostedWorker, K: ControlCore + Reports>(
+async fn live(
     settings: &Config,
-    cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
-    services: Servers<NodeHandle<W, K>>,
     ports: Reserved,
     prepared: Prepared,
     admin: &Runtime,
@@ -125,13 +104,12 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
         telemetry::init_node(settings, &id)
     };
     let logs = match logs {
-        // A program that runs a node within it may have set up logs of its own.
+        // Another node of this process has set up the log.
         Err(TelemetryError::Twice(_)) => None,
         logs => Some(logs?),
     };
     let traces = logs.as_ref().map(telemetry::Guard::traces).unwrap_or_default();
-    let node =
-        Node::launch(settings, prepared, ports.internal.listen()?, ports.gossip, cores, traces)?;
+    let node = Node::start(settings, prepared, ports.internal.listen()?, ports.gossip, traces)?;
     node.warm_up().await;
     // Together, so that a node whose probe says "ready" also accepts clients.
     let (client_port, admin_port) = (ports.client.listen(), ports.admin.listen());
@@ -155,16 +133,8 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     let (handle, ending) = (node.handle.clone(), node.ending().clone());
     let watch =
         admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
-    let admin =
-        admin.spawn(serve_port("admin", services.admin, admin_port, &node, settings, &close));
-    let grpc = tokio::spawn(serve_port(
-        "client",
-        services.grpc,
-        client_port,
-        &node,
-        settings,
-        &close_grpc,
-    ));
+    let admin = admin.spawn(serve_admin(admin_port, &node, &close));
+    let grpc = tokio::spawn(serve_grpc(client_port, &node, &close_grpc));
     until_told(&node, redis, shutdown).await;
     reports.abort();
     delivery.abort();
@@ -200,30 +170,39 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
     }
 }
 
-/// A task that serves a port until `close` is cancelled. If it ends earlier, the node fails.
-fn serve_port<W: HostedWorker, K: ControlCore + Reports>(
-    what: &'static str,
-    serve: Server<NodeHandle<W, K>>,
-    port: Result<std::net::TcpListener, PortError>,
-    node: &Node<W, K>,
-    settings: &Config,
-    close: &CancellationToken,
-) -> BoxFuture<'static, ()> {
-    let (handle, settings) = (node.handle.clone(), settings.clone());
-    let (close, ending) = (close.clone(), node.ending().clone());
-    Box::pin(async move {
-        let served = async {
-            let listener = TcpListener::from_std(port?)?;
-            serve(listener, handle, &settings, close.clone()).await
-        };
-        let ended = served.await;
-        if !close.is_cancelled() {
-            let why = ended
-                .err()
-                .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
-            ending.fail(format!("cannot serve the {what} port: {why}"));
-        }
-    })
+type Listening = Result<std::net::TcpListener, PortError>;
+
+fn serve_admin(port: Listening, node: &Node, close: &CancellationToken) -> BoxFuture<'static, ()> {
+    let (handle, closed) = (node.handle.clone(), close.clone().cancelled_owned());
+    let server = async move {
+        let hosts = http::Hosts::of(handle.settings());
+        Ok(http::serve(hosts, TcpListener::from_std(port?)?, handle, closed).await?)
+    };
+    supervise("admin", server.boxed(), node.ending().clone(), close.clone()).boxed()
+}
+
+fn serve_grpc(port: Listening, node: &Node, close: &CancellationToken) -> BoxFuture<'static, ()> {
+    let (handle, closed) = (node.handle.clone(), close.clone().cancelled_owned());
+    let server = async move {
+        let settings = api::Settings::of(handle.settings());
+        api::serve(TcpListener::from_std(port?)?, handle, settings, closed).await;
+        Ok(())
+    };
+    supervise("client", server.boxed(), node.ending().clone(), close.clone()).boxed()
+}
+
+/// Runs the server of a port. If it ends before `close` is cancelled, the node fails.
+async fn supervise(
+    port: &'static str,
+    server: BoxFuture<'static, anyhow::Result<()>>,
+    ending: Ending,
+    close: CancellationToken,
+) {
+    let ended = server.await;
+    if !close.is_cancelled() {
+        let why = ended.err().map_or_else(|| "the server exited".into(), |it| format!("{it:#}"));
+        ending.fail(format!("cannot serve the {port} port: {why}"));
+    }
 }
 
 fn log_addresses(settings: &Config) {
@@ -238,9 +217,9 @@ fn log_addresses(settings: &Config) {
 }
 
 /// A failure ends the node.
-fn serve_redis<W: HostedWorker, K: ControlCore + Reports>(
+fn serve_redis(
     ports: [Option<ReservedPort>; 2],
-    node: &Node<W, K>,
+    node: &Node,
     settings: &Config,
 ) -> Option<redis::Server> {
     let listen = |port: ReservedPort| anyhow::Ok(TcpListener::from_std(port.listen()?)?);
@@ -251,11 +230,7 @@ fn serve_redis<W: HostedWorker, K: ControlCore + Reports>(
 }
 
 /// Waits until the node is told to stop, has left or must not go on, and then closes the Redis port.
-async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
-    node: &Node<W, K>,
-    redis: Option<redis::Server>,
-    shutdown: impl Future<Output = ()>,
-) {
+async fn until_told(node: &Node, redis: Option<redis::Server>, shutdown: impl Future<Output = ()>) {
     let ready = tokio::spawn(readiness::watch(node.handle.clone()).boxed());
     let reports = tokio::spawn(rebuild_reports::collect(node.handle.clone()).boxed());
     let shutdown = async {
@@ -280,7 +255,7 @@ async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
 
 /// Stops the node on a new thread. A disk that hangs must not keep the process from ending, and
 /// hung scans may occupy the whole blocking pool.
-async fn stop<W: HostedWorker, K: ControlCore + Reports>(node: Node<W, K>) {
+async fn stop(node: Node) {
     let (ending, (done, stopped)) = (node.ending().clone(), oneshot::channel());
     let thread = std::thread::Builder::new().name("stop".into()).spawn(move || {
         node.stop();
@@ -296,7 +271,7 @@ async fn stop<W: HostedWorker, K: ControlCore + Reports>(node: Node<W, K>) {
     }
 }
 
-async fn tidy_store<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+async fn tidy_store(handle: &NodeHandle) {
     loop {
         let handle = handle.clone();
         // What has panicked there is tried again.
@@ -306,10 +281,7 @@ async fn tidy_store<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHand
 }
 
 /// Ends the node if its disk hangs: the process, if the data path waits for the disk, too, and hears of nothing.
-async fn watch_disk<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
-    ending: &Ending,
-) {
+async fn watch_disk(handle: &NodeHandle, ending: &Ending) {
     loop {
         tokio::time::sleep(disk_watch::CHECK_EVERY).await;
         if let Some(why) = handle.check_disk() {
@@ -324,11 +296,7 @@ async fn watch_disk<W: HostedWorker, K: ControlCore + Reports>(
 ///
 /// Peers forward requests until they hear of the shutdown, and a forwarded write that gets no reply has
 /// an unknown outcome. The node therefore keeps answering its peers for `linger` after its last request.
-async fn drain<W: HostedWorker, K: ControlCore + Reports>(
-    node: &Node<W, K>,
-    close_grpc: &CancellationToken,
-    linger: Duration,
-) {
+async fn drain(node: &Node, close_grpc: &CancellationToken, linger: Duration) {
     let deadline = Instant::now() + DRAIN_FOR;
     node.drain();
     while let left @ 1.. = node.handle.in_flight() {

@@ -12,17 +12,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::directory::Directory;
 use super::ending::Ending;
-use super::enforced;
 use super::wires::{Completions, News, Switchboard, tell_news};
+use super::{cores, enforced};
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed as ConfiguredSeed, units};
-use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
+use crate::gossip::{Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
 use crate::node::handle::{Beats, NodeHandle};
 use crate::node::health::collector::Collector;
 use crate::node::health::directory_watch::DirectoryWatch;
-use crate::node::health::reports::Reports;
 use crate::node::health::watched_store::WatchedStore;
-use crate::node::host::hosted::HostedWorker;
 use crate::node::host::{Host, Surroundings};
 use crate::node::requests::orders::Orders;
 use crate::node::requests::window::Window;
@@ -32,7 +30,7 @@ use crate::protocol::control::{ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Committer, DataFolder, FjallStore, Flag, Opened};
 use crate::telemetry::Traces;
-use crate::types::{Boot, NodeId, NodeName, Now, Stamp};
+use crate::types::{Boot, NodeId, NodeName};
 
 /// The data path's loop turns at least this often, so that one can see that it does.
 const BEAT_EVERY: Duration = Duration::from_secs(1);
@@ -45,18 +43,6 @@ const WARM_UP_CHECK_EVERY: Duration = Duration::from_millis(5);
 /// For tests and benchmarks: a duration for [`FjallStore::delay_reads`].
 const READ_DELAY_VARIABLE: &str = "COTERIE_READ_DELAY";
 
-/// What the workers and the control core start from.
-pub(crate) struct Startup {
-    pub identity: Identity,
-    /// How many workers to make.
-    pub workers: usize,
-    /// The clock of the newest commit.
-    pub clock: Stamp,
-    /// The control core's durable state, sorted by name.
-    pub meta: Vec<(bytes::Bytes, bytes::Bytes)>,
-    pub now: Now,
-}
-
 /// What was opened before anything runs: may take a while, and blocks.
 pub struct Prepared {
     directory: Directory,
@@ -64,10 +50,10 @@ pub struct Prepared {
 }
 
 /// A node that runs.
-pub struct Node<W, K> {
+pub struct Node {
     /// For the services.
-    pub handle: NodeHandle<W, K>,
-    switchboard: Arc<Switchboard<W, K>>,
+    pub handle: NodeHandle,
+    switchboard: Arc<Switchboard>,
     gossip: Gossip,
     tasks: CancellationToken,
     directory: DirectoryWatch,
@@ -81,7 +67,7 @@ impl Prepared {
     ///
     /// # Errors
     /// Each says what to do.
-    pub(crate) fn from_config(settings: &Config) -> anyhow::Result<Self> {
+    pub(crate) fn open(settings: &Config) -> anyhow::Result<Self> {
         let security = Security::load(&settings.security, &settings.node.name)
             .context("cannot use the security files")?;
         enforced::check(settings)?;
@@ -107,17 +93,16 @@ fn identity(Opened { folder, recovered, .. }: &Opened) -> Identity {
     }
 }
 
-impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
+impl Node {
     /// Starts a node on the present runtime; the services are not started.
     ///
     /// # Errors
     /// If the system refuses a thread or a socket.
-    pub(crate) fn launch(
+    pub(crate) fn start(
         settings: &Config,
         prepared: Prepared,
         internal: std::net::TcpListener,
         gossip: std::net::UdpSocket,
-        cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
         traces: Traces,
     ) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Handle::current();
@@ -137,8 +122,9 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let (mailbox, letters) = Mailbox::new();
 
         let (me, workers, now) = (identity.id, budget.threads.workers, clock.now());
-        let (made, core) = cores(Startup { identity, workers, clock: recovered.clock, meta, now })?;
-        let core = Arc::new(Mutex::new(core));
+        let worker = |index| cores::worker(settings, index, workers, &identity, recovered.clock);
+        let workers = (0..workers).map(worker).collect();
+        let core = Arc::new(Mutex::new(cores::control(settings, identity, meta, now)?));
 
         let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
@@ -163,7 +149,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let (news, news_of_control) = mpsc::unbounded_channel();
         let switchboard = Arc::new(Switchboard {
             me,
-            host: Host::with_readers(around, made, budget.threads.readers),
+            host: Host::new(around, workers, budget.threads.readers),
             core: core.clone(),
             peers: peers.clone(),
             bus: Bus::new(),
@@ -184,11 +170,11 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
 
         let inbox = Arc::downgrade(&switchboard);
         let listener = tokio::net::TcpListener::from_std(internal)?;
-        switchboard.peers.start_with(listener, Box::new(move || Some(inbox.upgrade()?)));
+        switchboard.peers.start(listener, inbox);
         let outlet: Arc<dyn Outlet> = switchboard.clone();
         let options = Options { socket: gossip, seeds: seeds(settings), clock };
         let (mail, sessions) = ((mailbox, letters), peers.sessions());
-        let gossip = Gossip::start_with_sessions(core, mail, outlet, options, sessions)
+        let gossip = Gossip::start(core, mail, outlet, options, sessions)
             .context("starting the gossip thread")?;
         let beats = Beats { data: data_beat, gossip: gossip.beat_cell() };
         let handle = NodeHandle::new(
@@ -208,7 +194,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let Switchboard { core, host, .. } = &*self.switchboard;
         let is_cold = || {
             let serves = host.is_serving();
-            core.lock().is_ok_and(|core| core.has_placement() && !(serves && core.settled()))
+            core.lock().is_ok_and(|core| core.cluster().is_some() && !(serves && core.is_settled()))
         };
         let start = Instant::now();
         while is_cold() && start.elapsed() < WARM_UP_MAX {
@@ -270,13 +256,13 @@ fn peers(budget: &Budget, runtime: tokio::runtime::Handle, security: Option<Secu
         strangers_max: budget.files.handshakes,
         queue_bytes_max: size(budget.memory.peer_queue()),
     };
-    Peers::with_security(limits, size(budget.memory.peers), runtime, security)
+    Peers::new(limits, size(budget.memory.peers), runtime, security)
 }
 
 /// Starts everything that must go on until the node ends; the last one notes that its loop turns.
-fn spawn_tasks<W: HostedWorker, K: ControlCore>(
+fn spawn_tasks(
     tasks: &CancellationToken,
-    switchboard: &Arc<Switchboard<W, K>>,
+    switchboard: &Arc<Switchboard>,
     completions: &Arc<Completions>,
     news: mpsc::UnboundedReceiver<News>,
 ) -> Arc<AtomicU64> {
@@ -305,7 +291,7 @@ async fn keep_beat(clock: SystemClock, beat: Arc<AtomicU64>) {
 
 /// Once the node is in a cluster, leaves its name beside the data, for `serve --check`. The file also
 /// shows that the directory has a past if its engine is lost.
-async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
+async fn note_cluster(host: Host, settings: Config) {
     while host.view().is_none() {
         tokio::time::sleep(BEAT_EVERY).await;
     }
@@ -318,7 +304,7 @@ async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
 }
 
 /// Keeps [`Flag::Resized`] up to date. A node that loses its membership needs it.
-async fn note_resizing<W: HostedWorker>(host: Host<W>, directory: PathBuf, initial: &[NodeName]) {
+async fn note_resizing(host: Host, directory: PathBuf, initial: &[NodeName]) {
     let mut noted = None;
     loop {
         let is_resized = host.view().map(|view| {

@@ -18,16 +18,15 @@ use tokio::sync::{Notify, mpsc};
 
 use super::ending::Ending;
 use crate::collections::SmallMap;
-use crate::gossip::{ControlCore, Mail, Mailbox, Outlet, SystemClock};
+use crate::gossip::{Mail, Mailbox, Outlet, SystemClock};
 use crate::node::health::collector::Collector;
-use crate::node::host::hosted::HostedWorker;
 use crate::node::host::{Commits, Host};
 use crate::node::requests::orders::Orders;
 use crate::node::telemetry::membership_log::{MembershipLog, Timeline};
 use crate::peers::bus::Bus;
-use crate::peers::{PacketInbox, Peers};
+use crate::peers::{Inbox, Peers};
 use crate::protocol::broadcast;
-use crate::protocol::control::{Agreed, ConnId, ControlInput, OrderId, Refusal};
+use crate::protocol::control::{Agreed, ConnId, Control, ControlInput, OrderId, Refusal};
 use crate::protocol::feature::Capability;
 use crate::protocol::message::{Body, Header, Packet};
 use crate::protocol::placement::View;
@@ -105,7 +104,7 @@ impl Completions {
     }
 
     /// Hands the reports to the workers, for ever.
-    pub(crate) async fn deliver<W: HostedWorker>(self: Arc<Self>, host: Host<W>) {
+    pub(crate) async fn deliver(self: Arc<Self>, host: Host) {
         let mut reports = Vec::new();
         let mut of_workers: SmallMap<usize, Vec<WorkerInput>> = SmallMap::new();
         loop {
@@ -146,8 +145,8 @@ pub(crate) enum News {
 }
 
 /// Hands news to the workers, for ever.
-pub(crate) async fn tell_news<W: HostedWorker>(
-    host: Host<W>,
+pub(crate) async fn tell_news(
+    host: Host,
     mut news: mpsc::UnboundedReceiver<News>,
     timeline: Timeline,
 ) {
@@ -215,10 +214,10 @@ impl SyncedBoard {
 }
 
 /// Joins streams, workers, committer and control core.
-pub(crate) struct Switchboard<W, K> {
+pub(crate) struct Switchboard {
     pub(crate) me: NodeId,
-    pub(crate) host: Host<W>,
-    pub(crate) core: Arc<Mutex<K>>,
+    pub(crate) host: Host,
+    pub(crate) core: Arc<Mutex<Control>>,
     pub(crate) peers: Peers,
     pub(crate) bus: Bus,
     pub(crate) committer: Arc<Committer>,
@@ -233,7 +232,7 @@ pub(crate) struct Switchboard<W, K> {
     pub(crate) ending: Ending,
 }
 
-impl<W: HostedWorker, K: ControlCore> PacketInbox for Switchboard<W, K> {
+impl Inbox for Switchboard {
     fn packets(&self, from: NodeId, batch: &mut Vec<Packet>) {
         self.synced.note(from, batch);
         self.host.packets(batch);
@@ -264,13 +263,13 @@ impl<W: HostedWorker, K: ControlCore> PacketInbox for Switchboard<W, K> {
     }
 }
 
-impl<W: HostedWorker, K: ControlCore> Outlet for Switchboard<W, K> {
+impl Outlet for Switchboard {
     fn send(&self, to: NodeId, message: Bytes) {
         let placement = self.host.view().map(|view| view.newest().tag()).unwrap_or_default();
         let synced = self.committer.announced();
         let header = Header { from: self.me, placement, synced, confirmed: false, trace: None };
         let packet = Packet { header, body: Body::Control(message) };
-        if let Some(wake) = self.peers.send_packet(to, &packet) {
+        if let Some(wake) = self.peers.send(to, &packet) {
             wake.wake();
         }
     }

@@ -4,7 +4,6 @@ use super::inspect;
 use crate::node::health::collector::LocalNode;
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};
-use crate::protocol::feature::Capability;
 use crate::protocol::record::{Content, Record, Sibling};
 use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, State};
 use crate::protocol::worker::inspect::StoredCopy;
@@ -16,10 +15,6 @@ pub(crate) async fn collect(
     key: RegisterKey,
 ) -> Result<InspectRegisterResponse, RegisterError> {
     let view = node.view().ok_or(RegisterError::NotStarted(Refusal::NotBootstrapped))?;
-    // From this level on, every peer understands the call.
-    if !view.supports(Capability::Registers) {
-        return Err(RegisterError::NotStarted(Refusal::UpgradeRequired));
-    }
     let (partition, members) = (key.partition(view.partitions()), node.status().members);
     let (mut names, mut calls) = (Vec::new(), Vec::new());
     for version in view.live().iter().rev() {

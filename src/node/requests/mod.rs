@@ -13,10 +13,9 @@ use futures_util::future::{Either, join_all, ready};
 use smallvec::SmallVec;
 
 use self::window::{CALL_BYTES_MAX, Turn, Window};
-use super::host::hosted::HostedWorker;
 use super::host::{Attempt, Host, overloaded};
 use crate::api::admission::caller::Caller;
-use crate::api::full_reply::FullReply;
+use crate::api::node::Reply;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::query::RangeQuery;
@@ -30,23 +29,16 @@ use crate::types::{Partition, TraceContext};
 
 type Trace = Option<TraceContext>;
 
-pub(super) struct Requests<'a, W> {
-    pub host: &'a Host<W>,
+#[derive(Clone, Copy)]
+pub(super) struct Requests<'a> {
+    pub host: &'a Host,
     pub window: &'a Window,
     pub deadline: Instant,
     pub start: Instant,
 }
 
-impl<W> Clone for Requests<'_, W> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<W> Copy for Requests<'_, W> {}
-
-impl<'a, W: HostedWorker> Requests<'a, W> {
-    pub async fn one(self, op: Op, trace: Trace) -> FullReply {
+impl<'a> Requests<'a> {
+    pub async fn one(self, op: Op, trace: Trace) -> Reply {
         self.count(std::slice::from_ref(&op));
         let Some(turn) = self.enter(std::slice::from_ref(&op)).await else { return overloaded() };
         let first = self.host.attempt(op.clone(), turn.allowance, micros(self.left()), trace).await;
@@ -55,7 +47,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     }
 
     /// Returns the replies in order.
-    pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<FullReply> {
+    pub async fn many(self, ops: Vec<Op>, trace: Trace) -> Vec<Reply> {
         self.count(&ops);
         let Some(turn) = self.enter(&ops).await else {
             return ops.iter().map(|_| overloaded()).collect();
@@ -94,7 +86,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         self,
         ops: Vec<Op>,
         trace: Trace,
-    ) -> Vec<impl Future<Output = FullReply> + use<'a, W>> {
+    ) -> Vec<impl Future<Output = Reply> + use<'a>> {
         self.count(&ops);
         let turn = self.window.enter_reads(ops.len());
         let begun =
@@ -109,7 +101,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         begun: Vec<F>,
         turn: Turn<'a>,
         trace: Trace,
-    ) -> Vec<impl Future<Output = FullReply> + use<'a, W, F>> {
+    ) -> Vec<impl Future<Output = Reply> + use<'a, F>> {
         let turn = Arc::new(turn);
         let replies = ops.into_iter().zip(begun).map(|(op, first)| {
             let turn = turn.clone();
@@ -157,7 +149,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         self.window.enter(ops.len(), writes, self.left()).await
     }
 
-    async fn finish(self, op: Op, first: Attempt, trace: Trace) -> FullReply {
+    async fn finish(self, op: Op, first: Attempt, trace: Trace) -> Reply {
         let reply = match first {
             Ok(reply) => reply,
             Err(size) => {
@@ -178,7 +170,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     async fn begin_registers(
         self,
         requests: &[(Request, Trace)],
-    ) -> (Turn<'a>, SmallVec<[impl Future<Output = RegisterResult> + use<W>; 1]>) {
+    ) -> (Turn<'a>, SmallVec<[impl Future<Output = RegisterResult> + use<>; 1]>) {
         let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
         let writes = total(
             (requests.iter().filter(|it| it.0.operation.is_write()))

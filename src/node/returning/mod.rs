@@ -28,16 +28,11 @@ use anyhow::{Context as _, ensure};
 use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
-use super::health::healing::Healing as _;
 use super::health::node_reports;
-use super::health::reports::Reports;
-use super::host::hosted::HostedWorker;
 use crate::backup::undelivered::{self, Undelivered};
 use crate::consistency::majority;
-use crate::gossip::ControlCore;
 use crate::health::vitals::Vitals;
 use crate::protocol::control::{Departure, StoredCluster};
-use crate::protocol::feature::Capability;
 use crate::store::removed::{self, Stage};
 use crate::store::{self, DataFolder};
 use crate::text::count;
@@ -46,8 +41,6 @@ use crate::types::{NodeId, Wall};
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A node that knows its cluster receives the rest of the membership log within this.
 const LOG_WITHIN: Duration = Duration::from_secs(60);
-/// A node that has the log learns the cluster's feature level within this.
-const LEVEL_WITHIN: Duration = Duration::from_secs(5);
 /// How often a node checks whether it can delete an engine, and whether an operator has.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
@@ -69,7 +62,7 @@ enum Standing {
 }
 
 /// Runs until the data directory has no quarantined engine and no backup of refused writes.
-pub(super) async fn run<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+pub(super) async fn run(handle: NodeHandle) {
     let progress = &handle.collector().returned;
     let work = async {
         let directory = handle.settings().node.data.clone();
@@ -109,10 +102,7 @@ pub(super) async fn run<W: HostedWorker, K: ControlCore + Reports>(handle: NodeH
 }
 
 /// Delivers an engine's writes and notes the end. Returns whether the engine may be deleted.
-async fn finish_delivery<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
-    engine: &Path,
-) -> bool {
+async fn finish_delivery(handle: &NodeHandle, engine: &Path) -> bool {
     let path = engine.display();
     let reason_to_keep = match deliver(handle, engine).await {
         Ok(Departure::Forced) => Some("an operator force-removed its node".to_owned()),
@@ -145,10 +135,7 @@ fn warn_of_kept(engine: &Path, reason: &str) {
 }
 
 /// Fails unless each unsent write of the engine is now in the cluster or in a backup.
-async fn deliver<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
-    engine: &Path,
-) -> anyhow::Result<Departure> {
+async fn deliver(handle: &NodeHandle, engine: &Path) -> anyhow::Result<Departure> {
     let owned = engine.to_owned();
     let (id, cluster) = on_thread(move || source::identify(&owned)).await?;
     let departure = learn_departure(handle, id, &cluster).await?;
@@ -183,32 +170,25 @@ async fn deliver<W: HostedWorker, K: ControlCore + Reports>(
 
 /// Waits until the cluster tells how the node ID `id` has left it. Without a cluster, the node cannot
 /// join either, so only that wait is unlimited.
-async fn learn_departure<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
+async fn learn_departure(
+    handle: &NodeHandle,
     id: NodeId,
     cluster: &StoredCluster,
 ) -> anyhow::Result<Departure> {
-    let (mut since_view, mut since_departure) = (None, None);
+    let mut since_view = None;
     loop {
         tokio::time::sleep(POLL_EVERY).await;
         let Some(view) = handle.host().view() else { continue };
         ensure!(view.fingerprint() == Some(cluster.fingerprint), "it is from another cluster");
-        let departure = handle.core().control().and_then(|control| control.departure_of(id));
-        match departure {
-            Some(departure) if view.supports(Capability::LateDelivery) => return Ok(departure),
-            Some(_) => ensure!(
-                since_departure.get_or_insert_with(Instant::now).elapsed() < LEVEL_WITHIN,
-                Postponed(
-                    "a cluster below feature level 6 does not accept its unsent writes".into()
-                )
-            ),
-            None => ensure!(
-                since_view.get_or_insert_with(Instant::now).elapsed() < LOG_WITHIN,
-                Postponed(format!(
-                    "the membership log does not show that its node ID {id} was removed"
-                ))
-            ),
+        if let Some(departure) = handle.core().departure_of(id) {
+            return Ok(departure);
         }
+        ensure!(
+            since_view.get_or_insert_with(Instant::now).elapsed() < LOG_WITHIN,
+            Postponed(format!(
+                "the membership log does not show that its node ID {id} was removed"
+            ))
+        );
     }
 }
 
@@ -236,9 +216,7 @@ fn save(
 }
 
 /// Whether the cluster can do without an old engine.
-async fn is_replicated<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
-) -> bool {
+async fn is_replicated(handle: &NodeHandle) -> bool {
     let reports = node_reports::collect(handle).await;
     let mut members = handle.members();
     members.retain(|member| member.home);
@@ -270,14 +248,11 @@ fn allows_deletion(members: &[Standing]) -> bool {
 
 /// Fails if an engine may have the last copy of some data. Call it after [`is_replicated`], because
 /// accepting a loss is one way in which members get in sync.
-async fn check_surplus<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
-    engine: &Path,
-) -> anyhow::Result<()> {
+async fn check_surplus(handle: &NodeHandle, engine: &Path) -> anyhow::Result<()> {
     let owned = engine.to_owned();
     let (id, _) = on_thread(move || source::identify(&owned)).await?;
     ensure!(
-        handle.core().control().is_some_and(|control| !control.may_need_disk_of(id)),
+        !handle.core().may_need_disk_of(id),
         "the cluster has lost a disk since this node left, so it may have the last copy of some data"
     );
     Ok(())
@@ -291,10 +266,7 @@ async fn keep(engine: PathBuf, reason: &anyhow::Error) {
     }
 }
 
-async fn delete<W: HostedWorker, K: ControlCore + Reports>(
-    handle: &NodeHandle<W, K>,
-    engine: PathBuf,
-) {
+async fn delete(handle: &NodeHandle, engine: PathBuf) {
     let path = engine.display().to_string();
     let settings = handle.settings();
     let (directory, cluster) = (settings.node.data.clone(), settings.cluster.name.clone());

@@ -13,10 +13,7 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::node::Administration;
-use crate::gossip::ControlCore;
 use crate::node::handle::NodeHandle;
-use crate::node::health::reports::Reports;
-use crate::node::host::hosted::HostedWorker;
 
 /// A look takes so long at most: some hundred thousand hints. Of more, it sees a part.
 const LOOK_FOR: Duration = Duration::from_millis(500);
@@ -27,11 +24,7 @@ const REST_MIN: Duration = Duration::from_secs(5);
 const REST_FACTOR: u32 = 50;
 
 /// Looks until `end`.
-pub(crate) async fn watch<W, K>(handle: NodeHandle<W, K>, end: CancellationToken)
-where
-    W: HostedWorker,
-    K: ControlCore + Reports,
-{
+pub(crate) async fn watch(handle: NodeHandle, end: CancellationToken) {
     loop {
         let began = Instant::now();
         if handle.holds_hints() {

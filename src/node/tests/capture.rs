@@ -9,10 +9,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::cluster::{Handle, get, set, start_node, until};
-use crate::api::backend::Backend;
-use crate::config::{SecuritySettings, Settings};
-use crate::node::RealCores;
+use super::cluster::{get, set, start_node, until};
+use crate::api::node::Administration as _;
+use crate::config::{Config, SecuritySettings};
+use crate::node::handle::NodeHandle;
 use crate::node::health::peer_answers;
 use crate::peers::free_ports::free_address;
 use crate::proto::CollectRequest;
@@ -89,17 +89,18 @@ async fn observe(modes: [Mode; 2]) -> (Arc<Capture>, usize) {
              [storage]\nmin_free = \"1MiB\"\n",
             relays[i]
         );
-        let mut settings = Settings::from_text(&text, "test").unwrap();
+        let mut settings = Config::from_text(&text, "test").unwrap();
         if modes[i] != Mode::Off {
             settings.security = SecuritySettings::in_dir(modes[i], fixture.directory.path());
         }
         tokio::spawn(capture.clone().relay(relays[i], internal));
-        let node = start_node(&settings, &RealCores);
+        let node = start_node(&settings);
         tokio::spawn(peer_answers::answer_peers(node.handle.clone(), stop.clone()));
         node
     });
     let handles = [&nodes[0].handle, &nodes[1].handle];
-    let gossips = |handle: &Handle| handle.gossip()["traffic"]["datagrams_in"].as_u64() > Some(0);
+    let gossips =
+        |handle: &NodeHandle| handle.gossip()["traffic"]["datagrams_in"].as_u64() > Some(0);
     until("gossip", &handles, gossips).await;
     until("streams", &handles, |handle| handle.gossip()["streams"]["streams"] == 2).await;
     until("ready", &handles, |handle| handle.not_ready().is_none()).await;

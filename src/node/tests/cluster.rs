@@ -1,4 +1,4 @@
-//! Real nodes with real cores, several in one process.
+//! Real nodes, several in one process.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,20 +6,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::api::backend::Backend;
-use crate::config::Settings;
-use crate::node::*;
+use crate::api::node::{Administration as _, ClusterState as _, DataPath as _};
+use crate::config::Config;
+use crate::node::handle::NodeHandle;
+use crate::node::lifecycle::ports::Reserved;
+use crate::node::lifecycle::start::{Node, Prepared};
 use crate::peers::free_ports::free_address;
-use crate::protocol::control::Control;
 use crate::protocol::op::{Op, Outcome};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::worker::Worker;
 use crate::telemetry::Traces;
 use crate::types::Key;
 
-pub(super) type Handle = NodeHandle<Worker, Control>;
-
-pub(super) fn all_settings(folder: &Path) -> Vec<Settings> {
+pub(super) fn all_settings(folder: &Path) -> Vec<Config> {
     let internal: [SocketAddr; 3] = std::array::from_fn(|_| free_address());
     let seeds = internal.map(|address| format!("\"{address}\""));
     let one = |(i, internal): (usize, &SocketAddr)| {
@@ -31,18 +29,19 @@ pub(super) fn all_settings(folder: &Path) -> Vec<Settings> {
              admin = \"{admin}\"\n[bootstrap]\nseeds = [{seeds}]\n\
              [runtime]\nthreads = 1\n[replication]\npartitions = 64\n[storage]\nmin_free = \"1MiB\"\n"
         );
-        Settings::from_text(&text, "test").unwrap()
+        Config::from_text(&text, "test").unwrap()
     };
     internal.iter().enumerate().map(one).collect()
 }
 
-pub(super) fn start_node<C: Cores>(settings: &Settings, cores: &C) -> Node<C::Worker, C::Control> {
-    let ports = Ports::bind(&settings.listen).unwrap();
-    let prepared = Prepared::open(settings).unwrap();
-    Node::start(settings, prepared, ports.internal, ports.gossip, cores, Traces::default()).unwrap()
+pub(super) fn start_node(settings: &Config) -> Node {
+    let ports = Reserved::bind(&settings.listen, [None; 2]).unwrap();
+    let (prepared, internal) =
+        (Prepared::open(settings).unwrap(), ports.internal.listen().unwrap());
+    Node::start(settings, prepared, internal, ports.gossip, Traces::default()).unwrap()
 }
 
-pub(super) async fn until(what: &str, handles: &[&Handle], is: impl Fn(&Handle) -> bool) {
+pub(super) async fn until(what: &str, handles: &[&NodeHandle], is: impl Fn(&NodeHandle) -> bool) {
     let start = Instant::now();
     while !handles.iter().all(|handle| is(handle)) {
         let states: Vec<_> = handles.iter().map(|handle| handle.gossip().to_string()).collect();
@@ -51,14 +50,14 @@ pub(super) async fn until(what: &str, handles: &[&Handle], is: impl Fn(&Handle) 
     }
 }
 
-pub(super) async fn set(handle: &Handle, key: &str, value: &'static str) -> Outcome {
+pub(super) async fn set(handle: &NodeHandle, key: &str, value: &'static str) -> Outcome {
     let op = Op::set(Key::new(key.to_owned()).unwrap(), value.into(), Consistency::Quorum);
-    handle.run(op, Duration::from_secs(5), None).await
+    handle.put(op, Duration::from_secs(5), None).await.outcome
 }
 
-pub(super) async fn get(handle: &Handle, key: &str) -> Option<Bytes> {
+pub(super) async fn get(handle: &NodeHandle, key: &str) -> Option<Bytes> {
     let op = Op::get(Key::new(key.to_owned()).unwrap(), Consistency::Quorum);
-    match handle.run(op, Duration::from_secs(5), None).await {
+    match handle.get(op, Duration::from_secs(5), None).await {
         Outcome::Read(read) => read.visible.last().map(|sibling| sibling.value.clone()),
         other => panic!("{key}: {other:?}"),
     }
@@ -68,8 +67,8 @@ pub(super) async fn get(handle: &Handle, key: &str) -> Option<Bytes> {
 async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
     let folder = tempfile::tempdir().unwrap();
     let settings = all_settings(folder.path());
-    let [a, b, c] = [0, 1, 2].map(|i| start_node(&settings[i], &RealCores));
-    let ready = |handle: &Handle| handle.not_ready().is_none();
+    let [a, b, c] = [0, 1, 2].map(|i| start_node(&settings[i]));
+    let ready = |handle: &NodeHandle| handle.not_ready().is_none();
     until("ready", &[&a.handle, &b.handle, &c.handle], ready).await;
     for i in 0..50 {
         let written = set(&a.handle, &format!("key {i}"), "before").await;
@@ -81,7 +80,7 @@ async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
 
     let lost = c.handle.status().name;
     tokio::task::spawn_blocking(move || c.stop()).await.unwrap();
-    let unreachable = |handle: &Handle| {
+    let unreachable = |handle: &NodeHandle| {
         let members = handle.status().members;
         members.iter().any(|member| member.name == lost && !member.reachable)
     };
@@ -92,9 +91,9 @@ async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
     }
     until("hints", &[&b.handle], |handle| handle.status().stats.hints_held > 0).await;
 
-    let c = start_node(&settings[2], &RealCores);
+    let c = start_node(&settings[2]);
     until("ready again", &[&c.handle], ready).await;
-    let no_hints = |handle: &Handle| handle.status().stats.hints_held == 0;
+    let no_hints = |handle: &NodeHandle| handle.status().stats.hints_held == 0;
     until("hints replayed", &[&a.handle, &b.handle, &c.handle], no_hints).await;
     for i in 0..50 {
         assert_eq!(get(&c.handle, &format!("key {i}")).await, Some("after".into()));

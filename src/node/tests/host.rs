@@ -8,21 +8,25 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::task::JoinHandle;
 
+use crate::config::budget::Threads;
 use crate::gossip::{Mailbox, SystemClock};
-use crate::node::host::{Commits, DataCore, Host, Surroundings};
+use crate::node::host::hosted::HostedWorker;
+use crate::node::host::{Commits, Host, Surroundings};
 use crate::node::lifecycle::ending::Ending;
 use crate::peers::{Limits, Peers};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::{
-    CallId, DataMessage, Envelope, Message, OpenSession, PlacementTag, ScanAnswer,
+    Body, CallId, Header, OpenSession, Packet, PeerMessage, PlacementTag, ScanAnswer,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, ReadOutcome, Reason};
 use crate::protocol::placement::{Member, Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
+use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::protocol::step::{
-    Change, CommitId, Conditions, Effect, Input, MergedPage, RepairReport, Space, Stats, Ticket,
-    Token,
+    Change, CommitId, Conditions, MergedPage, Space, Stats, Ticket, Token,
 };
+use crate::protocol::worker::{WorkerEffect, WorkerInput};
 use crate::store::{Durability, MemoryStore, Page, Store, StoreError};
 use crate::telemetry::Traces;
 use crate::types::{
@@ -32,7 +36,7 @@ use crate::types::{
 /// Gets read the store and answer how often they did; puts commit; everything has a deadline.
 /// Once it knows the conditions, it has a request in flight until it drains.
 #[derive(Default)]
-pub(super) struct Toy {
+struct Toy {
     reads: BTreeMap<Token, Ticket>,
     commits: BTreeMap<CommitId, Ticket>,
     deadlines: BTreeMap<Ticket, Mono>,
@@ -40,7 +44,7 @@ pub(super) struct Toy {
     stats: Stats,
 }
 
-pub(super) fn seen(count: u64) -> Outcome {
+fn seen(count: u64) -> Outcome {
     let mut seen = VersionVector::default();
     seen.add(Dot::new(Actor(1), Stamp(count)));
     Outcome::Read(ReadOutcome { visible: vec![], seen })
@@ -51,19 +55,19 @@ fn failed(reason: Reason) -> Outcome {
 }
 
 impl Toy {
-    fn read(&mut self, ticket: Ticket, out: &mut Vec<Effect>) {
+    fn read(&mut self, ticket: Ticket, out: &mut Vec<WorkerEffect>) {
         self.last += 1;
         self.reads.insert(Token(self.last), ticket);
         let key = Bytes::from_static(b"k");
-        out.push(Effect::Read { token: Token(self.last), space: Space::Records, key });
+        out.push(WorkerEffect::Read { token: Token(self.last), space: Space::Records, key });
     }
 }
 
-impl DataCore for Toy {
-    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
+impl HostedWorker for Toy {
+    fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
         match input {
-            Input::Client { op, .. } if &op.key.bytes()[..] == b"panic" => panic!("as told"),
-            Input::Client { ticket, op, deadline, .. } => {
+            WorkerInput::Client { op, .. } if &op.key.bytes()[..] == b"panic" => panic!("as told"),
+            WorkerInput::Client { ticket, op, deadline, .. } => {
                 self.deadlines.insert(ticket, deadline);
                 match op.action {
                     Action::Get => self.read(ticket, out),
@@ -71,66 +75,59 @@ impl DataCore for Toy {
                         self.last += 1;
                         self.commits.insert(CommitId(self.last), ticket);
                         let (id, clock) = (CommitId(self.last), Stamp(now.mono.0));
-                        out.push(Effect::Commit { id, changes: vec![], clock });
+                        out.push(WorkerEffect::Commit { id, changes: vec![], clock });
                     }
                 }
             }
-            Input::ReadDone(token, found) => {
+            WorkerInput::ReadDone(token, found) => {
                 let ticket = self.reads.remove(&token).unwrap();
                 // The first read asks once more: a step may follow from a step.
                 if found.is_ok_and(|found| found.is_none()) && self.last == 1 {
                     return self.read(ticket, out);
                 }
                 self.deadlines.remove(&ticket);
-                out.push(Effect::Reply(ticket, seen(self.last)));
+                out.push(WorkerEffect::Reply(ticket, seen(self.last)));
             }
-            Input::Committed(through) => {
+            WorkerInput::Committed(through) => {
                 let left = self.commits.split_off(&CommitId(through.0 + 1));
                 for ticket in std::mem::replace(&mut self.commits, left).into_values() {
                     self.deadlines.remove(&ticket);
-                    out.push(Effect::Reply(ticket, seen(0)));
+                    out.push(WorkerEffect::Reply(ticket, seen(0)));
                 }
             }
-            Input::Refused(id) => {
+            WorkerInput::Refused(id) => {
                 let ticket = self.commits.remove(&id).unwrap();
-                out.push(Effect::Reply(ticket, failed(Reason::StoreRefused)));
+                out.push(WorkerEffect::Reply(ticket, failed(Reason::StoreRefused)));
             }
-            Input::Tick => {
+            WorkerInput::Tick => {
                 self.stats.hedges += 1;
                 while let Some((ticket, _)) =
                     self.deadlines.iter().find(|(_, due)| **due <= now.mono)
                 {
                     let ticket = *ticket;
                     self.deadlines.remove(&ticket);
-                    out.push(Effect::Reply(ticket, failed(Reason::QuorumNotReached)));
+                    out.push(WorkerEffect::Reply(ticket, failed(Reason::QuorumNotReached)));
                 }
             }
-            Input::ScanPage { ticket, after, .. } => {
+            WorkerInput::ScanPage { ticket, query: ScanQuery { after, .. }, .. } => {
                 let (space, prefix) = (Space::Records, Bytes::new());
                 let token = Token(ticket.0);
-                out.push(Effect::Scan { token, space, prefix, after, bytes_max: 100 });
+                out.push(WorkerEffect::Scan { token, space, prefix, after, bytes_max: 100 });
             }
-            Input::Scanned(token, page) => {
+            WorkerInput::Scanned(token, page) => {
                 assert!(page.is_ok_and(|page| page.done));
-                out.push(Effect::ScanReply(Ticket(token.0), Ok(MergedPage::default())));
+                out.push(WorkerEffect::ScanReply(Ticket(token.0), Ok(MergedPage::default())));
             }
-            Input::Message { .. } => self.stats.passed += 1,
-            Input::Conditions(it) => self.stats.in_flight = u64::from(!it.draining),
+            WorkerInput::Message(..) => self.stats.passed += 1,
+            WorkerInput::Conditions(it) => self.stats.in_flight = u64::from(!it.draining),
             _ => {}
         }
     }
     fn next_timer(&self) -> Option<Mono> {
         self.deadlines.values().min().copied()
     }
-    fn serves(&self) -> bool {
-        true
-    }
     fn stats(&self) -> Stats {
         self.stats
-    }
-
-    fn repair_report(&mut self) -> RepairReport {
-        RepairReport::default()
     }
 }
 
@@ -174,31 +171,47 @@ fn rig_on(store: Arc<dyn Store>, workers: usize) -> (Host<Toy>, Arc<Queue>, Endi
         clock: SystemClock::start(),
         store,
         commits: commits.clone(),
-        peers: Peers::new(Limits::default(), runtime.clone()),
+        peers: Peers::new(Limits::default(), usize::MAX, runtime.clone(), None),
         control: Mailbox::new().0,
         runtime,
         ending: ending.clone(),
         traces: Traces::default(),
     };
-    (Host::new(around, (0..workers).map(|_| Toy::default()).collect()), commits, ending)
+    (
+        Host::new(around, (0..workers).map(|_| Toy::default()).collect(), Threads::READERS_MAX),
+        commits,
+        ending,
+    )
 }
 
 fn get() -> Op {
     Op::get(Key::new("k").unwrap(), Consistency::One)
 }
 
-pub(super) fn set() -> Op {
+fn set() -> Op {
     Op::set(Key::new("k").unwrap(), Bytes::new(), Consistency::One)
+}
+
+async fn run(host: &Host<Toy>, op: Op, timeout_micros: u64) -> Outcome {
+    host.attempt(op, Allowance::UNLIMITED, timeout_micros, None).await.unwrap().outcome
+}
+
+async fn run_many(host: &Host<Toy>, ops: Vec<Op>) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
+    for attempt in host.begin_all(ops, Allowance::UNLIMITED, SECOND, None).await {
+        outcomes.push(attempt.await.unwrap().outcome);
+    }
+    outcomes
 }
 
 fn spawn_run(host: &Host<Toy>, op: Op, timeout_micros: u64) -> JoinHandle<Outcome> {
     let host = host.clone();
-    tokio::spawn(async move { host.run(op, timeout_micros, None).await })
+    tokio::spawn(async move { run(&host, op, timeout_micros).await })
 }
 
 fn spawn_many(host: &Host<Toy>, ops: Vec<Op>) -> JoinHandle<Vec<Outcome>> {
     let host = host.clone();
-    tokio::spawn(async move { host.run_many(ops, SECOND, None).await })
+    tokio::spawn(async move { run_many(&host, ops).await })
 }
 
 const SECOND: u64 = 1_000_000;
@@ -207,7 +220,7 @@ const PARTITIONS: u16 = 64;
 #[tokio::test]
 async fn a_read_of_the_store_is_answered_in_the_same_turn_and_may_lead_to_another() {
     let (host, ..) = rig(1);
-    assert_eq!(host.run(get(), SECOND, None).await, seen(2));
+    assert_eq!(run(&host, get(), SECOND).await, seen(2));
 }
 
 /// A store whose first reads are not cached. They wait while `disk` is locked.
@@ -254,7 +267,7 @@ async fn cold_reads_overlap_and_do_not_delay_a_cached_one() {
         assert!(start.elapsed() < Duration::from_secs(10), "the reads do not overlap");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert_eq!(host.run(get(), SECOND, None).await, seen(COLD_READS + 1));
+    assert_eq!(run(&host, get(), SECOND).await, seen(COLD_READS + 1));
     assert!(cold.iter().all(|read| !read.is_finished()));
     drop(slow);
     for read in cold {
@@ -277,7 +290,7 @@ async fn a_write_is_answered_when_its_commit_is_reported_and_not_before() {
     let writers: Vec<_> = (0..3).map(|_| spawn_run(&host, set(), SECOND)).collect();
     commits.until(3).await;
     assert!(writers.iter().all(|writer| !writer.is_finished()));
-    host.committed(0, [Input::Refused(CommitId(2)), Input::Committed(CommitId(3))]);
+    host.feed(0, [WorkerInput::Refused(CommitId(2)), WorkerInput::Committed(CommitId(3))]);
     let mut outcomes = vec![];
     for writer in writers {
         outcomes.push(writer.await.unwrap());
@@ -311,8 +324,8 @@ async fn the_ops_of_a_batch_share_turns_and_their_outcomes_come_in_their_order()
     // The last op of worker 2 is refused, and it alone.
     let of_two = workers.iter().filter(|worker| **worker == 2).count() as u64;
     for worker in 0..4 {
-        let refused = (worker == 2).then_some(Input::Refused(CommitId(of_two)));
-        host.committed(worker, refused.into_iter().chain([Input::Committed(CommitId(200))]));
+        let refused = (worker == 2).then_some(WorkerInput::Refused(CommitId(of_two)));
+        host.feed(worker, refused.into_iter().chain([WorkerInput::Committed(CommitId(200))]));
     }
     let outcomes = batch.await.unwrap();
     let last = workers.iter().rposition(|worker| *worker == 2).unwrap();
@@ -329,11 +342,11 @@ async fn a_large_batch_leaves_room_for_others_and_a_failed_node_answers_all_of_i
     let batch = spawn_many(&host, ops.clone());
     commits.until(300).await;
     assert_eq!(commits.2.load(Ordering::SeqCst), 3, "turns of 128 ops");
-    host.committed(0, [Input::Committed(CommitId(300))]);
+    host.feed(0, [WorkerInput::Committed(CommitId(300))]);
     assert_eq!(batch.await.unwrap(), vec![seen(0); 300]);
 
     ending.fail("the disk is gone");
-    let outcomes = host.run_many(ops, SECOND, None).await;
+    let outcomes = run_many(&host, ops).await;
     let may_be = |outcome: &Outcome| matches!(outcome, Outcome::Failed(f) if f.maybe_applied);
     assert_eq!(outcomes.iter().filter(|outcome| may_be(outcome)).count(), 300);
 }
@@ -341,7 +354,7 @@ async fn a_large_batch_leaves_room_for_others_and_a_failed_node_answers_all_of_i
 #[tokio::test]
 async fn before_the_placement_is_known_a_batch_is_answered_one_by_one() {
     let (host, ..) = rig(2);
-    assert_eq!(host.run_many(vec![get(), get()], SECOND, None).await, [seen(2), seen(3)]);
+    assert_eq!(run_many(&host, vec![get(), get()]).await, [seen(2), seen(3)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -351,7 +364,7 @@ async fn commits_reach_the_committer_in_the_order_in_which_they_were_decided() {
         let host = host.clone();
         tokio::spawn(async move {
             for _ in 0..200 {
-                let _ = tokio::time::timeout(Duration::ZERO, host.run(set(), SECOND, None)).await;
+                let _ = tokio::time::timeout(Duration::ZERO, run(&host, set(), SECOND)).await;
             }
         });
     }
@@ -370,10 +383,10 @@ async fn a_deadline_is_kept_and_an_idle_worker_is_left_alone() {
     // A later timer first: the earlier one must still be noticed.
     let late = spawn_run(&host, set(), 60 * SECOND);
     commits.until(1).await;
-    assert_eq!(host.run(set(), 30_000, None).await, failed(Reason::QuorumNotReached));
+    assert_eq!(run(&host, set(), 30_000).await, failed(Reason::QuorumNotReached));
     let took = start.elapsed();
     assert!(took >= Duration::from_millis(30) && took < Duration::from_secs(5), "{took:?}");
-    host.committed(0, [Input::Committed(CommitId(9))]);
+    host.feed(0, [WorkerInput::Committed(CommitId(9))]);
     assert_eq!(late.await.unwrap(), seen(0));
     let ticks = host.stats().hedges;
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -384,30 +397,38 @@ async fn a_deadline_is_kept_and_an_idle_worker_is_left_alone() {
 #[tokio::test]
 async fn a_scan_is_carried_out_elsewhere_and_answered() {
     let (host, ..) = rig(1);
-    let page = host.scan(Partition(3), Bytes::new(), 100, Consistency::One, SECOND).await;
+    let query = ScanQuery {
+        partition: Partition(3),
+        after: Bytes::new(),
+        bytes_max: 100,
+        consistency: Consistency::One,
+        partial: false,
+        filter: ScanFilter::default(),
+    };
+    let page = host.page(query, SECOND).await.map(|(page, _)| page);
     assert_eq!(page, Ok(MergedPage::default()));
 }
 
 #[tokio::test]
 async fn messages_go_to_the_worker_of_their_partition_and_others_are_left() {
     let (host, ..) = rig(4);
-    let envelope = |message| Envelope {
+    let header = Header {
         from: NodeId(2),
         placement: PlacementTag::default(),
         synced: CommitNumber(0),
         confirmed: true,
         trace: None,
-        message,
     };
+    let packet = |body| Packet { header, body };
     let data = |partition: u16| {
-        let open = DataMessage::OpenSession(OpenSession { boot: Boot(1) });
-        envelope(Message::Data(Partition(partition), open))
+        let open = PeerMessage::OpenSession(OpenSession { boot: Boot(1) });
+        packet(Body::Data(Partition(partition), open))
     };
-    let control = envelope(Message::Control("c".into()));
-    let far = DataMessage::ScanReply(CallId(1), ScanAnswer::NotMine);
-    let far = envelope(Message::Data(Partition(u16::MAX), far));
+    let control = packet(Body::Control("c".into()));
+    let far = PeerMessage::ScanReply(CallId(1), ScanAnswer::NotMine);
+    let far = packet(Body::Data(Partition(u16::MAX), far));
     let mut batch = vec![data(0), data(4), control.clone(), data(1), far, data(64)];
-    host.messages(&mut batch);
+    host.packets(&mut batch);
     assert_eq!(batch, [control]);
     assert_eq!(host.stats().passed, 5);
 }
@@ -419,7 +440,7 @@ async fn a_worker_that_panics_ends_the_node_and_releases_everyone() {
     commits.until(1).await;
     let op = Op::get(Key::new("panic").unwrap(), Consistency::One);
     assert!(spawn_run(&host, op, SECOND).await.is_err());
-    let Outcome::Failed(failure) = host.run(set(), SECOND, None).await else { panic!("served") };
+    let Outcome::Failed(failure) = run(&host, set(), SECOND).await else { panic!("served") };
     assert!(failure.maybe_applied);
     ending.failed().await;
     assert!(ending.reason().is_some_and(|reason| reason.contains("panicked")));
@@ -434,7 +455,7 @@ async fn a_failed_node_acknowledges_nothing_any_more() {
     let waiting = spawn_run(&host, set(), SECOND);
     commits.until(1).await;
     ending.fail("the disk is gone");
-    host.committed(0, [Input::Committed(CommitId(1))]);
+    host.feed(0, [WorkerInput::Committed(CommitId(1))]);
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert!(!waiting.is_finished());
     host.give_up();

@@ -7,20 +7,19 @@ use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-use super::cluster::{Handle, all_settings, start_node, until};
+use super::cluster::{all_settings, start_node, until};
 use crate::api;
-use crate::api::backend::Backend;
+use crate::api::node::ClusterState as _;
 use crate::backup::online::back_up;
 use crate::backup::{Backup, Method, Source, Writer};
 use crate::client::{Client, Consistency, FullPage, FullScan, Options, ScanOptions};
-use crate::config::Settings;
-use crate::node::{Node, RealCores};
+use crate::config::Config;
+use crate::node::handle::NodeHandle;
+use crate::node::lifecycle::start::Node;
 use crate::proto::BallotsRequest;
-use crate::protocol::control::Control;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::record::Record;
 use crate::protocol::register::{Ballot, Journal, RegisterKey, State, Value};
-use crate::protocol::worker::Worker;
 use crate::store::{self, Change, Durability, Space, Store as _, StoreOptions};
 use crate::types::Key;
 
@@ -38,7 +37,7 @@ const LARGE_VALUES: usize = 8;
 type Contents = BTreeMap<Bytes, Bytes>;
 
 struct Cluster {
-    nodes: Vec<Node<Worker, Control>>,
+    nodes: Vec<Node>,
     client: Client,
     server: JoinHandle<()>,
     directory: TempDir,
@@ -89,9 +88,9 @@ fn half_applied(group: &str) -> Vec<Change> {
     ]
 }
 
-async fn start_nodes(settings: &[Settings]) -> Vec<Node<Worker, Control>> {
-    let nodes: Vec<_> = settings.iter().map(|it| start_node(it, &RealCores)).collect();
-    let is_ready = |it: &Handle| {
+async fn start_nodes(settings: &[Config]) -> Vec<Node> {
+    let nodes: Vec<_> = settings.iter().map(|it| start_node(it)).collect();
+    let is_ready = |it: &NodeHandle| {
         it.not_ready().is_none()
             && it.view().is_some_and(|it| it.feature_level() == FeatureLevel::NEWEST)
     };
@@ -99,7 +98,7 @@ async fn start_nodes(settings: &[Settings]) -> Vec<Node<Worker, Control>> {
     nodes
 }
 
-async fn stop_nodes(nodes: Vec<Node<Worker, Control>>) {
+async fn stop_nodes(nodes: Vec<Node>) {
     let stopping = nodes.into_iter().map(|node| tokio::task::spawn_blocking(move || node.stop()));
     futures_util::future::try_join_all(stopping).await.unwrap();
 }
@@ -114,7 +113,7 @@ impl Cluster {
         }
         stop_nodes(start_nodes(&settings).await).await;
         let changes = GROUPS.map(half_applied).concat();
-        for Settings { node, .. } in &settings {
+        for Config { node, .. } in &settings {
             let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
             let store = store::open(&node.data, &node.name, &options).unwrap().store;
             store.commit(&changes, Durability::Fsync).unwrap();
@@ -124,7 +123,7 @@ impl Cluster {
         let address = listener.local_addr().unwrap().to_string();
         let served = api::Settings::of(&settings[0]);
         let serving = api::serve(listener, nodes[0].handle.clone(), served, std::future::pending());
-        let server = tokio::spawn(async { serving.await.unwrap() });
+        let server = tokio::spawn(serving);
         let options = Options { timeout: PATIENCE, ..Options::default() };
         Self { nodes, client: Client::connect([&address], options).unwrap(), server, directory }
     }

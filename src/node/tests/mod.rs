@@ -1,4 +1,4 @@
-//! Whole nodes with toys for cores, on real folders, ports and threads.
+//! The start and the end of a node, on real directories, ports and threads.
 
 mod capture;
 mod cluster;
@@ -12,133 +12,27 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use self::cluster::start_node;
-use self::host::{Toy, seen, set};
-use super::*;
-use crate::api::backend::{Backend, MemberStatus};
-use crate::config::Settings;
-use crate::gossip::ControlCore;
+use super::run_server;
+use crate::client::{Client, Options};
+use crate::config::Config;
 use crate::peers::free_ports::free_address;
-use crate::protocol::control::{ControlEffect, ControlInput};
-use crate::protocol::step::{Change, Conditions, Space};
-use crate::types::{Mono, Now};
 
-/// Stores one entry at the start, is ready once that is durable, and drains when told to.
-struct ToyControl {
-    durable: bool,
-    begun: bool,
-    found: usize,
-}
-
-impl ControlCore for ToyControl {
-    fn step(&mut self, _: Now, input: ControlInput, out: &mut Vec<ControlEffect>) {
-        match input {
-            ControlInput::Seeds(_) if !self.begun => {
-                self.begun = true;
-                let (space, key) =
-                    (Space::Meta, Bytes::from(format!("control/start {}", self.found)));
-                let value = Some(Bytes::from_static(b"remembered"));
-                out.push(ControlEffect::Persist(1, vec![Change { space, key, value }]));
-            }
-            ControlInput::Persisted(1) => self.durable = true,
-            ControlInput::Draining => {
-                let conditions = Conditions { draining: true, ..Conditions::default() };
-                out.push(ControlEffect::Conditions(conditions));
-            }
-            ControlInput::Datagram(_, bytes) if bytes == "stop" => {
-                out.push(ControlEffect::Stop("told by a test".into()));
-            }
-            _ => {}
-        }
-    }
-    fn next_timer(&self) -> Option<Mono> {
-        None
-    }
-    fn hello(&self, _: Now) -> Bytes {
-        Bytes::new()
-    }
-    fn settled(&self) -> bool {
-        self.durable
-    }
-}
-
-impl Reports for ToyControl {
-    fn members(&self, _: Now) -> Vec<MemberStatus> {
-        vec![MemberStatus { name: "toy".into(), ..MemberStatus::default() }]
-    }
-    fn not_ready(&self, _: Now) -> Option<String> {
-        (!self.durable).then(|| "waiting for the disk".into())
-    }
-    fn has_placement(&self) -> bool {
-        false
-    }
-    fn gossip_report(&self, _: Now) -> serde_json::Value {
-        serde_json::json!({ "found": self.found })
-    }
-}
-
-struct Toys;
-
-impl Cores for Toys {
-    type Worker = Toy;
-    type Control = ToyControl;
-    fn worker(&self, _: &Start<'_>, _: usize) -> Toy {
-        Toy::default()
-    }
-    fn control(&self, start: Start<'_>) -> anyhow::Result<ToyControl> {
-        assert!(start.meta.iter().all(|(_, value)| value == "remembered"));
-        Ok(ToyControl { durable: false, begun: false, found: start.meta.len() })
-    }
-}
-
-type Handle = NodeHandle<Toy, ToyControl>;
-
+/// The settings of a cluster of one.
+///
 /// Nothing is logged: the first node sets the log up for the whole process, and no test captures it.
-fn settings(data: &Path, more: &str) -> Settings {
+fn settings(data: &Path, more: &str) -> Config {
     let ports = [free_address(), free_address(), free_address()];
     let text = format!(
         "[node]\nname = \"node-0\"\ndata = {data:?}\n\
          [listen]\nclient = \"{}\"\ninternal = \"{}\"\nadmin = \"{}\"\n\
          [log]\nlevel = \"off\"\n\
+         [bootstrap]\nexpect = 1\n[replication]\nreplicas = 1\npartitions = 64\n\
          [runtime]\nthreads = 1\n[storage]\nmin_free = \"1MiB\"\n{more}",
         ports[0], ports[1], ports[2]
     );
-    Settings::from_text(&text, "test").unwrap()
-}
-
-/// Services that let the test see the handle, by way of the admin port.
-fn services() -> Services<Handle> {
-    Services {
-        grpc: |_, _, _, close| {
-            Box::pin(async move {
-                close.cancelled_owned().await;
-                Ok(())
-            })
-        },
-        admin: |listener, handle, _, close| {
-            Box::pin(async move {
-                let app = admin(&handle);
-                let served = axum::serve(listener, app);
-                Ok(served.with_graceful_shutdown(close.cancelled_owned()).await?)
-            })
-        },
-    }
-}
-
-fn admin(handle: &Handle) -> axum::Router {
-    let (status, stuck, to_set) = (handle.clone(), handle.clone(), handle.clone());
-    let status = move || async move { axum::Json(status.status()) };
-    let stuck = move || async move { format!("{:?}", stuck.stuck()) };
-    let set = move || async move {
-        format!("{:?}", to_set.run(set(), Duration::from_secs(5), None).await)
-    };
-    axum::Router::new()
-        .route("/status", axum::routing::get(status))
-        .route("/stuck", axum::routing::get(stuck))
-        .route("/set", axum::routing::get(set))
+    Config::from_text(&text, "test").unwrap()
 }
 
 /// A node that runs on a thread of its own until told to stop.
@@ -148,17 +42,17 @@ struct Running {
     admin: SocketAddr,
 }
 
-fn start(settings: &Settings) -> Running {
+fn start(settings: &Config) -> Running {
     start_and(settings, || ())
 }
 
 /// Calls `when_bound` once the ports are bound, which is when the shutdown future is first polled.
-fn start_and(settings: &Settings, when_bound: impl FnOnce() + Send + 'static) -> Running {
+fn start_and(settings: &Config, when_bound: impl FnOnce() + Send + 'static) -> Running {
     let (stop, stopped) = oneshot::channel();
     let admin = settings.listen.admin;
     let settings = settings.clone();
     let thread = std::thread::spawn(move || {
-        run(&settings, &Toys, &services(), async {
+        run_server(&settings, async {
             when_bound();
             let _ = stopped.await;
         })
@@ -169,16 +63,17 @@ fn start_and(settings: &Settings, when_bound: impl FnOnce() + Send + 'static) ->
 impl Running {
     fn get(&self, path: &str) -> Option<String> {
         let mut stream = std::net::TcpStream::connect(self.admin).ok()?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).ok()?;
         std::io::read_to_string(stream).ok()
     }
 
-    fn until(&self, path: &str, text: &str) -> String {
+    fn until_ready(&self) {
         let start = Instant::now();
         loop {
-            match self.get(path) {
-                Some(answer) if answer.contains(text) => return answer,
+            match self.get("/servingz") {
+                Some(answer) if answer.contains("200 OK") => return,
                 answer => assert!(start.elapsed() < Duration::from_secs(20), "{answer:?}"),
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -195,29 +90,23 @@ impl Running {
     }
 }
 
-#[test]
-fn a_node_serves_stops_and_finds_what_it_stored_when_it_starts_again() {
+#[tokio::test]
+async fn a_node_serves_stops_and_finds_what_it_stored_when_it_starts_again() {
     let folder = tempfile::tempdir().unwrap();
+    let mut stored = None;
     for durability in ["fsync", "buffered", "fsync"] {
         let more = format!("durability = \"{durability}\"");
         let settings = settings(&folder.path().join("data"), &more);
         let node = start(&settings);
-        let status = node.until("/status", "\"not_ready\":null");
-        assert!(status.contains("\"name\":\"toy\"") && status.contains(durability), "{status}");
-        assert!(node.until("/set", "200 OK").contains(&format!("{:?}", seen(0))));
-        assert!(node.until("/stuck", "200 OK").contains("None"));
-        // One entry more each time: what the control core stored is handed to the next one.
+        node.until_ready();
+        assert!(node.get("/healthz").unwrap().contains("200 OK"));
+        let address = settings.listen.client.to_string();
+        let client = Client::connect([address], Options::default()).unwrap();
+        assert_eq!(client.get("key").await.unwrap().map(|found| found.value), stored);
+        client.set("key", durability).await.unwrap();
+        stored = Some(durability.into());
         node.stop().unwrap();
     }
-    let settings = settings(&folder.path().join("data"), "");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let found = runtime.block_on(async {
-        let node = start_node(&settings, &Toys);
-        let found = node.handle.gossip()["found"].as_u64();
-        node.stop();
-        found
-    });
-    assert_eq!(found, Some(3));
 }
 
 #[test]
@@ -246,7 +135,7 @@ fn a_node_refuses_connections_while_it_opens_its_directory() {
         assert_eq!(refused, Err(std::io::ErrorKind::ConnectionRefused), "{port}");
     }
     drop(held);
-    node.until("/status", "\"not_ready\":null");
+    node.until_ready();
     std::net::TcpStream::connect(listen.internal).unwrap();
     node.stop().unwrap();
 }
@@ -255,7 +144,7 @@ fn a_node_refuses_connections_while_it_opens_its_directory() {
 fn a_node_that_is_told_to_stop_before_it_has_opened_its_store_opens_none() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
-    run(&settings(&data, ""), &Toys, &services(), std::future::ready(())).unwrap();
+    run_server(&settings(&data, ""), std::future::ready(())).unwrap();
     assert!(!data.exists(), "something was written");
 }
 
@@ -263,19 +152,20 @@ fn a_node_that_is_told_to_stop_before_it_has_opened_its_store_opens_none() {
 fn a_second_node_on_one_folder_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let first = start(&settings(&folder.path().join("data"), ""));
-    first.until("/status", "\"not_ready\":null");
+    first.until_ready();
     let error = start(&settings(&folder.path().join("data"), "")).end().unwrap_err().to_string();
     assert!(error.contains("in use by process"), "{error}");
     first.stop().unwrap();
 }
 
 #[test]
-fn a_control_core_that_says_stop_stops_the_node_with_its_reason() {
+fn a_node_that_fails_stops_with_its_reason() {
     let folder = tempfile::tempdir().unwrap();
-    let settings = settings(&folder.path().join("data"), "");
-    let node = start(&settings);
-    node.until("/status", "\"not_ready\":null");
-    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.send_to(b"stop", settings.listen.internal).unwrap();
-    assert_eq!(node.end().unwrap_err().to_string(), "told by a test");
+    let data = folder.path().join("data");
+    let node = start(&settings(&data, ""));
+    node.until_ready();
+    std::fs::rename(&data, folder.path().join("moved")).unwrap();
+    let error = node.end().unwrap_err();
+    assert!(error.is::<super::Failed>(), "{error}");
+    assert!(error.to_string().contains("the data directory is no longer intact"), "{error}");
 }

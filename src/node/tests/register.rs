@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::cluster::{Handle, all_settings, start_node, until};
+use super::cluster::{all_settings, start_node, until};
 use crate::api;
-use crate::api::backend::Backend;
+use crate::api::node::{ClusterState as _, DataPath as _};
 use crate::client::{Client, Options};
-use crate::node::RealCores;
+use crate::node::handle::NodeHandle;
 use crate::proto::BallotsRequest;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, RegisterKey, Request, State, Write};
+use crate::protocol::scan::{ScanFilter, ScanQuery};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -20,8 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 async fn a_scan_makes_an_expiry_final_and_the_raised_ballot_outlives_the_register() {
     let directory = tempfile::tempdir().unwrap();
     let settings = all_settings(directory.path());
-    let nodes = [0, 1, 2].map(|i| start_node(&settings[i], &RealCores));
-    let is_ready = |it: &Handle| {
+    let nodes = [0, 1, 2].map(|i| start_node(&settings[i]));
+    let is_ready = |it: &NodeHandle| {
         it.not_ready().is_none()
             && it.view().is_some_and(|it| it.feature_level() == FeatureLevel::NEWEST)
     };
@@ -50,8 +51,15 @@ async fn a_scan_makes_an_expiry_final_and_the_raised_ballot_outlives_the_registe
     while let Some(page) = scan.next().await.unwrap() {
         assert!(page.is_empty(), "{page:?}");
     }
-    let stored =
-        handle.scan(partition, Bytes::new(), 1 << 16, Consistency::Quorum, PATIENCE).await.unwrap();
+    let query = ScanQuery {
+        partition,
+        after: Bytes::new(),
+        bytes_max: 1 << 16,
+        consistency: Consistency::Quorum,
+        partial: false,
+        filter: ScanFilter::default(),
+    };
+    let (stored, _) = handle.scan(query, PATIENCE).await.unwrap();
     let lock = stored.entries.iter().find(|(key, _)| key.bytes().ends_with(b"lock")).unwrap();
     assert_eq!(State::of(&lock.1).value, None);
     assert!(u64::from(ballots(false, 0).await.unwrap().ballot) >= token >> 32);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::cluster::{Handle, all_settings, start_node, until};
+use super::cluster::{all_settings, start_node, until};
 use crate::api;
-use crate::api::backend::Backend;
+use crate::api::node::{ClusterState as _, DataPath as _};
 use crate::client::{Client, Options, ScanOptions};
-use crate::node::RealCores;
+use crate::node::handle::NodeHandle;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::scan::ProbeQuery;
 use crate::types::Key;
@@ -23,8 +23,8 @@ async fn a_prefix_scan_finds_its_keys_in_order_between_nodes_with_different_thre
         (settings.replication.partitions, settings.runtime.threads) = (PARTITIONS, threads);
         settings.timeouts.request = PATIENCE;
     }
-    let nodes = [0, 1, 2].map(|i| start_node(&settings[i], &RealCores));
-    let is_ready = |handle: &Handle| {
+    let nodes = [0, 1, 2].map(|i| start_node(&settings[i]));
+    let is_ready = |handle: &NodeHandle| {
         handle.not_ready().is_none() && handle.status().members.iter().all(|it| it.reachable)
     };
     until("ready", &nodes.each_ref().map(|node| &node.handle), is_ready).await;

@@ -166,7 +166,7 @@ impl<B: NodeApi> Node<B> {
         now: Instant,
         keys: impl Iterator<Item = (&'k RegisterKey, bool)>,
     ) {
-        let Some(traffic) = self.backend.traffic() else { return };
+        let traffic = self.backend.traffic();
         let mut keys = keys.peekable();
         if keys.peek().is_none() {
             traffic.count_keyless(now);

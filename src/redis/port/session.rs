@@ -66,11 +66,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             node,
             router: node.routes.as_ref().map(router),
             login: Login::new(node.backend.security(), usage.remote()),
-            timing: Timing::new(
-                node.backend.slow_log().map(Arc::as_ref),
-                node.timeout,
-                usage.address(),
-            ),
+            timing: Timing::new(node.backend.slow_log(), node.timeout, usage.address()),
             usage,
             client: Client::new(),
             database: 0,

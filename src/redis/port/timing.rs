@@ -22,7 +22,7 @@ use crate::redis::table::{Command, Run};
 
 /// The work of a connection since its last reply.
 pub(super) struct Timing<'a> {
-    log: Option<&'a SlowLog>,
+    log: &'a SlowLog,
     timeout: Duration,
     origin: Origin,
     spent: Duration,
@@ -49,7 +49,7 @@ enum Suspicion {
 }
 
 impl<'a> Timing<'a> {
-    pub(super) fn new(log: Option<&'a SlowLog>, timeout: Duration, client: SocketAddr) -> Self {
+    pub(super) fn new(log: &'a SlowLog, timeout: Duration, client: SocketAddr) -> Self {
         Self {
             log,
             timeout,
@@ -109,7 +109,7 @@ impl<'a> Timing<'a> {
     }
 
     fn is_slow(&self, took: Duration) -> bool {
-        self.log.is_some_and(|log| log.is_slow(took, self.timeout))
+        self.log.is_slow(took, self.timeout)
     }
 
     #[cold]
@@ -144,9 +144,7 @@ impl<'a> Timing<'a> {
         login: &Login,
     ) {
         let details = || Details::of_client(origin.client, login.user().as_deref(), client.names());
-        if let Some(log) = self.log {
-            log.record(origin, asked, took, outcome(result), details);
-        }
+        self.log.record(origin, asked, took, outcome(result), details);
     }
 }
 

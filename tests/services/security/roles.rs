@@ -1,6 +1,5 @@
 //! Every RPC and every HTTP route, against no credentials and each role.
 
-use coterie::api::codec::SmallBuffers;
 use coterie::proto::admin_client::AdminClient;
 use coterie::proto::cluster_client::ClusterClient;
 use coterie::proto::kv_client::KvClient;
@@ -133,7 +132,7 @@ fn rpcs() -> Vec<String> {
 
 /// A router lists its paths only in its `Debug` output.
 fn http_routes() -> Vec<String> {
-    let router = format!("{:?}", coterie::http::router(Fake::default()));
+    let router = format!("{:?}", coterie::http::routes(Fake::default()));
     let (routes, _) = router.split_once("fallback_router").unwrap();
     routes.split('"').filter(|part| part.starts_with('/')).map(str::to_owned).collect()
 }
@@ -160,7 +159,8 @@ async fn call(channel: &Channel, path: &str, user: Option<&str>) -> Code {
     };
     let mut grpc = tonic::client::Grpc::new(channel.clone());
     grpc.ready().await.unwrap();
-    let (request, codec) = (by(user, FirstField { bytes }), SmallBuffers::<_, ()>::default());
+    let (request, codec) =
+        (by(user, FirstField { bytes }), tonic_prost::ProstCodec::<_, ()>::default());
     match grpc.server_streaming(request, path.parse().unwrap(), codec).await {
         Ok(response) => {
             response.into_inner().message().await.map_or_else(|e| e.code(), |_| Code::Ok)

@@ -17,7 +17,7 @@ const TIMEOUT_MICROS: u64 = 20_000_000;
 
 /// What an operator changes. The rest stays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PolicyChange {
+pub struct PolicyChange {
     pub after_ms: Option<u64>,
     /// The length of a hold that starts now. Zero ends a hold.
     pub hold_ms: Option<u64>,
@@ -38,7 +38,7 @@ impl PolicyChange {
 
 /// Why a node does not propose a policy. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PolicyRefused {
+pub enum PolicyRefused {
     #[error(
         "healing needs feature level 6: upgrade every node, and check upgrade.max_feature_level"
     )]
