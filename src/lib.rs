@@ -67,8 +67,7 @@ pub mod config;
 #[cfg(all(feature = "server", any(test, fuzzing)))]
 pub mod fuzz;
 #[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod gossip;
+mod gossip;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod harness;
@@ -86,8 +85,7 @@ mod linearizability;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod metrics;
 #[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod node;
+mod node;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod peers;

@@ -139,6 +139,7 @@ impl Config {
     ///
     /// # Errors
     /// Everything that is wrong, at once.
+    #[cfg(test)]
     pub fn from_text(text: &str, name: &str) -> Result<Self, ConfigError> {
         let mut layers = Layers::defaults();
         layers.add_text(text, name);

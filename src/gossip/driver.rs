@@ -43,9 +43,6 @@ pub trait ControlCore: Send + 'static {
     /// When to step with [`ControlInput::Tick`] at the latest.
     fn next_timer(&self) -> Option<Mono>;
 
-    /// What to greet a peer with.
-    fn hello(&self, now: Now) -> Bytes;
-
     /// Whether the node has found its cluster: seeds are then asked less often.
     fn settled(&self) -> bool;
 }

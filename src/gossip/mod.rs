@@ -25,5 +25,5 @@ mod tests;
 
 pub use clock::SystemClock;
 pub use driver::{ControlCore, Gossip, Options, Outlet};
-pub use mailbox::{Letters, Mail, Mailbox, Report};
+pub use mailbox::{Mail, Mailbox, Report};
 pub use seeds::Seed;

@@ -46,9 +46,6 @@ impl ControlCore for Toy {
     fn next_timer(&self) -> Option<Mono> {
         self.next
     }
-    fn hello(&self, _: Now) -> Bytes {
-        Bytes::new()
-    }
     fn settled(&self) -> bool {
         false
     }

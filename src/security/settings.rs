@@ -29,7 +29,6 @@ pub enum Mode {
 
 /// Encryption and access control.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SecuritySettings {
     /// Whether encryption and credentials are required.
     pub mode: Mode,
@@ -91,8 +90,8 @@ impl Default for SecuritySettings {
 
 impl SecuritySettings {
     /// Takes every file from `dir`.
-    #[must_use]
-    pub fn in_dir(mode: Mode, dir: impl Into<PathBuf>) -> Self {
+    #[cfg(test)]
+    pub(crate) fn in_dir(mode: Mode, dir: impl Into<PathBuf>) -> Self {
         Self { mode, dir: Some(dir.into()), ..Self::default() }
     }
 

@@ -123,12 +123,6 @@ impl Committer {
         }
     }
 
-    /// The same as [`Committer::wake`]. No commit runs on the calling thread, because even a
-    /// buffered one can wait for another thread's fsync.
-    pub fn commit_here(&self) {
-        self.wake();
-    }
-
     /// The highest commit that a power cut leaves.
     #[must_use]
     pub fn synced(&self) -> CommitNumber {

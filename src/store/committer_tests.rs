@@ -472,7 +472,7 @@ fn a_buffered_commit_does_not_wait_on_the_calling_thread() {
     let rig = Rig::new(Durability::Buffered);
     until("the thread sleeps", || lock(&rig.committer.shared.queue).asleep);
     rig.committer.queue(submission(0, 1, 1));
-    rig.committer.commit_here();
+    rig.committer.wake();
     assert_eq!(rig.report(), [Completion::Done { source: 0, through: 1 }]);
     assert_ne!(*lock(&rig.store.by), Some(std::thread::current().id()));
 }

@@ -257,7 +257,8 @@ fn no_sequence_of_flushes_and_merges_looks_like_a_loss() {
 fn recover(directory: &TempDir, has_intact_blocks: bool) -> PathBuf {
     let begin = |_: &[(Bytes, Bytes)], _, _| (NodeId(7), Vec::new());
     let name = NodeName::new("node-0").unwrap();
-    let (opened, _) = open_anew(directory.path(), &name, &OPTIONS, &begin).unwrap();
+    let (opened, _) =
+        open_anew(directory.path(), &name, &OPTIONS, Resources::default(), &begin).unwrap();
     let engine = quarantined_engines(directory.path()).unwrap().remove(0);
     let source = OfflineStore::open_quarantined(&engine).unwrap();
     let recovery = Recovery { source: Some(&source), has_intact_blocks, control: Vec::new() };

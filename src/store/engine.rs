@@ -61,7 +61,6 @@ pub struct DiskSpace {
 
 /// The disk space of a store beyond its live data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskReserve {
     /// The bound of the temporary space of flushes and compactions, in bytes.
     pub reserved: u64,

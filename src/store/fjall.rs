@@ -132,15 +132,16 @@ impl std::fmt::Debug for FjallStore {
 }
 
 impl FjallStore {
+    #[cfg(test)]
+    pub fn open(folder: &Path, options: &StoreOptions) -> Result<Self, StoreError> {
+        Self::open_with(folder, options, Resources::default())
+    }
+
     /// Opens the engine's folder, making it if there is none, and recovers what it holds.
     ///
     /// # Errors
     /// [`StoreError::Read`] if the folder cannot be read, is in use, or is damaged where the
     /// engine notices it.
-    pub fn open(folder: &Path, options: &StoreOptions) -> Result<Self, StoreError> {
-        Self::open_with(folder, options, Resources::default())
-    }
-
     pub(crate) fn open_with(
         folder: &Path,
         options: &StoreOptions,

@@ -107,18 +107,6 @@ impl MemoryStore {
         self.disk().unsynced.len()
     }
 
-    /// How many keys a space has.
-    #[must_use]
-    pub fn len(&self, space: Space) -> usize {
-        self.disk().maps[space as usize].len()
-    }
-
-    /// Whether a space has no key.
-    #[must_use]
-    pub fn is_empty(&self, space: Space) -> bool {
-        self.len(space) == 0
-    }
-
     /// From now on every commit is refused as by a full disk, or no longer.
     pub fn set_full(&self, full: bool) {
         self.disk().full = full;

@@ -46,6 +46,7 @@ mod lookup;
 mod loss;
 mod manifest;
 mod mark;
+#[cfg(test)]
 mod memory;
 mod memtables;
 pub(crate) mod offline;
@@ -83,9 +84,10 @@ pub(crate) use self::format::FormatGuard;
 pub use self::journal::JournalError;
 pub use self::loss::Loss;
 pub use self::mark::{Mark, MarkError};
-pub use self::memory::MemoryStore;
-pub use self::open::{Amnesia, Begin, OpenError, Opened, open, open_anew, scan_meta, set_aside};
-pub(crate) use self::open::{forget_corrupt_block, open_anew_with, open_for_recovery};
+#[cfg(test)]
+pub(crate) use self::memory::MemoryStore;
+pub use self::open::{Amnesia, Begin, OpenError, Opened, open, scan_meta, set_aside};
+pub(crate) use self::open::{forget_corrupt_block, open_anew, open_for_recovery};
 pub use self::point::{COMMIT_KEY, CommitPoint};
 pub(crate) use self::quarantine::quarantined_engines;
 pub use self::queue::{Completion, Meters, NOTES, Submission};

@@ -118,17 +118,7 @@ pub type Begin<'a> = &'a dyn Fn(&[(Bytes, Bytes)], bool, NodeId) -> (NodeId, Vec
 ///
 /// # Errors
 /// [`OpenError`], save amnesia; each says what to do.
-pub fn open_anew(
-    path: &Path,
-    name: &NodeName,
-    options: &StoreOptions,
-    begin: Begin<'_>,
-) -> Result<(Opened, Option<Loss>), OpenError> {
-    open_anew_with(path, name, options, Resources::default(), begin)
-}
-
-/// [`open_anew`] within the given budgets.
-pub(crate) fn open_anew_with(
+pub(crate) fn open_anew(
     path: &Path,
     name: &NodeName,
     options: &StoreOptions,
@@ -194,7 +184,7 @@ pub fn set_aside(opened: Opened) -> Result<PathBuf, OpenError> {
     quarantine_engine(&folder)
 }
 
-/// As [`open_anew_with`], for an operator who has asked for a recovery. It also quarantines an engine
+/// As [`open_anew`], for an operator who has asked for a recovery. It also quarantines an engine
 /// that does not open or has a corrupt block, and replaces damaged files beside it.
 pub(crate) fn open_for_recovery(
     path: &Path,
@@ -205,7 +195,7 @@ pub(crate) fn open_for_recovery(
 ) -> Result<(Opened, Option<Loss>), OpenError> {
     let engine = path.join(ENGINE);
     if !corrupt(&engine).exists() {
-        match open_anew_with(path, name, options, resources, begin) {
+        match open_anew(path, name, options, resources, begin) {
             Err(OpenError::Folder(FolderError::Missing { .. } | FolderError::Damaged { .. })) => {}
             Err(OpenError::Engine { folder, source }) if is_damage(&source) => {
                 let noted = std::fs::write(corrupt(&engine), b"");
@@ -216,7 +206,7 @@ pub(crate) fn open_for_recovery(
     }
     let quarantine = || if engine.exists() { quarantine(path, 0).map(drop) } else { Ok(()) };
     repair_files(path, name, quarantine)?;
-    open_anew_with(path, name, options, resources, begin)
+    open_anew(path, name, options, resources, begin)
 }
 
 /// Forgets that a read has met a corrupt block, so that [`open_for_recovery`] keeps the engine.

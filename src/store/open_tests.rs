@@ -411,7 +411,8 @@ fn a_folder_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
     for (at, (damage, left)) in DAMAGES.into_iter().enumerate() {
         let folder = node.killed_later();
         damage(folder.path());
-        let (opened, loss) = open_anew(folder.path(), &name(), &OPTIONS, &begin).unwrap();
+        let (opened, loss) =
+            open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
         assert!(loss.is_some(), "damage {at} was not noticed");
         assert_eq!(opened.folder.id(), NEXT);
         let before = says(&opened).expect("it says what it is now");
@@ -420,7 +421,8 @@ fn a_folder_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
         let at_start = opened.recovered;
         drop(opened);
         // From now on it is a folder like any other.
-        let (opened, loss) = open_anew(folder.path(), &name(), &OPTIONS, &begin).unwrap();
+        let (opened, loss) =
+            open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
         assert!(loss.is_none(), "damage {at}: {loss:?}");
         assert_eq!((opened.folder.id(), opened.recovered), (NEXT, at_start));
         assert_eq!(records(&opened.store), left, "damage {at}");
@@ -434,7 +436,8 @@ fn a_folder_that_is_set_aside_keeps_its_records_and_goes_on_as_an_empty_disk() {
     let aside = set_aside(reopen(folder.path()).unwrap()).unwrap();
     let kept = FjallStore::open(&aside, &OPTIONS).unwrap();
     assert_eq!(records(&kept), 12);
-    let (opened, loss) = open_anew(folder.path(), &name(), &OPTIONS, &begin).unwrap();
+    let (opened, loss) =
+        open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
     assert!(loss.is_some());
     assert_eq!(opened.folder.id(), NEXT);
     assert_eq!(records(&opened.store), 0);
@@ -450,7 +453,9 @@ fn a_crash_while_a_folder_becomes_another_disk_is_made_good_at_the_next_start() 
             damage(folder.path());
             let kept = undone.iter().map(|file| (file, fs::read(folder.path().join(file)).ok()));
             let kept: Vec<_> = kept.collect();
-            drop(open_anew(folder.path(), &name(), &OPTIONS, &begin).unwrap());
+            drop(
+                open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap(),
+            );
             for (file, bytes) in kept {
                 let path = folder.path().join(file);
                 match bytes {
@@ -458,7 +463,8 @@ fn a_crash_while_a_folder_becomes_another_disk_is_made_good_at_the_next_start() 
                     None => fs::remove_file(path).unwrap(),
                 }
             }
-            let (opened, _) = open_anew(folder.path(), &name(), &OPTIONS, &begin).unwrap();
+            let (opened, _) =
+                open_anew(folder.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
             assert!(says(&opened).is_some(), "damage {at}: it would be served as it was");
         }
     }
@@ -558,10 +564,16 @@ fn a_table_that_cannot_be_read_is_found_once_the_engine_has_failed() {
     drop(reopen(copy.path()).unwrap());
     fs::write(suspect(&engine), b"").unwrap();
     let begin = |_: &[(Bytes, Bytes)], _, _| (NodeId(7), vec![]);
-    let (opened, loss) = open_anew(copy.path(), &name(), &OPTIONS, &begin).unwrap();
+    let (opened, loss) =
+        open_anew(copy.path(), &name(), &OPTIONS, Resources::default(), &begin).unwrap();
     assert!(matches!(loss, Some(Loss::DamagedTable(_))), "{loss:?}");
     assert_eq!(opened.folder.id(), NodeId(7));
     drop(opened);
-    assert!(open_anew(copy.path(), &name(), &OPTIONS, &begin).unwrap().1.is_none());
+    assert!(
+        open_anew(copy.path(), &name(), &OPTIONS, Resources::default(), &begin)
+            .unwrap()
+            .1
+            .is_none()
+    );
     assert!(!suspect(&engine).exists(), "everything is read again at each start");
 }

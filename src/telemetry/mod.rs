@@ -34,7 +34,7 @@ use self::span_export::SpanExport;
 use self::traces::TracedNode;
 pub use self::traces::{Caller, OpenSpan, Origin, Traces};
 use self::variables::{Signal, Variables, with_variables};
-use crate::config::{Config, Log, LogFormat, Telemetry};
+use crate::config::{Config, Log, LogFormat};
 use crate::security::audit;
 
 /// How long the exit waits for spans that were not exported yet.
@@ -68,38 +68,22 @@ pub struct Guard {
 }
 
 /// What a node's spans and metrics are about: attributes by their names in OpenTelemetry.
-#[must_use]
-pub fn resource(node_id: &str) -> Vec<(&'static str, String)> {
+pub(crate) fn resource(node_id: &str, node: &str, cluster: &str) -> Vec<(&'static str, String)> {
     vec![
         ("service.name", "coterie".to_owned()),
         ("service.instance.id", node_id.to_owned()),
         ("service.version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("coterie.node.name", node.to_owned()),
+        ("coterie.cluster.name", cluster.to_owned()),
     ]
 }
 
-/// [`resource`], and the names by which people know the node.
-pub(crate) fn named_resource(
-    node_id: &str,
-    node: &str,
-    cluster: &str,
-) -> Vec<(&'static str, String)> {
-    let names =
-        [("coterie.node.name", node.to_owned()), ("coterie.cluster.name", cluster.to_owned())];
-    resource(node_id).into_iter().chain(names).collect()
-}
-
 /// Sets up logging to standard error and, if there is an endpoint, the export of spans and of
-/// metrics, for the whole process. Must be called within a tokio runtime.
+/// metrics, for the whole process. Spans are exported on the current runtime.
 ///
 /// # Errors
 /// See [`TelemetryError`].
-pub fn init(log: &Log, telemetry: &Telemetry, node_id: &str) -> Result<Guard, TelemetryError> {
-    start(log, telemetry, &resource(node_id), None, Variables::of_process())
-}
-
-/// Like [`init`], and spans also name the node, its cluster and its address. Spans are exported on
-/// the current runtime.
-pub(crate) fn init_node(settings: &Config, node_id: &str) -> Result<Guard, TelemetryError> {
+pub(crate) fn init(settings: &Config, node_id: &str) -> Result<Guard, TelemetryError> {
     let Config { log, telemetry, cluster, advertise, .. } = settings;
     let mut variables = Variables::of_process();
     let node = TracedNode {
@@ -110,17 +94,7 @@ pub(crate) fn init_node(settings: &Config, node_id: &str) -> Result<Guard, Telem
         replica_timeout: settings.timeouts.replica,
         ignores_callers: variables.sampler_ignores_callers(telemetry.sample_ratio),
     };
-    let resource = named_resource(node_id, settings.node.name.as_str(), &cluster.name);
-    start(log, telemetry, &resource, Some(Arc::new(node)), variables)
-}
-
-fn start(
-    log: &Log,
-    telemetry: &Telemetry,
-    resource: &[(&'static str, String)],
-    node: Option<Arc<TracedNode>>,
-    mut variables: Variables,
-) -> Result<Guard, TelemetryError> {
+    let resource = resource(node_id, settings.node.name.as_str(), &cluster.name);
     let attributes = variables.resource();
     let delay = variables.span_delay();
     let mut collector = |signal| {
@@ -128,7 +102,7 @@ fn start(
             .map_err(|why| ExporterBuildError::InvalidConfiguration(why.to_string()))
     };
     let provider = collector(Signal::Traces)?
-        .map(|to| provider(to, with_variables(resource, &attributes), delay));
+        .map(|to| provider(to, with_variables(&resource, &attributes), delay));
     let metrics = match telemetry.metrics_interval {
         Some(every) => collector(Signal::Metrics)?.map(|to| Metrics::new(to, every, attributes)),
         None => None,
@@ -143,7 +117,7 @@ fn start(
     for warning in variables.warnings {
         tracing::warn!("{warning}");
     }
-    Ok(Guard { provider, node, metrics, _log: FlushOnDrop })
+    Ok(Guard { provider, node: Some(Arc::new(node)), metrics, _log: FlushOnDrop })
 }
 
 /// Logs what `work` does as the node's log would, before that is set up or after its end.

@@ -74,7 +74,7 @@ impl Traces {
         Self { node, ..self }
     }
 
-    /// `None` if a program has set up tracing without the node's settings.
+    /// `None` unless [`init`](super::init) has set tracing up.
     pub(crate) fn node(&self) -> Option<&TracedNode> {
         self.node.as_deref()
     }

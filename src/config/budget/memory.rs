@@ -37,7 +37,6 @@ const WRITE_WINDOW_MAX: u64 = 8 << 20;
 
 /// How much memory a node uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Memory {
     /// Bytes of resident memory; none: derived from the memory that the process may use.
     pub budget: Option<u64>,

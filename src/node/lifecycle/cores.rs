@@ -98,10 +98,6 @@ impl ControlCore for Control {
         Control::next_timer(self)
     }
 
-    fn hello(&self, now: Now) -> Bytes {
-        Control::hello(self, now)
-    }
-
     fn settled(&self) -> bool {
         self.is_settled()
     }

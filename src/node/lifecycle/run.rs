@@ -101,7 +101,7 @@ async fn live(
     let logs = {
         // Exports run on the admin threads, away from requests.
         let _admin = admin.enter();
-        telemetry::init_node(settings, &id)
+        telemetry::init(settings, &id)
     };
     let logs = match logs {
         // Another node of this process has set up the log.

@@ -65,7 +65,7 @@ pub(crate) fn registers(stats: RegisterStats, page: &mut Page) {
 /// Who this is, and whether it serves.
 pub(crate) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
     let version = env!("CARGO_PKG_VERSION");
-    page.resource = telemetry::named_resource(&status.node_id, &status.name, &status.cluster_name);
+    page.resource = telemetry::resource(&status.node_id, &status.name, &status.cluster_name);
     let info = [
         ("node", status.name.as_str()),
         ("cluster", status.cluster_name.as_str()),
