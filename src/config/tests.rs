@@ -15,6 +15,13 @@ fn settings(text: &str) -> Config {
     Config::from_text(text, "test.toml").unwrap_or_else(|error| panic!("{error}"))
 }
 
+/// A file with the literals that differ from the defaults.
+fn changes(settings: &Config) -> String {
+    let mut literals = settings.literals();
+    literals.retain(|(key, value)| *value != layers::default_of(key).to_string());
+    literals.iter().map(|(key, value)| format!("{key} = {value}")).collect::<Vec<_>>().join("\n")
+}
+
 const NAMED: &str = "[node]\nname = \"node-1\"\n";
 
 #[test]
@@ -60,10 +67,10 @@ fn caches_follow_the_memory_budget_unless_they_are_given() {
     let derived = settings(&with("memory.budget = \"288MiB\""));
     assert_eq!((derived.storage.cache, derived.storage.record_cache), (18 << 20, 61 << 19));
     assert_eq!(derived.tuning(1).commit_bytes_max, 36 << 20);
-    assert!(!derived.to_toml("").contains("cache"));
+    assert!(!changes(&derived).contains("cache"));
     let given = settings(&with("memory.budget = \"288MiB\"\nstorage.record_cache = 0"));
     assert_eq!((given.storage.cache, given.storage.record_cache), (18 << 20, 0));
-    assert_eq!(settings(&given.to_toml("")), given);
+    assert_eq!(settings(&changes(&given)), given);
     assert!(problems(&with("memory.budget = 512")).contains("the minimum is 128MiB"));
     assert!(problems(&with("memory.budget = \"50%\"")).contains("or \"auto\""));
 }
@@ -87,8 +94,8 @@ fn security_files_are_never_ignored() {
     let with = |security: &str| format!("{NAMED}[security]\n{security}\n");
     let secured = settings(&with("dir = \"keys\"\n[listen]\nclient = \"10.0.0.1:7400\""));
     assert_eq!(secured.security, SecuritySettings::in_dir(SecurityMode::Enforced, "keys"));
-    assert_eq!(settings(&secured.to_toml("")), secured);
-    assert!(!settings(NAMED).to_toml("").contains("security"));
+    assert_eq!(settings(&changes(&secured)), secured);
+    assert!(!changes(&settings(NAMED)).contains("security"));
     for (security, cause) in [
         ("mode = \"off\"\ndir = \"keys\"", "would not be used"),
         ("mode = \"enforced\"", "set security.dir"),
@@ -490,14 +497,13 @@ fn a_written_file_reads_back_as_the_same_settings() {
     let first = settings(text);
     assert_eq!(first.redis_address(), Some(("node-1.example".to_owned(), 6379)));
     assert_eq!(first.redis_cluster_address(), Some(("node-1.example".to_owned(), 6380)));
-    let written = first.to_toml("Node 1 of a local cluster.\nStart it with: coterie serve");
+    let written = changes(&first);
     assert_eq!(settings(&written), first);
-    assert!(written.starts_with("# Node 1 of a local cluster.\n# Start it with"), "{written}");
     assert!(written.contains("expect = 5") && !written.contains("founders"), "{written}");
     assert!(!written.contains("durability") && !written.contains("admin"), "{written}");
 
     let named = settings("node.name = \"a\"\nbootstrap.founders = [\"a\", \"b\", \"c\"]\n");
-    assert_eq!(settings(&named.to_toml("")), named);
+    assert_eq!(settings(&changes(&named)), named);
 }
 
 #[test]
@@ -533,7 +539,7 @@ proptest! {
         let line = format!("[node]\nname = \"n-0\"\ndata = {}\n", quoted(&text));
         if let Ok(first) = Config::from_text(&line, "t") {
             prop_assert_eq!(&first.node.data.to_string_lossy(), &text);
-            prop_assert_eq!(settings(&first.to_toml(&text)), first);
+            prop_assert_eq!(settings(&changes(&first)), first);
         }
     }
 

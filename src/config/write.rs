@@ -1,8 +1,5 @@
-//! Settings as a file that a person can read.
+//! The settings as TOML literals, which `coterie config show` prints.
 
-use std::fmt::Write;
-
-use super::layers::default_of;
 use super::sections::derived_founders;
 use super::settings::Config;
 use super::values::{AUTO, LogFormat, duration_text, list, quoted, size_text};
@@ -12,31 +9,6 @@ use crate::collections::SmallMap;
 const EXPECT: usize = 3;
 
 impl Config {
-    /// A file with whatever differs from the defaults, under a comment that says what it is for.
-    /// Read over the defaults, it gives these settings again.
-    #[must_use]
-    pub fn to_toml(&self, comment: &str) -> String {
-        let mut out = String::new();
-        for line in comment.lines() {
-            let line: String = line.chars().filter(|c| !c.is_control()).collect();
-            let _ = writeln!(out, "# {}", line.trim_end());
-        }
-        out.push_str("# This file lists only the settings that differ from the defaults.\n");
-        let mut section = "";
-        for (key, value) in self.literals() {
-            if value == default_of(key).to_string() {
-                continue;
-            }
-            let (own, name) = key.split_once('.').unwrap_or(("", key));
-            if own != section {
-                let _ = write!(out, "\n[{own}]\n");
-                section = own;
-            }
-            let _ = writeln!(out, "{name} = {value}");
-        }
-        out
-    }
-
     /// Every key, section by section, with its value as TOML writes it.
     pub(super) fn literals(&self) -> Vec<(&'static str, String)> {
         let (node, limits, listen) = (&self.node, &self.limits, &self.listen);
