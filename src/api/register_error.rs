@@ -4,13 +4,8 @@ use tonic::{Code, Status};
 
 use super::error::{self, not_begun};
 use super::node::NodeApi;
-use crate::protocol::control::FeatureReport;
-use crate::protocol::feature::Capability;
 use crate::protocol::op::Reason;
 use crate::protocol::register::{Refusal, RegisterError, Transaction};
-
-/// The nodes that an error lists as needing an upgrade. The message travels in a header.
-const BLOCKERS_MAX: usize = 16;
 
 /// Ends the message of an operation on a register that has had no effect.
 pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
@@ -48,10 +43,10 @@ pub(crate) fn explain(
                 crate::protocol::register::Snapshot::RECORDS_MAX
             ),
         ),
-        RegisterError::NotStarted(Refusal::UpgradeRequired) => {
-            let why = why_upgrade(&format!("{noun}s"), Capability::Registers, backend);
-            rejected("UPGRADE_REQUIRED", &why)
-        }
+        RegisterError::NotStarted(Refusal::UpgradeRequired) => rejected(
+            "UPGRADE_REQUIRED",
+            "the request needs a higher feature level (see `coterie status`)",
+        ),
         RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
             refused(
                 Reason::QuorumNotReached,
@@ -99,21 +94,4 @@ pub(crate) fn explain(
             (error::outcome_unknown(message.clone()), message)
         }
     }
-}
-
-/// The status of a request that needs a higher feature level. It names the nodes to upgrade.
-pub(crate) fn upgrade_required(plural: &str, needed: Capability, backend: &impl NodeApi) -> Status {
-    let message = why_upgrade(plural, needed, backend) + NOTHING_CHANGED;
-    not_begun("UPGRADE_REQUIRED", Code::FailedPrecondition, message)
-}
-
-pub(crate) fn why_upgrade(plural: &str, needed: Capability, backend: &impl NodeApi) -> String {
-    let FeatureReport { level, mut blockers, .. } = backend.features();
-    blockers.truncate(BLOCKERS_MAX);
-    let why = if blockers.is_empty() {
-        "which is about to take effect, so try again in a moment".to_owned()
-    } else {
-        format!("but the cluster is at level {level}: {}", blockers.join("; "))
-    };
-    format!("{plural} need feature level {}, {why}", needed.level())
 }

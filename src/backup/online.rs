@@ -142,7 +142,7 @@ pub async fn back_up(
                 let ballot = ballot.map_err(|error| unfinished(error, "backup", advice))?;
                 if let Some(ballot) = ballot {
                     writer.note_ballot(ballot);
-                } else if !scan.scan.lacks_registers() {
+                } else {
                     writer.warn(NO_PROMISES.to_owned());
                 }
                 return spawn_blocking(move || writer.finish(Incomplete::default())).await?;

@@ -3,32 +3,25 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use tonic::Code;
 
-use super::connection::Connection;
-use super::error::{Error, ErrorKind};
+use super::error::Error;
 use super::handle::Client;
 use super::partial::Gaps;
 use super::registers;
 use super::scan::{Scan, ScanOptions, ScanPage};
-use crate::proto::cluster_client::ClusterClient;
-use crate::proto::{CollectRequest, RegisterScanResponse};
-use crate::protocol::feature::{Capability, FeatureLevel};
+use crate::proto::RegisterScanResponse;
 use crate::protocol::register::RegisterKey;
 use crate::{item, register_item};
 
 /// Without a prefix, the registers come in the order of their partitions and stored keys. With a
 /// prefix, they come database by database, because a node can seek a prefix only within one.
 pub(crate) struct FullScan {
-    client: Client,
     /// `None` once all ordinary keys have been read.
     keys: Option<Scan>,
     /// `None` if no register can match the prefix.
     registers: Option<registers::Scan>,
     /// How many databases it scans one after another.
     databases: u8,
-    /// Whether the cluster supports registers, once that is known.
-    has_registers: Option<bool>,
 }
 
 /// One page of a [`FullScan`]. The progress starts from 0 again with the registers.
@@ -66,13 +59,12 @@ impl FullScan {
             scan
         });
         let keys = Some(client.scan(options));
-        Self { client: client.clone(), keys, registers, databases, has_registers: None }
+        Self { keys, registers, databases }
     }
 
     /// Skips the ordinary keys, and continues after a page of registers. It needs an empty prefix.
     pub(crate) fn resume_registers(mut self, page_token: Bytes) -> Self {
         self.keys = None;
-        self.has_registers = (!page_token.is_empty()).then_some(true);
         if let Some(scan) = &mut self.registers {
             scan.request.page_token = page_token;
         }
@@ -96,11 +88,6 @@ impl FullScan {
         self.registers.as_mut().map(|it| std::mem::take(&mut it.report)).unwrap_or_default()
     }
 
-    /// Whether the scan has ended without registers, because the cluster does not support them.
-    pub(crate) fn lacks_registers(&self) -> bool {
-        self.has_registers == Some(false)
-    }
-
     /// The next page, or `None` at the end. After an error, another call continues the scan.
     pub(crate) async fn next(&mut self) -> Result<Option<FullPage>, Error> {
         if let Some(keys) = &mut self.keys
@@ -110,21 +97,7 @@ impl FullScan {
         }
         self.keys = None;
         let Some(scan) = &mut self.registers else { return Ok(None) };
-        let mut page = match scan.next_response().await {
-            Ok(Some(page)) => page,
-            Ok(None) => return Ok(None),
-            Err(error) if error.lacks_registers() && self.has_registers.is_none() => {
-                let has_registers = has_reached_level(&self.client).await?;
-                self.has_registers = Some(has_registers);
-                if has_registers {
-                    return Err(error);
-                }
-                self.registers = None;
-                return Ok(None);
-            }
-            Err(error) => return Err(error),
-        };
-        self.has_registers = Some(true);
+        let Some(mut page) = scan.next_response().await? else { return Ok(None) };
         if !scan.request.all_databases {
             let database = scan.request.database;
             let databases = u32::from(self.databases);
@@ -136,28 +109,4 @@ impl FullScan {
         }
         Ok(Some(FullPage::Registers(page)))
     }
-}
-
-/// Whether some member reports the feature level of registers, so that a node which refuses them is
-/// only behind. A user without the monitor role has to believe the nodes that were asked.
-async fn has_reached_level(client: &Client) -> Result<bool, Error> {
-    let mut failure = None;
-    for node in client.shared.nodes.all().iter() {
-        let collect = async |mut it: ClusterClient<Connection>, request| it.collect(request).await;
-        match client.ask_cluster(&node.address, CollectRequest::default(), collect).await {
-            Ok(view) => {
-                let nodes = view.iter().flat_map(|view| &view.nodes);
-                let reports = nodes.filter_map(|it| it.report.as_ref()?.features.as_ref());
-                let mut levels = reports.map(|it| FeatureLevel::reported(it.feature_level));
-                return Ok(levels.any(|it| it.supports(Capability::Registers)));
-            }
-            Err(error)
-                if error.kind() == ErrorKind::Refused || error.code() == Code::Unimplemented =>
-            {
-                return Ok(false);
-            }
-            Err(error) => failure = Some(error),
-        }
-    }
-    failure.map_or(Ok(false), Err)
 }

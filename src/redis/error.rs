@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -29,8 +30,6 @@ pub(super) enum ErrorKind {
     Refused,
     /// The refusal of a script that has run out of time.
     Stopped,
-    /// The refusal of a script that needs a higher feature level. The port names the nodes to upgrade.
-    NeedsUpgrade,
     /// The refusal of a script that has published where its messages could lose their order. The port
     /// sends it again, so no client sees this.
     NeedsOrder,
@@ -66,7 +65,7 @@ impl ErrorKind {
     pub(super) fn prefix(self) -> &'static str {
         match self {
             Self::Generic => "ERR ",
-            Self::Refused | Self::Stopped | Self::NeedsUpgrade | Self::NeedsOrder => "REFUSED ",
+            Self::Refused | Self::Stopped | Self::NeedsOrder => "REFUSED ",
             Self::Busy => "BUSY ",
             Self::Verbatim => "",
             Self::ClusterDown => "CLUSTERDOWN ",
@@ -116,6 +115,11 @@ impl Error {
         Self::new(ErrorKind::Refused, why)
     }
 
+    pub(super) fn stopped(after: Duration) -> Self {
+        let why = format!("the script was stopped after {after:?} (see redis.script_time)");
+        Self::new(ErrorKind::Stopped, why).unchanged()
+    }
+
     pub(super) fn verbatim(text: String) -> Self {
         Self::new(ErrorKind::Verbatim, text)
     }
@@ -150,7 +154,6 @@ impl Error {
     pub(super) fn reason(&self) -> Option<Reason> {
         self.reason.or(match (self.kind, &self.unsupported) {
             (ErrorKind::Stopped, _) => Some(Reason::ScriptTime),
-            (ErrorKind::NeedsUpgrade, _) => Some(Reason::Upgrade),
             (ErrorKind::CrossSlot, _) => Some(Reason::CrossSlot),
             (ErrorKind::Refused | ErrorKind::Busy, None) => Some(Reason::Other),
             (ErrorKind::Refused, Some(_)) => Some(Reason::Unsupported),
@@ -170,8 +173,8 @@ impl Error {
 
     /// Whether it rolls back its script or transaction.
     pub(super) fn is_refusal(&self) -> bool {
-        use ErrorKind::{Busy, NeedsOrder, NeedsUpgrade, Refused, SeveralSlots, Stopped};
-        matches!(self.kind, Refused | Stopped | NeedsUpgrade | NeedsOrder | SeveralSlots | Busy)
+        use ErrorKind::{Busy, NeedsOrder, Refused, SeveralSlots, Stopped};
+        matches!(self.kind, Refused | Stopped | NeedsOrder | SeveralSlots | Busy)
     }
 
     pub(super) fn why(&self) -> &str {

@@ -8,13 +8,11 @@ use super::interpreter::INTERPRETER;
 use super::program::{self, Block, Limits};
 use super::reply::Protocol;
 use super::table::{Command, Run};
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{Effort, Kind, Output, State, Step, Time};
 use crate::types::Wall;
 
 const LIMITS: Limits = Limits { value_bytes: 1 << 10, script_time: Duration::from_secs(1) };
 const TIME: Time = Time { earliest: Wall(1), latest: Wall(1) };
-const LEVEL: FeatureLevel = Capability::Transactions.level();
 
 /// Commands on a sorted set, and Valkey's replies.
 const SORTED_SET: &str = "ZADD k 3 a 1 b 1 c 2 a => :3; ZADD k GT CH 0 a 1.5 c inf d => :2;
@@ -78,10 +76,10 @@ pub(crate) fn json(input: Bytes) -> bool {
 fn run(state: &mut State, args: Vec<Bytes>) -> Option<Bytes> {
     let (protocol, channels) = (Protocol::Resp2, Some(Vec::new()));
     let block = Block::Commands { protocol, watched: Vec::new(), commands: vec![args], channels };
-    let code = program::encode_plain(LIMITS, LEVEL, &[block]);
+    let code = program::encode_plain(LIMITS, &[block]);
     let Output { step, bytes: output, .. } =
         (INTERPRETER.on_key)(&code, state, TIME, Effort::Full).unwrap();
-    let replies = program::decode_output(output, LEVEL).unwrap().remove(0);
+    let replies = program::decode_output(output).unwrap().remove(0);
     let reply = replies.ok().map(|it| it.unwrap().remove(0));
     if let Step::Store(value) | Step::StoreUntil(value) = step {
         assert!(reply.as_ref().is_some_and(|it| !it.starts_with(b"-")), "{reply:?}");

@@ -8,14 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::commands::{Entry, Keyspace};
-use super::error_wire;
 use super::program::{self, Block, Decoder, Limits, Messages, Publishes, Replies};
 use super::reply::{Error, ErrorKind, Protocol, Reply};
 use super::script::{self, Allowance, Permissions};
 use super::table::{Command, Run};
 use crate::protocol::broadcast::publish::Content;
 use crate::protocol::codec::DecodeError;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{
     Effort, Extras, Interpreter, Output, RegisterKey, State, Step, Time,
 };
@@ -97,8 +95,8 @@ impl<'a> Machine<'a> {
         while !code.is_at_end() && self.may_continue() {
             let (block, messages) = code.next_block()?;
             let commands = block.commands();
-            let result = self.run_block(block, code.level, matches!(messages, Messages::Forbidden));
-            program::encode_result(&result, code.level, &mut output);
+            let result = self.run_block(block, matches!(messages, Messages::Forbidden));
+            program::encode_result(&result, &mut output);
             match (result, messages) {
                 (Ok(Some(replies)), Messages::Ordered(publishes)) => {
                     let of_scripts = replies.get(commands..).unwrap_or_default();
@@ -124,21 +122,13 @@ impl<'a> Machine<'a> {
             && self.script_time_used <= self.limits.script_time
     }
 
-    fn run_block(
-        &mut self,
-        block: Block,
-        level: FeatureLevel,
-        needs_order: bool,
-    ) -> Result<Replies, Error> {
+    fn run_block(&mut self, block: Block, needs_order: bool) -> Result<Replies, Error> {
         let mut replies = Vec::new();
         match block {
             Block::Commands { watched, .. } if !self.has_versions(&watched) => return Ok(None),
             Block::Commands { protocol, commands, channels, .. } => {
-                // Code that states no level has channels exactly if it has these commands.
-                let extended = Capability::ExtendedCommands.level();
-                let level = if channels.is_some() { level.max(extended) } else { level };
                 let channels = channels.unwrap_or_default();
-                let permissions = Permissions { level, channels, needs_order };
+                let permissions = Permissions { channels, needs_order };
                 replies = self.run_all(commands, protocol, &permissions)?;
             }
             _ if self.states.len() > 1 => return Err(Error::refusal("this block takes one key")),
@@ -200,7 +190,7 @@ impl<'a> Machine<'a> {
             }
             self.work += reply.size();
             if !is_one_write && self.script_time_used > time_max {
-                break error_wire::stopped(time_max);
+                break Error::stopped(time_max);
             } else if !is_one_write && self.work > bytes_end {
                 break Error::refusal(format!("the reply would exceed {bytes_max} bytes"));
             }

@@ -8,20 +8,18 @@ use crate::redis::script::TEST_WAIT;
 use crate::types::{Stamp, Wall};
 
 const NOW: u64 = 1_800_000_000_000;
-const LEVEL: FeatureLevel = FeatureLevel::NEWEST;
 
 /// One key, on which each call is one program.
 struct Key {
     state: State,
     limits: Limits,
-    level: FeatureLevel,
 }
 
 impl Key {
     fn new() -> Self {
         TEST_WAIT.set(Some(Duration::from_secs(60)));
         let limits = Limits { value_bytes: 1 << 20, script_time: Duration::from_millis(20) };
-        Self { state: State::default(), limits, level: LEVEL }
+        Self { state: State::default(), limits }
     }
 
     fn run(&mut self, blocks: &[Block]) -> Vec<Replies> {
@@ -30,14 +28,14 @@ impl Key {
 
     fn try_run(&mut self, blocks: &[Block]) -> Vec<Result<Replies, Error>> {
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
-        let code = encode_plain(self.limits, self.level, blocks);
+        let code = encode_plain(self.limits, blocks);
         let Output { step, bytes: output, .. } =
             (INTERPRETER.on_key)(&code, &self.state, time, Effort::Full).unwrap();
         if let Step::Store(value) | Step::StoreUntil(value) = step {
             let stamp = Stamp(self.state.stamp.0 + 1);
             self.state = State { stamp, changed: stamp, value };
         }
-        decode_output(output, self.level).unwrap()
+        decode_output(output).unwrap()
     }
 
     /// The reply, with spaces for line ends.
@@ -59,7 +57,7 @@ impl Key {
         let mut keyspace = Keyspace::of_one(Entry::new(None, time, limits.value_bytes));
         let args = ["EVAL", source, "1", "k"].map(|it| Bytes::from(it.to_owned())).into();
         let (time, room) = (limits.script_time, limits.message_bytes());
-        let permissions = Permissions { level: LEVEL, channels: Vec::new(), needs_order: false };
+        let permissions = Permissions { channels: Vec::new(), needs_order: false };
         let allowance = Allowance { may_write: true, time, room, payload_bytes: 0, permissions };
         script::run(&mut keyspace, args, allowance).1
     }
@@ -374,7 +372,7 @@ fn a_script_that_exceeds_a_limit_is_stopped_and_changes_nothing() {
 fn a_program_has_no_result_until_its_scripts_get_enough_effort() {
     let (key, time) = (Key::new(), Time { earliest: Wall(NOW), latest: Wall(NOW) });
     let ends = |command: &[&str], effort| {
-        let code = encode_plain(key.limits, LEVEL, &[block(None, &[&["INCR", "k"], command])]);
+        let code = encode_plain(key.limits, &[block(None, &[&["INCR", "k"], command])]);
         (INTERPRETER.on_key)(&code, &key.state, time, effort).is_some()
     };
     let endless = ["EVAL", "while true do end", "0"];
@@ -387,7 +385,6 @@ fn a_program_has_no_result_until_its_scripts_get_enough_effort() {
 #[test]
 fn a_refusal_undoes_its_transaction_and_only_a_commit_has_messages() {
     let mut key = Key::new();
-    key.level = Capability::Reservations.level();
     key.limits = Limits { value_bytes: 4, script_time: Duration::from_secs(60) };
     let publish = ["EVAL", "redis.pcall('publish', 'news', 'm')", "0"];
     let mut blocks = [
@@ -400,8 +397,8 @@ fn a_refusal_undoes_its_transaction_and_only_a_commit_has_messages() {
         *channels = Some(vec!["n".into()]);
     }
     let results = key.try_run(&blocks);
-    let [Err(old), Err(_), Ok(Some(replies))] = &results[..] else { panic!("{results:?}") };
-    assert_eq!(*old, error_wire::NEEDS_UPGRADE);
+    let [Err(denied), Err(_), Ok(Some(replies))] = &results[..] else { panic!("{results:?}") };
+    assert!(denied.why().contains("no write role"), "{denied:?}");
     assert!(messages(&blocks[2], replies).eq([(1, news("m"))]));
     key.play("GET k => $1 1");
 }
@@ -417,7 +414,6 @@ fn the_core_gets_the_messages_of_ordered_blocks_in_the_order_of_their_commands()
     let limits = Limits { script_time: Duration::from_secs(60), ..key.limits };
     let code = encode(
         limits,
-        LEVEL,
         Position { sequence: 7, number: 8 },
         [(&block, Messages::Deferred), (&block, Messages::Ordered(publishes))].into_iter(),
     );
@@ -436,7 +432,7 @@ fn an_uncertain_time_affects_only_positive_ttls() {
     let mut key = Key::new();
     key.play("SET k v => +OK");
     let step = |command: &[&str]| {
-        let code = encode_plain(key.limits, LEVEL, &[block(None, &[command])]);
+        let code = encode_plain(key.limits, &[block(None, &[command])]);
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW + 5_000) };
         (INTERPRETER.on_key)(&code, &key.state, time, Effort::Full).unwrap().step
     };

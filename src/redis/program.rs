@@ -14,19 +14,16 @@
 //! ```
 //!
 //! Numbers are varints, and byte strings start with their length. A *block* is one command or one
-//! transaction. The messages of its scripts follow its replies, and count as such. Tags 6 to 8 exist
-//! from feature level 6.
+//! transaction. The messages of its scripts follow its replies, and count as such.
 
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
 
 use super::error_wire;
-use super::reply::{Error, ErrorKind, Protocol};
-use super::table::Command;
+use super::reply::{Error, Protocol};
 use crate::protocol::broadcast::publish::{Content, Position};
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::Value;
 use crate::types::Wall;
 
@@ -34,6 +31,8 @@ use crate::types::Wall;
 const SLACK_BYTES: usize = 8 << 20;
 /// No block has this many commands, so a message's index has room for the flag.
 const SHARDED: u64 = 1 << 32;
+/// The feature level that every program states. A 0.1.5 proposer allows only the commands of that level.
+const STATED_LEVEL: u16 = 7;
 
 const COMMANDS: u8 = 0;
 const WATCH: u8 = 1;
@@ -60,8 +59,7 @@ pub(super) enum Block {
         /// They run only if the program's first keys, or their tombstones, still have these versions.
         watched: Vec<u64>,
         commands: Vec<Vec<Bytes>>,
-        /// The prefixes of the channels that scripts may publish to. `None` below feature level 4,
-        /// whose commands they then cannot call.
+        /// The prefixes of the channels that scripts may publish to. `None` without a script.
         channels: Option<Vec<Bytes>>,
     },
     /// Gives the key a version, also if it has never existed. It must be the only block.
@@ -76,10 +74,9 @@ pub(super) enum Block {
 pub(super) enum Messages {
     /// The port publishes them once it has the output.
     Deferred,
-    /// The core keeps them in the order of commits, together with these. Needs feature level 5.
+    /// The core keeps them in the order of commits, together with these.
     Ordered(Publishes),
-    /// If a script publishes, the block fails with [`ErrorKind::NeedsOrder`], and no later block runs.
-    /// Needs [`Capability::PublishReports`].
+    /// If a script publishes, the block fails with `ErrorKind::NeedsOrder`, and no later block runs.
     Forbidden,
 }
 
@@ -93,8 +90,6 @@ pub(super) type Publishes = Vec<(usize, Content)>;
 pub(super) struct Decoder {
     reader: Reader,
     pub(super) limits: Limits,
-    /// The level that the code has stated so far, or else the first that has programs.
-    pub(super) level: FeatureLevel,
     /// The position of the latest block with ordered messages.
     pub(super) sent: Position,
 }
@@ -119,7 +114,7 @@ impl Decoder {
         let value_bytes =
             usize::try_from(reader.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
         let limits = Limits { value_bytes, script_time: Duration::from_micros(reader.varint()?) };
-        Ok(Self { reader, limits, level: Capability::Registers.level(), sent: Position::default() })
+        Ok(Self { reader, limits, sent: Position::default() })
     }
 
     pub(super) fn is_at_end(&self) -> bool {
@@ -132,7 +127,7 @@ impl Decoder {
         let mut watched = Vec::new();
         let block = loop {
             match code.u8()? {
-                LEVEL => self.level = FeatureLevel(code.u16()?),
+                LEVEL => _ = code.u16()?,
                 ORDERED => {
                     self.sent = Position { sequence: code.u64()?, number: code.varint()? };
                     messages = Messages::Ordered(decode_messages(&decode_list(code)?).collect());
@@ -160,17 +155,14 @@ impl Decoder {
 /// `sent` is the position of the ordered messages among all of their connection.
 pub(super) fn encode<'a>(
     limits: Limits,
-    level: FeatureLevel,
     sent: Position,
     blocks: impl Iterator<Item = (&'a Block, Messages)>,
 ) -> Bytes {
     let mut code = Vec::new();
     code.varint(limits.value_bytes as u64);
     code.varint(u64::try_from(limits.script_time.as_micros()).unwrap_or(u64::MAX));
-    if level.supports(Capability::RefusalCodes) {
-        code.put_u8(LEVEL);
-        code.put_u16_le(level.0);
-    }
+    code.put_u8(LEVEL);
+    code.put_u16_le(STATED_LEVEL);
     for (block, messages) in blocks {
         match messages {
             Messages::Deferred => {}
@@ -191,21 +183,17 @@ pub(super) fn encode<'a>(
 }
 
 /// For blocks whose messages are deferred.
-pub(super) fn encode_plain(limits: Limits, level: FeatureLevel, blocks: &[Block]) -> Bytes {
-    encode(limits, level, Position::default(), blocks.iter().map(|it| (it, Messages::Deferred)))
+pub(super) fn encode_plain(limits: Limits, blocks: &[Block]) -> Bytes {
+    encode(limits, Position::default(), blocks.iter().map(|it| (it, Messages::Deferred)))
 }
 
-/// Appends the result of a block to the output of a program of this level.
-pub(super) fn encode_result(
-    result: &Result<Replies, Error>,
-    level: FeatureLevel,
-    output: &mut Vec<u8>,
-) {
+/// Appends the result of a block to the output of a program.
+pub(super) fn encode_result(result: &Result<Replies, Error>, output: &mut Vec<u8>) {
     match result {
         Ok(None) => output.varint(0),
         Err(error) => {
             output.varint(1);
-            output.bytes(&error_wire::encode(error, level));
+            output.bytes(&error_wire::encode(error));
         }
         Ok(Some(replies)) => {
             output.varint(replies.len() as u64 + 2);
@@ -215,28 +203,17 @@ pub(super) fn encode_result(
 }
 
 /// The result of each block that ran. A block that has failed is refused, and has changed nothing.
-pub(super) fn decode_output(
-    output: Bytes,
-    level: FeatureLevel,
-) -> Option<Vec<Result<Replies, Error>>> {
+pub(super) fn decode_output(output: Bytes) -> Option<Vec<Result<Replies, Error>>> {
     let mut reader = Reader::new(output);
     let mut all = Vec::new();
     while all.is_empty() || !reader.is_at_end() {
         all.push(match reader.varint().ok()? {
             0 => Ok(None),
-            1 => Err(advise_upgrade(error_wire::decode(reader.bytes().ok()?)?, level)),
+            1 => Err(error_wire::decode(reader.bytes().ok()?).ok()?),
             count => Ok(Some((2..count).map(|_| reader.bytes().ok()).collect::<Option<_>>()?)),
         });
     }
     Some(all)
-}
-
-/// Whether a script in the block with this result has run out of time.
-pub(super) fn has_timed_out(result: &Result<Replies, Error>) -> bool {
-    match result {
-        Ok(replies) => replies.iter().flatten().any(|reply| error_wire::is_stopped(reply)),
-        Err(error) => error.kind == ErrorKind::Stopped,
-    }
 }
 
 /// What the scripts of a block have published, with the index of each one's command.
@@ -279,13 +256,6 @@ pub(super) fn undump(dumped: Bytes) -> Result<Value, DecodeError> {
     let expiry = Some(Wall(reader.varint()?)).filter(|expiry| expiry.0 != 0);
     let margin_ms = reader.u32()?;
     Ok(Value { kind, bytes: reader.rest(), expiry, margin_ms })
-}
-
-/// A proposer calls a command unknown if the level lacks it, because older builds do.
-fn advise_upgrade(error: Error, level: FeatureLevel) -> Error {
-    let command = error.unsupported().and_then(|name| Command::named(name.as_bytes()));
-    let is_newer = command.is_some_and(|command| !level.supports(command.capability()));
-    if is_newer { error_wire::NEEDS_UPGRADE } else { error }
 }
 
 fn encode_block(block: &Block, code: &mut Vec<u8>) {

@@ -17,7 +17,6 @@ use super::commands::{
 };
 use super::reply::{Error, OK, Outcome, Reply, integer};
 use super::unsupported::unknown_command;
-use crate::protocol::feature::Capability;
 use crate::protocol::register::Kind;
 
 /// No command has a longer name.
@@ -33,7 +32,6 @@ pub(super) struct Command {
     pub(super) keys: Keys,
     pub(super) access: Access,
     pub(super) run: Run,
-    capability: Capability,
 }
 
 /// Which arguments are keys.
@@ -123,23 +121,20 @@ pub(super) enum ExclusiveCommand {
     Watch,
 }
 
-/// Each heading is the capability that the rows below it need.
 macro_rules! table {
-    ($([$capability:ident] $($name:literal, $arity:literal, $keys:expr, $access:expr, $run:expr;)*)*) => {
-        &[$($(Command {
+    ($($name:literal, $arity:literal, $keys:expr, $access:expr, $run:expr;)*) => {
+        &[$(Command {
             name: $name,
             label: concat!("redis/", $name),
             arity: $arity,
             keys: $keys,
             access: $access,
             run: $run,
-            capability: Capability::$capability,
-        },)*)*]
+        },)*]
     };
 }
 
 pub(super) static COMMANDS: &[Command] = table! {
-    [Registers]
     "auth", -2, NoKey, Open, Connection(ConnectionCommand::Auth);
     "client", -2, NoKey, User, Connection(ConnectionCommand::Client);
     "command", -1, NoKey, User, Connection(ConnectionCommand::Command);
@@ -237,7 +232,6 @@ pub(super) static COMMANDS: &[Command] = table! {
     "subscribe", -2, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
     "unsubscribe", -1, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
 
-    [ExtendedCommands]
     "cluster", -2, NoKey, User, Connection(ConnectionCommand::Cluster);
     "publish", 3, NoKey, User, Connection(ConnectionCommand::Publish);
     "pubsub", -2, NoKey, User, Exclusive(ExclusiveCommand::Pubsub);
@@ -271,7 +265,6 @@ pub(super) static COMMANDS: &[Command] = table! {
     "lset", 4, First, Update, Pure(lists::set);
     "rpushx", -3, First, Update, Pure(|entry, args| lists::push_if_present(entry, args, Right));
 
-    [SortedSets]
     "zadd", -4, First, Update, Pure(sorted_sets::add);
     "zcard", 2, First, Read, Pure(|entry, _| sorted_sets::length(entry));
     "zcount", 4, First, Read, Pure(|entry, args| sorted_sets::count(entry, args, Score));
@@ -301,7 +294,6 @@ pub(super) static COMMANDS: &[Command] = table! {
     "zscan", -3, First, Read, Pure(sorted_sets::scan);
     "zscore", 3, First, Read, Pure(sorted_sets::score);
 
-    [Transactions]
     "lmove", 5, FirstTwo, Update, Run::Keys(lists::move_between_ends);
     "msetnx", -3, Pairs, Update, Run::Keys(strings::set_many_if_absent);
     "renamenx", 3, All, Update, Run::Keys(keys::rename_if_absent);
@@ -309,7 +301,6 @@ pub(super) static COMMANDS: &[Command] = table! {
         Run::Keys(|keyspace, args| lists::move_element(keyspace, args, Right, Left));
     "smove", 4, FirstTwo, Update, Run::Keys(sets::move_member);
 
-    [ShardChannels]
     "spublish", 3, NoKey, User, Connection(ConnectionCommand::Publish);
     "ssubscribe", -2, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
     "sunsubscribe", -1, NoKey, User, Exclusive(ExclusiveCommand::Subscription);
@@ -349,11 +340,6 @@ impl Command {
     /// Its position in [`COMMANDS`].
     pub(super) fn number(&self) -> usize {
         (std::ptr::from_ref(self).addr() - COMMANDS.as_ptr().addr()) / size_of::<Self>()
-    }
-
-    /// What every node must support before it can run.
-    pub(super) fn capability(&self) -> Capability {
-        self.capability
     }
 
     pub(super) fn is_subscription(&self) -> bool {

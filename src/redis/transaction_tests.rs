@@ -9,7 +9,6 @@ use crate::types::{Stamp, Wall};
 
 const NOW: u64 = 1_800_000_000_000;
 const TIME: Time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
-const LEVEL: FeatureLevel = FeatureLevel::NEWEST;
 const LIMITS: Limits = Limits { value_bytes: 8, script_time: Duration::from_secs(60) };
 
 /// The keys `a`, `b` and `c`, on which each call is one program.
@@ -27,11 +26,11 @@ impl Keys {
     }
 
     fn steps(&self, commands: &str) -> Vec<Step> {
-        self.evaluate(&program::encode_plain(LIMITS, LEVEL, &[block(&[], commands)])).step
+        self.evaluate(&program::encode_plain(LIMITS, &[block(&[], commands)])).step
     }
 
     fn run(&mut self, blocks: &[Block]) -> Vec<Result<Replies, Error>> {
-        let output = self.evaluate(&program::encode_plain(LIMITS, LEVEL, blocks));
+        let output = self.evaluate(&program::encode_plain(LIMITS, blocks));
         self.version += 1;
         let stamp = Stamp(self.version);
         for (state, step) in self.states.iter_mut().zip(output.step) {
@@ -39,7 +38,7 @@ impl Keys {
                 *state = State { stamp, changed: stamp, value };
             }
         }
-        program::decode_output(output.bytes, LEVEL).unwrap()
+        program::decode_output(output.bytes).unwrap()
     }
 
     /// Each line has a block, an arrow, and its replies or the start of its error.
@@ -174,9 +173,9 @@ fn a_script_reaches_only_the_keys_that_it_declares() {
 fn a_program_on_one_key_refuses_a_command_on_two() {
     TEST_WAIT.set(Some(LIMITS.script_time));
     let runs = |commands| {
-        let code = program::encode_plain(LIMITS, LEVEL, &[block(&[], commands)]);
+        let code = program::encode_plain(LIMITS, &[block(&[], commands)]);
         let output = (INTERPRETER.on_key)(&code, &State::default(), TIME, Effort::Full).unwrap();
-        program::decode_output(output.bytes, LEVEL).unwrap()[0].is_ok()
+        program::decode_output(output.bytes).unwrap()[0].is_ok()
     };
     assert!(runs("MSETNX a 1 a 2; RENAME a a; EVAL return 2 a a"));
     assert!(!runs("MSET a 1 b 2") && !runs("EVAL return 2 a b"));
@@ -187,9 +186,8 @@ fn a_script_that_must_not_publish_is_undone_and_ends_its_program() {
     let publish = "EVAL redis.call('incr','b')pcall(redis.call,'pub'..'lish','news','m') 1 b";
     let blocks = ["EVAL redis.call('incr','a') 1 a", publish, "INCR c"].map(|it| block(&[], it));
     let blocks = blocks.iter().map(|block| (block, Messages::Forbidden));
-    let output =
-        Keys::default().evaluate(&program::encode(LIMITS, LEVEL, Position::default(), blocks));
-    let results = program::decode_output(output.bytes, LEVEL).unwrap();
+    let output = Keys::default().evaluate(&program::encode(LIMITS, Position::default(), blocks));
+    let results = program::decode_output(output.bytes).unwrap();
     assert!(matches!(&results[..], [Ok(_), Err(error)] if error.kind == ErrorKind::NeedsOrder));
     assert!(matches!(output.step[..], [Step::Store(_), Step::Keep, Step::Keep]));
     assert!(output.extras.unwrap().is_partial);
@@ -200,9 +198,8 @@ fn a_message_stays_sharded_on_its_way_to_the_core_and_the_port() {
     let block = block(&[], "INCR a; EVAL redis.call('spublish','news','m') 0");
     let content = Content { channel: "news".into(), payload: "m".into(), is_sharded: true };
     let ordered = [(&block, Messages::Ordered(vec![(0, content.clone())]))].into_iter();
-    let output =
-        Keys::default().evaluate(&program::encode(LIMITS, LEVEL, Position::default(), ordered));
+    let output = Keys::default().evaluate(&program::encode(LIMITS, Position::default(), ordered));
     assert_eq!(output.extras.unwrap().messages, [content.clone(), content.clone()]);
-    let replies = program::decode_output(output.bytes, LEVEL).unwrap().remove(0).unwrap().unwrap();
+    let replies = program::decode_output(output.bytes).unwrap().remove(0).unwrap().unwrap();
     assert!(program::messages(&block, &replies).eq([(1, content)]));
 }

@@ -3,7 +3,6 @@
 //! Clients probe for server features and expect `ERR unknown command`. A command on data is no probe,
 //! so it gets a [refusal](Error::refusal).
 
-use super::error_wire::UNKNOWN_COMMAND;
 use super::reply::{Error, ErrorKind, is, quoted};
 
 const DATA_COMMANDS: &str = "\
@@ -33,7 +32,7 @@ pub(super) fn unknown_data_command(name: &[u8]) -> Error {
 }
 
 fn unknown(kind: ErrorKind, name: &[u8]) -> Error {
-    let why = format!("{UNKNOWN_COMMAND}{}', or not supported by Coterie", quoted(name));
+    let why = format!("unknown command '{}', or not supported by Coterie", quoted(name));
     Error::new(kind, why).with_unsupported(quoted(name))
 }
 

@@ -132,9 +132,6 @@ pub async fn run(
         summary.changed_groups = report.changed.len() as u64;
         summary.torn = report.warnings();
     }
-    if scan.lacks_registers() {
-        term::note("note: the cluster is of a release without registers");
-    }
     Ok(summary)
 }
 

@@ -15,7 +15,6 @@ use super::register_range::after_all_with;
 use crate::api::admission::gate::Gate;
 use crate::api::node::{DataPath, NodeApi};
 use crate::api::scan::names::Names;
-use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
 use crate::protocol::register::{RegisterKey, State, Value};
@@ -62,9 +61,6 @@ pub(super) async fn find<B: NodeApi>(
         Some(sort) => places_of_item(&message.name, sort, partitions),
         None => places_of_name(&message.name, partitions),
     };
-    if !backend.view().is_some_and(|view| view.supports(Capability::Registers)) {
-        places.retain(|place| !place.partition.holds_registers());
-    }
     // The caller has not asked to read these names, so a missing role is not audited as a denial.
     let is_allowed = places.iter().all(|place| call.grant.may_read(&place.name));
     places.retain(|place| call.grant.may_read(&place.name));

@@ -13,12 +13,10 @@ use super::page_budget::PageBudget;
 use crate::api::admission::gate::Gate;
 use crate::api::error;
 use crate::api::node::NodeApi;
-use crate::api::register_error::upgrade_required;
 use crate::api::request::Fields;
 use crate::api::scan::names::Names;
 use crate::api::scan::token::{PageToken, TokenError, prefix_hash};
 use crate::api::scan::walk::{Scope, Show};
-use crate::protocol::feature::Capability;
 use crate::protocol::op::{Action, Op};
 use crate::protocol::query::{Query, intersection};
 use crate::protocol::quorum::Consistency;
@@ -152,11 +150,6 @@ impl Selection {
         };
         let ((cluster, partitions), backend) = (service.cluster()?, &service.backend);
         let direction = if message.reverse { Direction::Backward } else { Direction::Forward };
-        if message.reverse
-            && backend.view().is_some_and(|it| !it.supports(Capability::RangeQueries))
-        {
-            return Err(upgrade_required("reverse queries", Capability::RangeQueries, backend));
-        }
         let hashes = [&keys.start, &keys.end].map(|bound| prefix_hash(bound).to_le_bytes());
         let fingerprint = prefix_hash(hashes.as_flattened()) ^ u64::from(message.reverse);
         if !message.page_token.is_empty() {

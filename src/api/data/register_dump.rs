@@ -7,10 +7,9 @@ use tonic::Status;
 use super::registers::state;
 use crate::api::error;
 use crate::api::node::{NodeApi, Trace};
-use crate::api::register_error::{register_failed, upgrade_required};
+use crate::api::register_error::register_failed;
 use crate::api::scan::snapshot;
 use crate::proto::{RegisterDumpResponse, RegisterState, RegisterType};
-use crate::protocol::feature::Capability;
 use crate::protocol::register::{Form, Operation, Query, RegisterError, RegisterKey, Request};
 use crate::protocol::scan::{Direction, just_after};
 
@@ -30,13 +29,6 @@ pub(super) async fn read(
         Some(Err(RegisterError::WrongType)) => {}
         Some(Err(error)) => return Err(register_failed(error, backend)),
         None => return Err(error::defect("a request has no result")),
-    }
-    if backend.view().is_some_and(|view| !view.supports(Capability::GroupSnapshots)) {
-        return Err(upgrade_required(
-            "comparisons of collections",
-            Capability::GroupSnapshots,
-            backend,
-        ));
     }
     let start = key.stored().bytes().clone();
     let query = Query {

@@ -16,16 +16,14 @@ use super::{register_dump, register_pages};
 use crate::api::admission::access::Grant;
 use crate::api::admission::gate::Gate;
 use crate::api::node::NodeApi;
-use crate::api::register_error::{register_failed, upgrade_required};
+use crate::api::register_error::register_failed;
 use crate::api::request::Fields;
 use crate::api::{error, node_clock};
 use crate::collections::ColdSort as _;
 use crate::proto;
 use crate::proto::register_groups_server::RegisterGroups;
-use crate::protocol::feature::Capability;
 use crate::protocol::register::{
-    self, Answer, Form, RangeAction, Refusal, RegisterError, RegisterKey, StepResults, Write,
-    integer,
+    self, Answer, Form, RangeAction, RegisterKey, StepResults, Write, integer,
 };
 
 pub(crate) struct RegisterGroupService<B>(pub(crate) Arc<KvService<B>>);
@@ -45,8 +43,6 @@ impl<B: NodeApi> RegisterGroupService<B> {
         let count = steps.items.len().min(register::Transaction::KEYS_MAX);
         let count = places(name_bytes + transaction.value_bytes()).max(count);
         let request = register::Request::transact(transaction);
-        let needed = request.operation.turn_capability().unwrap_or(Capability::Transactions);
-        self.check_level(needed)?;
         let _places = Gate::enter(&self.0.requests, count)?;
         unless_given_up().await;
         let timeout = node_clock::limit(call.timeout, &call.metadata)?;
@@ -60,9 +56,6 @@ impl<B: NodeApi> RegisterGroupService<B> {
         let answer =
             match backend.registers(vec![(request, call.traced.context())], timeout).await.pop() {
                 Some(Ok(answer)) => answer,
-                Some(Err(RegisterError::NotStarted(Refusal::UpgradeRequired))) => {
-                    return Err(self.upgrade_required(needed));
-                }
                 Some(Err(error)) => return Err(register_failed(error, backend)),
                 None => return Err(error::defect("a request has no result")),
             };
@@ -127,16 +120,9 @@ impl<B: NodeApi> RegisterGroupService<B> {
         timeout: Duration,
     ) -> Result<proto::RegisterQueryResponse, Status> {
         let backend = &self.0.backend;
-        let form = match backend.view() {
-            Some(view) if view.supports(Capability::GroupSnapshots) && message.large_page => {
-                Form::Snapshot
-            }
-            Some(view) if view.supports(Capability::GroupSnapshots) => Form::Page,
-            _ => Form::Basic,
-        };
+        let form = if message.large_page { Form::Snapshot } else { Form::Page };
         let selection = Selection::parse(&message, form)?;
         call.grant.query(&selection.common_prefix())?;
-        self.check_level(Capability::Transactions)?;
         let (cluster, _) = self.0.cluster()?;
         let _place = Gate::enter(&self.0.requests, 1)?;
         self.count_traffic(selection.group(), false);
@@ -173,8 +159,7 @@ impl<B: NodeApi> RegisterGroupService<B> {
         loop {
             let page = self.read_page(call, query.clone(), budget.left()).await?;
             count += page.items.len();
-            // A single page is one instant, even if the cluster is too old to say so.
-            is_same_instant &= page.is_same_instant || query.page_token.is_empty();
+            is_same_instant &= page.is_same_instant;
             query.page_token = page.page_token;
             if query.page_token.is_empty() || budget.is_spent() {
                 break;
@@ -186,22 +171,6 @@ impl<B: NodeApi> RegisterGroupService<B> {
             page_token: query.page_token,
             is_same_instant,
         })
-    }
-
-    fn check_level(&self, needed: Capability) -> Result<(), Status> {
-        match self.0.backend.view() {
-            Some(view) if !view.supports(needed) => Err(self.upgrade_required(needed)),
-            _ => Ok(()),
-        }
-    }
-
-    fn upgrade_required(&self, needed: Capability) -> Status {
-        let what = if needed == Capability::Transactions {
-            "transactions and queries of register groups"
-        } else {
-            "steps on ranges, bounds on counters and loads of groups"
-        };
-        upgrade_required(what, needed, &self.0.backend)
     }
 
     fn count_traffic(&self, key: &RegisterKey, is_write: bool) {

@@ -61,7 +61,7 @@ impl Since {
         Some(Self { group_version: token.get_u64_le(), expiry: Wall(token.get_u64_le()) })
     }
 
-    /// Puts it in front of a token. The default leaves the token as older nodes know it.
+    /// Puts it in front of a token. The default leaves the token as it is.
     pub(super) fn put(self, token: Bytes) -> Bytes {
         if self.group_version == 0 {
             return token;
@@ -204,7 +204,7 @@ mod tests {
                 reverse,
                 ..Default::default()
             };
-            let selection = Selection::parse(&message, Form::Basic).unwrap();
+            let selection = Selection::parse(&message, Form::Page).unwrap();
             let token = last.map(|it| selection.token(it, ClusterId(1))).unwrap_or_default();
             let query = selection.query_after(token, ClusterId(1)).unwrap();
             let is_covered =

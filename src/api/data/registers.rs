@@ -14,13 +14,12 @@ use crate::api::admission::gate::Gate;
 use crate::api::error;
 use crate::api::node::NodeApi;
 use crate::api::node_clock;
-use crate::api::register_error::{register_failed, upgrade_required};
+use crate::api::register_error::register_failed;
 use crate::api::request::{self, Fields};
 use crate::api::scan::walk::{Scope, register_entry};
 use crate::metrics::Limit;
 use crate::proto::registers_server::Registers;
 use crate::proto::{self, RegisterState, RegisterWriteResponse};
-use crate::protocol::feature::Capability;
 use crate::protocol::register::{
     self, Answer, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
 };
@@ -73,9 +72,6 @@ impl<B: NodeApi> RegisterService<B> {
         let (Some(key), Some(write), false) = (key, write, fields.any_refused()) else {
             return Err(fields.into_status());
         };
-        if matches!(write, Write::Set { kind, .. } if kind == register::Kind::SortedSet as u8) {
-            self.check_sorted_sets()?;
-        }
         let (is_delete, is_conditional) = (write == Write::Delete, condition.is_some());
         let operation = Operation::Write(write, condition);
         if is_conditional || !(is_delete || operation.is_blind()) {
@@ -139,26 +135,6 @@ impl<B: NodeApi> RegisterService<B> {
                 let timeout = call.timeout.min(limit.saturating_sub(start.elapsed()));
                 let result = self.attempt(call, key, Operation::Get, timeout).await?;
                 return result.map(state).map_err(|it| register_failed(it, &self.keys.backend));
-            }
-        }
-    }
-
-    fn check_level(&self) -> Result<(), Status> {
-        let backend = &self.keys.backend;
-        if backend.view().is_some_and(|view| !view.supports(Capability::Registers)) {
-            let refusal = RegisterError::NotStarted(Refusal::UpgradeRequired);
-            return Err(register_failed(refusal, backend));
-        }
-        Ok(())
-    }
-
-    fn check_sorted_sets(&self) -> Result<(), Status> {
-        let (backend, needed) = (&self.keys.backend, Capability::SortedSets);
-        match backend.view() {
-            Some(view) if view.supports(needed) => Ok(()),
-            Some(_) => Err(upgrade_required("sorted sets", needed, backend)),
-            None => {
-                Err(register_failed(RegisterError::NotStarted(Refusal::NotBootstrapped), backend))
             }
         }
     }
@@ -272,7 +248,7 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         request: Request<proto::RegisterScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Scan", request);
-        let scope = match self.check_level().and_then(|()| scope(&message)) {
+        let scope = match scope(&message) {
             Ok(scope) => scope,
             Err(status) => return call.end(Err(status)),
         };
@@ -313,7 +289,6 @@ impl<B: NodeApi> Registers for RegisterService<B> {
         &self,
         _: Request<proto::RegisterLimitsRequest>,
     ) -> Result<Response<proto::RegisterLimits>, Status> {
-        self.check_level()?;
         let value_bytes = self.keys.settings.value_bytes_max as u64;
         Ok(Response::new(proto::RegisterLimits { value_bytes }))
     }

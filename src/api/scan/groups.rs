@@ -18,7 +18,6 @@ use super::{journals, snapshot};
 use crate::api::error;
 use crate::api::node::DataPath;
 use crate::proto;
-use crate::protocol::feature::Capability;
 use crate::protocol::record::Record;
 use crate::protocol::register::{
     Form, Mark, Query, QueryItem, QueryPage, Refusal, RegisterError, RegisterKey, SortRange, State,
@@ -34,6 +33,7 @@ pub(crate) struct Groups<B> {
     backend: B,
     selection: Selection,
     pager: Pager<B>,
+    /// False for the rest of a partition whose snapshot was refused.
     can_snapshot: bool,
     /// After the last page that was returned.
     position: Position,
@@ -77,7 +77,7 @@ impl<B: DataPath> Groups<B> {
     pub(crate) fn new(backend: B, selection: Selection, position: Position) -> Self {
         let mut this = Self {
             pager: pager(&backend, &selection, &position),
-            can_snapshot: has_snapshots(&backend),
+            can_snapshot: true,
             backend,
             selection,
             position,
@@ -278,7 +278,7 @@ impl<B: DataPath> Groups<B> {
     }
 
     fn end_partition(&mut self) {
-        self.can_snapshot = self.can_snapshot || has_snapshots(&self.backend);
+        self.can_snapshot = true;
         let Progress { instants, has_loose_tags, had_transactions, .. } =
             std::mem::take(&mut self.progress);
         self.report.split_partitions +=
@@ -290,10 +290,6 @@ impl<B: DataPath> Groups<B> {
         self.report.changed_groups.push(prefix.slice(1..prefix.len() / 2));
         self.report.changed_groups.dedup();
     }
-}
-
-fn has_snapshots(backend: &impl DataPath) -> bool {
-    backend.view().is_some_and(|it| it.supports(Capability::GroupSnapshots))
 }
 
 fn pager<B: DataPath>(backend: &B, selection: &Selection, position: &Position) -> Pager<B> {

@@ -20,7 +20,6 @@ use super::journals::{self, Journals, NotReplayed};
 use super::plan::Plan;
 use crate::api::error;
 use crate::api::node::DataPath;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
@@ -183,9 +182,7 @@ impl<B: DataPath> Pager<B> {
     /// That needs a majority, so a scan at ONE goes without.
     pub(crate) fn replaying_journals(mut self) -> Self {
         if self.selection.registers && self.selection.consistency != Consistency::One {
-            // Peers can store journals before this node learns that the level is active.
-            let prepared = FeatureLevel::reported(self.backend.features().required.into());
-            self.journals = prepared.supports(Capability::Transactions).then(Journals::default);
+            self.journals = Some(Journals::default());
         }
         self
     }

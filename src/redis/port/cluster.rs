@@ -15,7 +15,6 @@ use super::routing::DOWN;
 use super::slot_map::{Server, SlotMap, Slots, padded};
 use crate::api::node::NodeApi;
 use crate::metrics::quiet::Quiet;
-use crate::protocol::feature::Capability;
 use crate::protocol::register::RegisterKey;
 use crate::redis::reply::{Error, Outcome, Protocol, Reply, is};
 
@@ -27,11 +26,12 @@ pub(super) fn command<B: NodeApi>(
     from: SocketAddr,
     args: &[Bytes],
 ) -> Outcome {
-    if node.routes.is_some() {
-        node.require("CLUSTER commands on listen.redis_cluster", Capability::ClusterPort)?;
-    } else if client.detects_cluster_mode() {
+    node.check_ready().map_err(|failure| failure.error)?;
+    let is_standalone = node.routes.is_none();
+    if is_standalone && client.detects_cluster_mode() {
         return Err(Error::fixed("This instance has cluster support disabled"));
-    } else if asks_for_map(args)
+    } else if is_standalone
+        && asks_for_map(args)
         && let Some(suppressed) = POINTER.allow()
     {
         tracing::info!(

@@ -17,7 +17,6 @@ use crate::api::admission::access::Grant;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
 use crate::api::scan::pager::Order;
-use crate::protocol::feature::Capability;
 use crate::protocol::register::{
     Answer, Condition, Operation, Program, RegisterKey, Request, Status, Value, Write,
 };
@@ -67,7 +66,7 @@ impl Exclusive {
         let (Some(routes), Some(router), true) = (&node.routes, router, covers_keyspace) else {
             return self.run_within(node, client, watch, None).await;
         };
-        node.require("commands over a master's slots", Capability::ClusterPort)?;
+        node.check_ready()?;
         let shard = routes.agreed_shard(node.timeout).await?;
         // Any cursor but 0 has a tag of its own.
         if self.which != ExclusiveCommand::Scan || integer(&self.args[1]) == Ok(0) {
@@ -119,7 +118,7 @@ impl<B: NodeApi> Requests<'_, B> {
     async fn watch(&self, database: u8, names: &[Bytes], watch: &mut Watch) -> Result<(), Failure> {
         let mut keys = watch.keys();
         keys.add_names(database, names.iter());
-        let target = keys.into_target(self.node.level()).map_err(|it| it.several_keys("WATCH"))?;
+        let target = keys.into_target().map_err(|it| it.several_keys("WATCH"))?;
         let Some(known) = watch.resume() else { return Ok(()) };
         let new = &target.keys()[known.len()..];
         let answers = join_all(new.iter().map(|key| self.program(key, &[Block::Watch]))).await;
@@ -137,8 +136,7 @@ impl<B: NodeApi> Requests<'_, B> {
         database: u8,
         args: &[Bytes],
     ) -> Option<Result<Reply, Failure>> {
-        let level = self.node.level();
-        let target = KeySet::of(database, args[1..].iter()).into_target(level).ok();
+        let target = KeySet::of(database, args[1..].iter()).into_target().ok();
         let target = target.filter(|it| matches!(it, Target::Slot(_)))?;
         let block = Block::Commands {
             protocol: Protocol::Resp2,
@@ -146,10 +144,10 @@ impl<B: NodeApi> Requests<'_, B> {
             commands: vec![args.to_vec()],
             channels: None,
         };
-        let code = program::encode_plain(self.node.limits, level, &[block]);
+        let code = program::encode_plain(self.node.limits, &[block]);
         let request = target.request(Program { code, writes: true });
         let reply_of = |answer: Answer| {
-            let result = program::decode_output(answer.value, level).and_then(|mut it| it.pop());
+            let result = program::decode_output(answer.value).and_then(|mut it| it.pop());
             let reply = result.ok_or_else(unreadable)??.and_then(|mut replies| replies.pop());
             match reply.ok_or_else(unreadable)?.strip_prefix(b"-") {
                 Some(text) => Err(error_wire::decode_reply(text).into()),
@@ -276,12 +274,10 @@ impl<B: NodeApi> Requests<'_, B> {
         key: &RegisterKey,
         blocks: &[Block],
     ) -> Result<(u64, Option<Bytes>), Failure> {
-        let level = self.node.level();
-        let code = program::encode_plain(self.node.limits, level, blocks);
+        let code = program::encode_plain(self.node.limits, blocks);
         let writes = !matches!(blocks, [Block::Dump]);
         let answer = self.send(key, Operation::Run(Program { code, writes })).await?;
-        let output =
-            program::decode_output(answer.value, level).filter(|it| it.len() == blocks.len());
+        let output = program::decode_output(answer.value).filter(|it| it.len() == blocks.len());
         let replies = output.ok_or_else(unreadable)?.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok((answer.version, replies.into_iter().flatten().flatten().next()))
     }

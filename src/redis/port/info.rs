@@ -13,7 +13,6 @@ use super::plan::Plan;
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::metrics::{CommandMeters, ProcessUsage};
-use crate::protocol::feature::Capability;
 use crate::redis::reply::{Reply, integer, is};
 
 /// Like [`report`], but it may count the keys first.
@@ -138,9 +137,7 @@ fn includes(args: &[Bytes], section: &str) -> bool {
 }
 
 fn shows_keys<B: NodeApi>(node: &Node<B>, grant: &Grant) -> bool {
-    (grant.may_monitor() || grant.may_read(b""))
-        && node.supports(Capability::Registers)
-        && !node.is_cut_off()
+    (grant.may_monitor() || grant.may_read(b"")) && node.is_ready() && !node.is_cut_off()
 }
 
 /// The Prometheus exporter reads these fields by position.

@@ -22,7 +22,6 @@ use crate::api::register_error::register_failed;
 use crate::api::scan::groups::Groups;
 use crate::api::scan::pager::{Order, Page, Position, Selection};
 use crate::metrics::Reason;
-use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State};
 use crate::redis::glob::Glob;
@@ -196,9 +195,6 @@ impl<'a, B: NodeApi> Walk<'a, B> {
         let refused =
             |it| unavailable(node, &register_failed(RegisterError::NotStarted(it), &node.backend));
         let view = node.backend.view().ok_or_else(|| refused(Refusal::NotBootstrapped))?;
-        if !view.supports(Capability::Registers) {
-            return Err(refused(Refusal::UpgradeRequired));
-        }
         let (partitions, place) = (view.partitions(), node.walks.acquire().await.ok());
         let prefix =
             [&[database], &prefix[..prefix.len().min(RegisterKey::NAME_BYTES_MAX)]].concat();

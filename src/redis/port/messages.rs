@@ -13,7 +13,6 @@ use super::plan::Plan;
 use super::queue::{Queue, Queued};
 use super::request::{Publisher, Request};
 use crate::protocol::broadcast::publish::{Message, Position};
-use crate::protocol::feature::Capability;
 use crate::redis::program::Messages;
 
 pub(super) struct MessageOrder {
@@ -75,7 +74,7 @@ pub(super) fn choose_publisher(
     order: &Order,
 ) -> Publisher {
     let plans = || request.tasks.iter().map(|id| &queue[id.command].plan);
-    if !order.level.supports(Capability::Reservations) || !plans().any(Plan::commits_messages) {
+    if !plans().any(Plan::commits_messages) {
         Publisher::Coordinator
     } else if request.place.is_some() {
         Publisher::PlaceHolder

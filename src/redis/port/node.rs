@@ -16,14 +16,13 @@ use super::scripts::Scripts;
 use super::target::Obstacle;
 use crate::api::admission::usage::Usage;
 use crate::api::node::NodeApi;
-use crate::api::register_error::{explain, why_upgrade};
+use crate::api::register_error::explain;
 use crate::api::trace::{Sampling, Traced};
 use crate::config::budget::Budget;
 use crate::config::{Config, Redis};
 use crate::health::refusals::RecentRefusals;
 use crate::metrics::{CommandMeters, Limit, Reason, RequestResult, Tally};
 use crate::peers::bus::Bus;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{
     Answer, Program, Refusal, RegisterError, RegisterKey, RegisterResult, Request, Time,
 };
@@ -235,13 +234,19 @@ impl<B: NodeApi> Node<B> {
         !self.backend.reaches_majority() || self.backend.not_serving().is_some()
     }
 
-    pub(super) fn supports(&self, capability: Capability) -> bool {
-        self.backend.view().is_some_and(|view| view.supports(capability))
+    /// Whether the node has a placement.
+    pub(super) fn is_ready(&self) -> bool {
+        self.backend.view().is_some()
     }
 
-    /// The cluster has at least this level, if it serves the port at all.
-    pub(super) fn level(&self) -> FeatureLevel {
-        self.backend.view().map_or(Capability::Registers.level(), |view| view.feature_level())
+    /// For commands that do not reach the core, which makes the same check.
+    pub(super) fn check_ready(&self) -> Result<(), Failure> {
+        if self.is_ready() {
+            return Ok(());
+        }
+        let error = RegisterError::NotStarted(Refusal::NotBootstrapped);
+        let (_, why) = explain("key", error, &self.backend);
+        Err(self.failure(error, &why))
     }
 
     /// What every acknowledged write has reached.
@@ -252,22 +257,6 @@ impl<B: NodeApi> Node<B> {
         });
         let replicas = i64::try_from(replicas).unwrap_or(0);
         Reach { replicas, is_synced: self.durability != Durability::Buffered }
-    }
-
-    pub(super) fn require(&self, plural: &str, capability: Capability) -> Result<(), Error> {
-        if self.supports(capability) { Ok(()) } else { Err(self.needs_upgrade(plural, capability)) }
-    }
-
-    /// The error for commands that need `capability`. It names the nodes to upgrade.
-    pub(super) fn needs_upgrade(&self, plural: &str, capability: Capability) -> Error {
-        if self.backend.view().is_none() {
-            let error = RegisterError::NotStarted(Refusal::NotBootstrapped);
-            let (_, why) = explain("key", error, &self.backend);
-            return self.failure(error, &why).error;
-        }
-        Error::refusal(why_upgrade(plural, capability, &self.backend))
-            .unchanged()
-            .because(Reason::Upgrade)
     }
 
     pub(super) fn out_of_memory(&self) -> Error {

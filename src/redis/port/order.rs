@@ -15,7 +15,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::plan::{Plan, Shape, Task};
 use super::target::Target;
 use crate::config::PipelineOrder;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::redis::program::Block;
 use crate::redis::reply::is;
 use crate::redis::table::Run;
@@ -25,8 +24,6 @@ const PUBLISHERS_MAX: usize = 256;
 
 pub(super) struct Order {
     pub(super) setting: PipelineOrder,
-    /// The cluster has at least this level.
-    pub(super) level: FeatureLevel,
     /// The number of the latest run.
     run: u64,
     /// What may join that run. `None` once it has ended.
@@ -59,7 +56,6 @@ impl Order {
     pub(super) fn new(setting: PipelineOrder) -> Self {
         Self {
             setting,
-            level: Capability::Registers.level(),
             run: 0,
             class: None,
             target: Target::Node,
@@ -72,9 +68,8 @@ impl Order {
         if plan.tasks.is_empty() && !plan.publishes {
             return Position::default();
         }
-        let orders_messages =
-            self.level.supports(Capability::Reservations) && plan.commits_messages();
-        let class = Class::of(plan).filter(|_| !orders_messages || self.assumes_silent(plan));
+        let class =
+            Class::of(plan).filter(|_| !plan.commits_messages() || self.assumes_silent(plan));
         let target = only_task(plan).map_or(&Target::Node, |task| &task.target);
         let is_same_key = *target != Target::Node && *target == self.target;
         let is_read = class == Some(Class::Read);
@@ -100,7 +95,6 @@ impl Order {
     /// Whether the plan is a script that may run out of order, because its proposer would report a message.
     pub(super) fn assumes_silent(&self, plan: &Plan) -> bool {
         self.setting == PipelineOrder::Runs
-            && self.level.supports(Capability::PublishReports)
             && script_hash(plan).is_some_and(|hash| !self.publishers.contains(&hash))
     }
 

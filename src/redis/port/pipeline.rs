@@ -16,7 +16,6 @@ use super::width::{ROUND_BYTES, Width};
 use crate::config::PipelineOrder;
 use crate::metrics::RequestResult;
 use crate::protocol::broadcast::publish::Message;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::window::Candidates;
 use crate::protocol::register::{Operation, Place, Program, Reservation};
 use crate::redis::program::{self, Limits};
@@ -51,16 +50,6 @@ impl Pipeline {
         }
     }
 
-    /// The cluster is known to have at least this feature level.
-    pub(super) fn level(&self) -> FeatureLevel {
-        self.order.level
-    }
-
-    /// It must not be called during a round.
-    pub(super) fn raise_level(&mut self, level: FeatureLevel) {
-        self.order.level = self.order.level.max(level);
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
@@ -90,18 +79,6 @@ impl Pipeline {
         self.messages.end_due(&mut self.queue, results);
     }
 
-    /// Replaces [`ErrorKind::NeedsUpgrade`] in the replies that are next in order.
-    pub(super) fn explain_upgrade(&mut self, error: impl Fn() -> Error) {
-        let next = self.queue.iter_mut().take_while(|it| it.has_run());
-        for task in next.flat_map(|it| &mut it.plan.tasks) {
-            if let Some(Err(failure)) = &mut task.result
-                && failure.error.kind == ErrorKind::NeedsUpgrade
-            {
-                failure.error = error();
-            }
-        }
-    }
-
     /// Appends the replies that are next in order.
     pub(super) fn take_replies(
         &mut self,
@@ -119,8 +96,7 @@ impl Pipeline {
     /// The commands for which to claim places now, if that can widen the next round.
     pub(super) fn candidates(&mut self) -> Option<Candidates> {
         let setting = self.order.setting;
-        let can_reserve = self.level().supports(Capability::Reservations);
-        if self.queue.len() < 2 || !can_reserve || setting == PipelineOrder::Concurrent {
+        if self.queue.len() < 2 || setting == PipelineOrder::Concurrent {
             return None;
         }
         self.reserved.select(&self.queue, self.width.get(), setting == PipelineOrder::Runs)
@@ -180,7 +156,7 @@ impl Pipeline {
                 let plan = &self.queue[id.command].plan;
                 (&plan.tasks[id.task].block, messages::instructions(plan, request.publisher))
             });
-            let code = program::encode(limits, self.level(), self.messages.sent(), blocks);
+            let code = program::encode(limits, self.messages.sent(), blocks);
             let writes = request.tasks.iter().any(|id| id.of(&self.queue).writes);
             Operation::Run(Program { code, writes })
         })
@@ -249,14 +225,14 @@ impl Pipeline {
     }
 
     fn end_program(&mut self, request: &Request, output: Bytes) {
-        let Some(results) = program::decode_output(output, self.level()) else {
+        let Some(results) = program::decode_output(output) else {
             return self.fail(request, &unreadable());
         };
         let count = results.len();
         for (index, (id, result)) in request.tasks.iter().zip(results).enumerate() {
             if result.as_ref().is_err_and(|error| error.kind == ErrorKind::NeedsOrder) {
                 return self.take_out_of_runs(id.command);
-            } else if program::has_timed_out(&result) {
+            } else if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Stopped) {
                 self.width.on_stopped_script();
             }
             let queued = &mut self.queue[id.command];

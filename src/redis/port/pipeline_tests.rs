@@ -17,7 +17,6 @@ use crate::redis::table::Command;
 use crate::types::{NodeId, Partition, Wall};
 
 const LIMITS: Limits = Limits { value_bytes: 100, script_time: Duration::ZERO };
-const RESERVATIONS: FeatureLevel = Capability::Reservations.level();
 
 fn pipeline(order: PipelineOrder, commands: &[&str]) -> Pipeline {
     let mut pipeline = Pipeline::new(WIDTH_MAX, order);
@@ -162,8 +161,9 @@ fn a_node_that_is_cut_off_fails_a_long_pipeline_after_one_round() {
 fn scripts_run_one_at_a_time_after_one_was_stopped() {
     let commands: Vec<String> = (0..9).map(|key| format!("EVAL loop 1 {key}")).collect();
     let mut it = pipeline(Concurrent, &commands.iter().map(String::as_str).collect::<Vec<_>>());
-    let reply = format!("-{}", crate::redis::error_wire::stopped(LIMITS.script_time).text());
-    let stopped = |count| (0..count).map(|_| output(&[&reply])).collect();
+    let mut refusal = Vec::new();
+    program::encode_result(&Err(Error::stopped(LIMITS.script_time)), &mut refusal);
+    let stopped = |count| (0..count).map(|_| Returned::Output(refusal.clone().into())).collect();
     round(&mut it, &[1; WIDTH_FIRST], stopped(WIDTH_FIRST));
     round(&mut it, &[1], stopped(1));
     round(&mut it, &[1], vec![output(&[":1"])]);
@@ -205,7 +205,6 @@ fn place(id: u64) -> Place {
 
 /// Grants every claim, and returns the round with the keys that have a place.
 fn reserved_round(pipeline: &mut Pipeline) -> (Round, Vec<bool>) {
-    pipeline.raise_level(RESERVATIONS);
     let end = pipeline.candidates().and_then(|candidates| {
         let answers: Vec<_> =
             (0..).map(place).map(Reservation::Granted).take(candidates.claims.len()).collect();
@@ -238,7 +237,6 @@ fn places_are_claimed_for_mixed_commands_and_used_if_they_lengthen_the_round() {
         assert_eq!(reserved_round(&mut pipeline(order, commands)).1, places, "{commands:?}");
     }
     let mut denied = pipeline(Runs, &["SET a 1", "SET b 1", "SET c 1", "GET d"]);
-    denied.raise_level(RESERVATIONS);
     let (candidates, mut answers) = (denied.candidates().unwrap(), [Reservation::Busy; 3]);
     answers[0] = Reservation::Granted(place(0));
     assert_eq!(denied.assign(&candidates, &answers), None);
@@ -246,9 +244,8 @@ fn places_are_claimed_for_mixed_commands_and_used_if_they_lengthen_the_round() {
 }
 
 /// A pipeline that calls one script on each of four keys.
-fn scripts(level: FeatureLevel, source: &str) -> Pipeline {
+fn scripts(source: &str) -> Pipeline {
     let mut it = pipeline(Runs, &[]);
-    it.raise_level(level);
     for key in 0..4 {
         let mut plan = Plan::new(Protocol::Resp2);
         plan.channels = Some(vec![Bytes::new()]);
@@ -277,11 +274,11 @@ fn interpret(it: &mut Pipeline) -> Vec<Publisher> {
 
 #[test]
 fn a_script_leaves_its_run_only_once_it_has_published() {
-    let mut silent = scripts(FeatureLevel::NEWEST, "local\tpublished");
+    let mut silent = scripts("local\tpublished");
     assert_eq!(interpret(&mut silent), [Publisher::Nobody; 3]);
     assert_eq!(silent.queue.iter().filter(|it| it.is_done()).count(), 3);
 
-    let mut it = scripts(FeatureLevel::NEWEST, "redis.call('PUB'..'LISH','c','m')");
+    let mut it = scripts("redis.call('PUB'..'LISH','c','m')");
     assert_eq!(interpret(&mut it), [Publisher::Nobody; 3]);
     assert!(it.queue.iter().all(|it| !it.has_run()));
     assert_eq!(interpret(&mut it), [Publisher::Proposer]);
@@ -290,7 +287,6 @@ fn a_script_leaves_its_run_only_once_it_has_published() {
 #[test]
 fn an_expire_in_the_run_of_a_script_does_not_let_it_publish() {
     let mut it = pipeline(Runs, &[]);
-    it.raise_level(FeatureLevel::NEWEST);
     for command in (0..3).flat_map(|key| [format!("EVAL x 1 {key}"), format!("EXPIRE {key} 9")]) {
         let mut plan = Plan::new(Protocol::Resp2);
         plan.channels = command.starts_with("EVAL").then(Vec::new);
@@ -301,18 +297,13 @@ fn an_expire_in_the_run_of_a_script_does_not_let_it_publish() {
     assert_eq!(publishers, [Publisher::Nobody; 2]);
 }
 
-#[test]
-fn scripts_form_no_run_while_proposers_cannot_report_their_messages() {
-    assert_eq!(scripts(RESERVATIONS, "x").next_round(None).len(), 1);
-}
-
 /// A pipeline whose commands on several keys are transactions.
 fn transactions(order: PipelineOrder, commands: &[&str], may_split: bool) -> Pipeline {
     let mut it = pipeline(order, &[]);
     for command in commands {
         let names: Vec<Bytes> = command.split(' ').skip(1).map(|it| it.to_owned().into()).collect();
         let mut plan = Plan::new(Protocol::Resp2);
-        plan.home = KeySet::of(0, names.iter()).into_target(FeatureLevel::NEWEST).unwrap();
+        plan.home = KeySet::of(0, names.iter()).into_target().unwrap();
         plan.may_split = may_split;
         plan.shape = add(&mut plan, command);
         it.push(plan);
@@ -343,7 +334,7 @@ fn a_split_transaction_keeps_each_keys_order_around_a_rename() {
     let mut it = pipeline(Runs, &[]);
     let mut plan = Plan::new(Protocol::Resp2);
     let names = ["{t}a", "{t}b"].map(Bytes::from);
-    plan.home = KeySet::of(0, names.iter()).into_target(FeatureLevel::NEWEST).unwrap();
+    plan.home = KeySet::of(0, names.iter()).into_target().unwrap();
     plan.may_split = true;
     let shapes = ["INCR {t}a", "RENAME {t}a {t}b", "INCR {t}a"].map(|it| add(&mut plan, it));
     plan.shape = Shape::Transaction(shapes.into());

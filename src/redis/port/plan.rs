@@ -10,7 +10,6 @@ use super::node::{Cause, Failure, unreadable};
 use super::target::{KeySet, Target};
 use crate::metrics::RequestResult;
 use crate::protocol::broadcast::publish::{Content, Message, Position};
-use crate::protocol::feature::Capability;
 use crate::protocol::register::{RegisterKey, integer};
 use crate::redis::program::{self, Block, Publishes, Replies};
 use crate::redis::reply::{Error, OK, Protocol, Reply, header};
@@ -26,7 +25,7 @@ pub(super) struct Plan {
     /// The size of its tasks, and of the known replies within a transaction.
     pub(super) bytes: usize,
     pub(super) protocol: Protocol,
-    /// The prefixes of the channels to which its scripts may publish. `None` below feature level 4.
+    /// The prefixes of the channels to which its scripts may publish. `None` without a script.
     pub(super) channels: Option<Vec<Bytes>>,
     /// The keys of an atomic command or transaction. Scripts without a key join their task, so that all
     /// fail together. Without such keys, each key has its own task.
@@ -166,7 +165,7 @@ impl Plan {
                 continue;
             }
             let keys = KeySet::of(database, command.keys_in(&args));
-            let target = keys.into_target(Capability::Transactions.level());
+            let target = keys.into_target();
             self.close_tasks();
             let part = self.add_part(target.expect("they are among its home's"), command, args);
             shapes.push(Some(Shape::One(part)));
@@ -337,7 +336,7 @@ impl Plan {
         match shape {
             Shape::Encoded(reply) => out.extend_from_slice(reply),
             Shape::Failed(failure) => return Err(failure.clone()),
-            Shape::One(part) => error_wire::append_reply(self.reply(*part)?, out),
+            Shape::One(part) => out.extend_from_slice(self.reply(*part)?),
             Shape::Message(..) => {
                 let why = "the message was not published, because part of its transaction failed";
                 return Err(Error::refusal(why).into());

@@ -18,7 +18,6 @@ use crate::metrics::Reason;
 use crate::peers::bus::Listener;
 use crate::protocol::broadcast::frame::{Counts, Verb};
 use crate::protocol::broadcast::publish::{self, Message, sum};
-use crate::protocol::feature::Capability;
 use crate::redis::channels::{check_channel, check_name, is_sentinel_channel, is_sentinel_event};
 use crate::redis::commands::check_size;
 use crate::redis::glob::Glob;
@@ -54,7 +53,7 @@ pub(super) fn start<B: NodeApi>(node: &Arc<Node<B>>, stop: &CancellationToken) {
                 node.hub.subscribed.notified().await;
             }
             tokio::time::sleep(CHECK_EVERY).await;
-            if has_bus(&node) && check_connected(&node).is_err() {
+            if node.is_ready() && check_connected(&node).is_err() {
                 disconnect_all(&node, "this node is cut off");
             }
         }
@@ -117,7 +116,6 @@ pub(super) async fn query<B: NodeApi>(
     check_connected(node)?;
     let (what, names) = (&args[1], &args[2..]);
     names.iter().try_for_each(|name| check_name(name))?;
-    let has_shards = node.supports(Capability::ShardChannels);
     let channels = async |verb| {
         let channels = list(node, verb, names).await?;
         Ok(Reply::Array(Reply::bulks(channels.iter().filter(|it| grant.may_read(it)))))
@@ -131,12 +129,11 @@ pub(super) async fn query<B: NodeApi>(
     } else if is(what, "numpat") && names.is_empty() {
         return Ok(Reply::count(list(node, Verb::ListPatterns, names).await?.len()));
     } else if is(what, "shardchannels") && names.len() <= 1 {
-        let none = Ok(Reply::Array(Vec::new()));
-        return if has_shards { channels(Verb::ListShardChannels).await } else { none };
+        return channels(Verb::ListShardChannels).await;
     } else if is(what, "numsub") {
         subscribers(Verb::CountSubscribers).await?
     } else if is(what, "shardnumsub") {
-        if has_shards { subscribers(Verb::CountShardSubscribers).await? } else { Vec::new() }
+        subscribers(Verb::CountShardSubscribers).await?
     } else {
         return Err(Error::subcommand(args).into());
     };
@@ -146,7 +143,7 @@ pub(super) async fn query<B: NodeApi>(
 
 /// Loads a script on every node that answers. Without one, they forget all scripts.
 pub(super) async fn share_script<B: NodeApi>(node: &Node<B>, source: Option<Bytes>) {
-    if has_bus(node) {
+    if node.is_ready() {
         node.bus.call(Verb::Script, source.into_iter().collect()).await;
     }
 }
@@ -387,16 +384,13 @@ fn check_subscribe<B: NodeApi>(
 
 fn check_connected<B: NodeApi>(node: &Node<B>) -> Result<(), Failure> {
     if lock(&node.hub.connected_at).is_none_or(|at| at.elapsed() >= CHECK_EVERY) {
+        node.check_ready()?;
         if node.is_cut_off() {
             return Err(node.in_mode(Failure::unchanged(Cause::CutOff, "this node is cut off")));
         }
         *lock(&node.hub.connected_at) = Some(Instant::now());
     }
     Ok(())
-}
-
-fn has_bus<B: NodeApi>(node: &Node<B>) -> bool {
-    node.backend.view().is_some_and(|view| view.supports(Capability::PubSub))
 }
 
 /// A closed connection is how a Redis client learns that it may have missed messages.

@@ -36,14 +36,12 @@ pub(super) fn report<B>(
     } else {
         (plan.counted.map_or("", |it| it.0.name).to_owned(), error.why().to_owned())
     };
-    // The message names the setting if it holds the level back. Otherwise old builds do.
-    let setting = reason.setting().filter(|it| reason != Reason::Upgrade || message.contains(it));
     let [name, library] = client.names().map(|it| printable(it, NAME_BYTES_MAX));
     let refusal = Refusal {
         reason: reason.label().to_owned(),
         command,
         message: printable(message.as_bytes(), MESSAGE_BYTES_MAX),
-        setting: setting.map(str::to_owned),
+        setting: reason.setting().map(str::to_owned),
         client: from.to_string(),
         name,
         library,

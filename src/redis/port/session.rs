@@ -26,9 +26,7 @@ use crate::api::node::NodeApi;
 use crate::health::top::subject::Subject;
 use crate::metrics::{Reason, RequestResult};
 use crate::protocol::broadcast::publish::Content;
-use crate::protocol::feature::Capability;
 use crate::protocol::register::RegisterKey;
-use crate::redis::channels::is_sentinel_channel;
 use crate::redis::commands::{Entry, check_size};
 use crate::redis::reply::{Error, ErrorKind, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
 use crate::redis::table::{
@@ -107,10 +105,6 @@ impl<'a, B: NodeApi> Session<'a, B> {
 
     /// Without `has_memory`, a transaction takes no further command. `is_last` if no input follows.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool, is_last: bool) {
-        // A level never falls, and the pipeline asks for nothing newer.
-        if !self.pipeline.level().supports(Capability::Transactions) {
-            self.pipeline.raise_level(self.node.level());
-        }
         let mut plan = Plan::new(self.client.protocol);
         // No slot is ever being imported, so ASKING has as little effect as READONLY.
         let asking = || {
@@ -175,13 +169,6 @@ impl<'a, B: NodeApi> Session<'a, B> {
             return;
         }
         let node = self.node;
-        let level = self.pipeline.level();
-        self.pipeline.explain_upgrade(|| {
-            let is_older = !level.supports(Capability::ExtendedCommands);
-            let needed =
-                if is_older { Capability::ExtendedCommands } else { Capability::Transactions };
-            node.needs_upgrade("this script's commands", needed)
-        });
         self.pipeline.take_replies(out, |plan, result| {
             if let Some((command, began)) = plan.counted {
                 node.meters.record(command.number(), result, began.elapsed());
@@ -317,7 +304,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             (_, Some(transaction)) => {
                 transaction.queue(self.database, command, &args)?;
                 let allows_non_atomic = self.node.settings.allow_non_atomic;
-                transaction.check_atomic(self.pipeline.level(), &self.watch, allows_non_atomic)?;
+                transaction.check_atomic(&self.watch, allows_non_atomic)?;
                 // It counts as a part of EXEC.
                 plan.counted = None;
                 Reply::status("QUEUED")
@@ -371,7 +358,6 @@ impl<'a, B: NodeApi> Session<'a, B> {
             let why = format!("only {allowed} are allowed in this context");
             return Err(format!("Can't execute '{name}': {why}").into());
         }
-        self.check_level(command, args)?;
         if command.is_publish() {
             pubsub::check_publish(self.node, &grant, args)?;
         }
@@ -391,27 +377,12 @@ impl<'a, B: NodeApi> Session<'a, B> {
 
     /// Where a command runs atomically.
     fn home_of(&self, command: &Command, args: &[Bytes]) -> Result<Target, Obstacle> {
-        KeySet::of(self.database, command.keys_in(args)).into_target(self.pipeline.level())
+        KeySet::of(self.database, command.keys_in(args)).into_target()
     }
 
     /// Whether a command may run key by key where it cannot be atomic.
     fn may_split(&self, command: &Command) -> bool {
         command.is_divisible() && (command.name != "mset" || self.node.settings.allow_non_atomic)
-    }
-
-    /// Refuses a command that some node lacks. The core checks the level for registers itself.
-    fn check_level(&self, command: &Command, args: &[Bytes]) -> Result<(), Error> {
-        let listens = matches!(command.name, "subscribe" | "psubscribe")
-            && !args[1..].iter().all(|name| is_sentinel_channel(name));
-        let needed = if listens { Capability::PubSub } else { command.capability() };
-        if needed == Capability::Registers || self.node.supports(needed) {
-            return Ok(());
-        }
-        let plural = format!("{} commands", command.name.to_uppercase());
-        let error = self.node.needs_upgrade(&plural, needed);
-        // Standalone clients probe with CLUSTER, and go on only after `ERR`.
-        let is_probe = command.name == "cluster" && error.is_refusal();
-        Err(if is_probe { Error::from(error.message()).because(Reason::Upgrade) } else { error })
     }
 
     fn exec(&mut self, exec: &'static Command, plan: &mut Plan) -> Result<Shape, Error> {
@@ -425,7 +396,7 @@ impl<'a, B: NodeApi> Session<'a, B> {
             && !self.client.has_library()
             && !transaction.is_pipelined;
         plan.repeats_failure = repeats_failure;
-        let home = transaction.home(self.pipeline.level());
+        let home = transaction.home();
         let is_replayed = home.is_err() && !transaction.is_divisible();
         plan.home = home.unwrap_or_default();
         if let Watch::On(watched) = watch {
@@ -504,9 +475,8 @@ impl<'a, B: NodeApi> Session<'a, B> {
             }
             (Run::Script, _) => {
                 script_keys(&args)?;
-                if self.node.supports(Capability::ExtendedCommands) {
-                    plan.channels = Some(grant.write_prefixes());
-                }
+                self.node.check_ready().map_err(|failure| failure.error)?;
+                plan.channels = Some(grant.write_prefixes());
                 if command.name.starts_with("evalsha") {
                     let missing =
                         Error::of(ErrorKind::NoScript, "No matching script. Please use EVAL.");

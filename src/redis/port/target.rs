@@ -6,7 +6,6 @@ use bytes::Bytes;
 use rustc_hash::FxHashSet;
 
 use crate::metrics::Reason;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::{
     Operation, Program, RegisterKey, Request, Transaction, TransactionBody,
 };
@@ -28,7 +27,6 @@ pub(super) enum Obstacle {
     Slots,
     Keys,
     Bytes,
-    Level,
     /// The transaction has a command that runs alone, such as SCAN.
     Command,
 }
@@ -97,19 +95,13 @@ impl KeySet {
         }
     }
 
-    pub(super) fn check(&self, level: FeatureLevel) -> Result<(), Obstacle> {
-        match self.obstacle {
-            Some(obstacle) => Err(obstacle),
-            None if self.keys.len() > 1 && !level.supports(Capability::Transactions) => {
-                Err(Obstacle::Level)
-            }
-            None => Ok(()),
-        }
+    pub(super) fn check(&self) -> Result<(), Obstacle> {
+        self.obstacle.map_or(Ok(()), Err)
     }
 
     /// Where the commands run atomically.
-    pub(super) fn into_target(mut self, level: FeatureLevel) -> Result<Target, Obstacle> {
-        self.check(level)?;
+    pub(super) fn into_target(mut self) -> Result<Target, Obstacle> {
+        self.check()?;
         Ok(match self.keys.len() {
             0 => Target::Node,
             1 => Target::Key(self.keys.remove(0)),
@@ -138,7 +130,7 @@ impl Obstacle {
     pub(super) fn refusal(self, why: String) -> Error {
         match self {
             Self::Slots => Error::new(ErrorKind::SeveralSlots, why),
-            Self::Keys | Self::Bytes | Self::Level | Self::Command => Error::refusal(why),
+            Self::Keys | Self::Bytes | Self::Command => Error::refusal(why),
         }
     }
 }
@@ -150,10 +142,6 @@ impl fmt::Display for Obstacle {
             Self::Slots => f.write_str("unless they share a hash tag, as in {user:1}:name"),
             Self::Keys => write!(f, "with more than {} keys", Transaction::KEYS_MAX),
             Self::Bytes => write!(f, "with more than {} bytes of values", Transaction::BYTES_MAX),
-            Self::Level => {
-                let level = Capability::Transactions.level();
-                write!(f, "below feature level {level} (see `coterie status`)")
-            }
             Self::Command => f.write_str("with a command such as SCAN, KEYS or a flush"),
         }
     }
@@ -170,7 +158,7 @@ mod tests {
         assert!(error.is_refusal());
         assert_eq!(error.reason(), Some(Reason::SeveralKeys));
         assert!(Obstacle::Slots.not_atomic("MSET").text().starts_with("CROSSSLOT MSET"));
-        for obstacle in [Obstacle::Keys, Obstacle::Bytes, Obstacle::Level, Obstacle::Command] {
+        for obstacle in [Obstacle::Keys, Obstacle::Bytes, Obstacle::Command] {
             assert!(obstacle.several_keys("EVAL").text().starts_with("REFUSED "), "{obstacle:?}");
         }
     }

@@ -20,7 +20,6 @@ use crate::api::backend::MemberStatus;
 use crate::api::node::NodeApi;
 use crate::collections::{SmallMap, SmallSet};
 use crate::health::refusals::RecentRefusals;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::View;
 use crate::types::NodeId;
@@ -53,7 +52,7 @@ pub(crate) struct Announcement {
     /// Of its slot map.
     #[prost(fixed64, tag = "3")]
     digest: u64,
-    /// The hosts whose sharded channels stay on this node. Needs feature level 7.
+    /// The hosts whose sharded channels stay on this node.
     #[prost(fixed32, repeated, tag = "4")]
     pinned_hosts: Vec<u32>,
 }
@@ -120,13 +119,11 @@ pub(super) fn start(
 
 impl<B: Host> Topology<B> {
     fn update(&mut self, is_withdrawn: bool) -> Option<Routing> {
-        let view = self.backend.view().filter(|it| it.supports(Capability::ClusterPort))?;
+        let view = self.backend.view()?;
         let mut announced = self.backend.announcements();
         let serves = !is_withdrawn && self.backend.not_serving().is_none();
         self.has_served |= serves;
-        if view.supports(Capability::GroupSnapshots) {
-            self.own.pinned_hosts = self.hub.lock().pinned_hosts();
-        }
+        self.own.pinned_hosts = self.hub.lock().pinned_hosts();
         announced.extend(serves.then(|| (view.me, self.own.clone())));
         let is_member = view.newest().my_member().is_some();
         self.was_member |= is_member;

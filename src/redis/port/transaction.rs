@@ -8,7 +8,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::plan::names_several_keys;
 use super::target::{KeySet, Obstacle, Target};
 use crate::metrics::Reason;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::register::RegisterKey;
 use crate::redis::parser;
 use crate::redis::reply::{Error, ErrorKind};
@@ -58,8 +57,6 @@ enum Strictness {
     Divisible,
     /// It needs all of its keys at once.
     Indivisible,
-    /// RENAME, which older proposers cannot run.
-    Rename,
     /// It cannot share a request with others.
     Exclusive,
 }
@@ -68,9 +65,9 @@ impl Strictness {
     fn of(command: &Command, args: &[Bytes]) -> Self {
         if matches!(command.run, Run::Exclusive(_)) {
             Self::Exclusive
-        } else if command.name == "rename" {
-            Self::Rename
-        } else if !command.is_divisible() && names_several_keys(command, args) {
+        } else if command.name == "rename"
+            || !command.is_divisible() && names_several_keys(command, args)
+        {
             Self::Indivisible
         } else {
             Self::Divisible
@@ -171,9 +168,9 @@ impl Transaction {
     }
 
     /// Where it runs atomically.
-    pub(super) fn home(&self, level: FeatureLevel) -> Result<Target, Obstacle> {
-        self.check_commands(level)?;
-        self.keys.clone().into_target(level)
+    pub(super) fn home(&self) -> Result<Target, Obstacle> {
+        self.check_commands()?;
+        self.keys.clone().into_target()
     }
 
     /// Whether it can run as one task for each key. Otherwise it must run atomically, or like a pipeline.
@@ -183,13 +180,8 @@ impl Transaction {
 
     /// Fails if the queued commands must be atomic and cannot be. This does not wait for EXEC, because
     /// phpredis reports any error of EXEC like a WATCH conflict.
-    pub(super) fn check_atomic(
-        &self,
-        level: FeatureLevel,
-        watch: &Watch,
-        allows_non_atomic: bool,
-    ) -> Result<(), Error> {
-        match self.keys.check(level).and_then(|()| self.check_commands(level)) {
+    pub(super) fn check_atomic(&self, watch: &Watch, allows_non_atomic: bool) -> Result<(), Error> {
+        match self.keys.check().and_then(|()| self.check_commands()) {
             Err(obstacle) if matches!(watch, Watch::On(_)) => {
                 let why = format!(
                     "after WATCH, a transaction over several keys is not supported {obstacle}"
@@ -201,11 +193,10 @@ impl Transaction {
         }
     }
 
-    fn check_commands(&self, level: FeatureLevel) -> Result<(), Obstacle> {
+    fn check_commands(&self) -> Result<(), Obstacle> {
         match self.strictest {
             Strictness::Exclusive => Err(Obstacle::Command),
-            Strictness::Rename if !level.supports(Capability::Transactions) => Err(Obstacle::Level),
-            Strictness::Divisible | Strictness::Indivisible | Strictness::Rename => Ok(()),
+            Strictness::Divisible | Strictness::Indivisible => Ok(()),
         }
     }
 

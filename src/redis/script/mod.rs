@@ -23,7 +23,6 @@ pub(super) use self::runner::TEST_WAIT;
 use self::runner::{WAIT_MAX, with_machine};
 pub(super) use self::running::{Allowance, Permissions};
 use super::commands::{Entry, Keyspace};
-use super::error_wire::stopped;
 use super::reply::{Error, Reply};
 use super::table::script_keys;
 use crate::protocol::broadcast::publish::Content;
@@ -46,7 +45,7 @@ pub(super) fn run(
             (Ok((reply, ended.messages)), took)
         }
         Ok(Some((Err(error), took))) => (Err(error), took),
-        Ok(None) => (Err(stopped(WAIT_MAX)), Duration::MAX),
+        Ok(None) => (Err(Error::stopped(WAIT_MAX)), Duration::MAX),
         Err(error) => (Err(error), Duration::ZERO),
     }
 }

@@ -9,10 +9,8 @@ use mlua::{Lua, MultiValue, Value};
 use super::convert::to_argument;
 use crate::metrics::Reason;
 use crate::protocol::broadcast::publish::Content;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::redis::channels::check_channel;
 use crate::redis::commands::{Keyspace, check_size};
-use crate::redis::error_wire::{NEEDS_UPGRADE, stopped};
 use crate::redis::reply::{Error, ErrorKind, Outcome, Reply, is};
 use crate::redis::table::{Command, ConnectionCommand, Run};
 use crate::redis::unsupported::{unknown_command, unknown_data_command};
@@ -23,9 +21,9 @@ const TOO_LARGE: Error =
 const READ_ONLY: Error = Error::fixed("Write commands are not allowed from read-only scripts.");
 const NEEDS_ORDER: Error =
     Error::of(ErrorKind::NeedsOrder, "the script publishes, so it must run in order");
-/// Commands that only Redis lets a script call. That holds for RENAME only below feature level 6.
+/// Commands that only Redis lets a script call.
 const SERVER_COMMANDS: &str = "cluster command commandlog dbsize flushall flushdb info keys \
-    lastsave lolwut memory pubsub rename scan select slowlog";
+    lastsave lolwut memory pubsub scan select slowlog";
 /// What a message takes besides its channel and payload.
 const MESSAGE_BYTES: usize = 64;
 
@@ -42,8 +40,6 @@ pub(in crate::redis) struct Allowance {
 /// What the port allows the scripts of one block.
 #[derive(Clone)]
 pub(in crate::redis) struct Permissions {
-    /// They may call the commands that this level supports.
-    pub(in crate::redis) level: FeatureLevel,
     /// The prefixes of the channels that they may publish to.
     pub(in crate::redis) channels: Vec<Bytes>,
     /// Whether a script that publishes is refused, so that the port can repeat it in order.
@@ -74,7 +70,7 @@ struct Timer {
 pub(super) fn check_limits(lua: &Lua) -> mlua::Result<()> {
     let Some(mut running) = lua.app_data_mut::<Running>() else { return Ok(()) };
     if running.refusal.is_none() && running.timer.has_run_out() {
-        running.refusal = Some(stopped(running.timer.limit));
+        running.refusal = Some(Error::stopped(running.timer.limit));
     }
     if running.refusal.is_some() { Err(mlua::Error::runtime("stopped")) } else { Ok(()) }
 }
@@ -105,12 +101,9 @@ impl Running {
         let Some(name) = args.first() else {
             return Err(Error::fixed("Please specify at least one argument for this call"));
         };
-        let level = self.allowance.permissions.level;
-        let command = Command::called(Some(find(name, level)?), &args)
+        let command = Command::called(Some(find(name)?), &args)
             .map_err(|_| Error::fixed("Wrong number of args calling command from script"))?;
-        if !level.supports(command.capability()) {
-            return Err(NEEDS_UPGRADE);
-        } else if (command.writes() || command.is_publish()) && !self.allowance.may_write {
+        if (command.writes() || command.is_publish()) && !self.allowance.may_write {
             return Err(READ_ONLY);
         } else if command.is_publish() {
             let is_sharded = command.name == "spublish";
@@ -120,7 +113,7 @@ impl Running {
         } else if !command.is_for_scripts() {
             return Err(unavailable(name));
         } else if command.keys_in(&args).any(|key| !self.declared.contains(key)) {
-            return Err(undeclared_key(level));
+            return Err(undeclared_key());
         }
         let reply = command.run_on(&mut self.keyspace, &args)?;
         let fits = command.writes() || reply.size() <= self.allowance.room;
@@ -145,20 +138,10 @@ impl Running {
     }
 }
 
-/// The command with this name. One that older builds lack in scripts fails as it does there, until the
-/// level supports it.
-fn find(name: &[u8], level: FeatureLevel) -> Result<&'static Command, Error> {
+fn find(name: &[u8]) -> Result<&'static Command, Error> {
     let command = Command::named(name).ok_or_else(|| unavailable(name))?;
-    let needed = command.capability();
-    let is_newer = matches!(needed, Capability::ShardChannels | Capability::Transactions);
     let is_wait = matches!(command.run, Run::Connection(ConnectionCommand::Wait));
-    if is_wait || is_newer && !level.supports(needed) {
-        Err(unknown_data_command(name))
-    } else if command.name == "rename" && !level.supports(Capability::Transactions) {
-        Err(unavailable(name))
-    } else {
-        Ok(command)
-    }
+    if is_wait { Err(unknown_data_command(name)) } else { Ok(command) }
 }
 
 /// The error for a command that a script cannot call. It is a refusal if Redis would run it.
@@ -176,12 +159,8 @@ fn unavailable(name: &[u8]) -> Error {
     }
 }
 
-fn undeclared_key(level: FeatureLevel) -> Error {
-    let why = if level.supports(Capability::Transactions) {
-        "a script can access only the keys that it declares in KEYS"
-    } else {
-        "a script can access only one key, which must be KEYS[1]"
-    };
+fn undeclared_key() -> Error {
+    let why = "a script can access only the keys that it declares in KEYS";
     Error::refusal(why).because(Reason::SeveralKeys)
 }
 

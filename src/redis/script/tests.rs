@@ -2,7 +2,6 @@
 
 use super::machine::Machine;
 use super::*;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::Time;
 use crate::redis::reply::Protocol;
 use crate::types::Wall;
@@ -11,7 +10,7 @@ fn eval(source: &str) -> Result<(Reply, running::Running), Error> {
     let entry = Entry::new(None, Time { earliest: Wall(0), latest: Wall(0) }, 1 << 20);
     let args = vec!["EVAL".into(), source.to_owned().into(), "1".into(), "k".into()];
     let channels = vec!["a".into(), "+".into()];
-    let permissions = Permissions { level: FeatureLevel::NEWEST, channels, needs_order: false };
+    let permissions = Permissions { channels, needs_order: false };
     let time = Duration::from_secs(60);
     let allowance =
         Allowance { may_write: true, time, room: 8 << 20, payload_bytes: 4, permissions };
