@@ -8,10 +8,8 @@ use crate::client::{Client, Error, ErrorKind};
 use crate::proto::BallotsRequest;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A new cluster reaches its feature level within seconds.
-const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(10);
 
-/// A ballot that no version has exceeded. `None` if no known node can tell, or the user may not ask.
+/// A ballot that no version has exceeded. `None` if the user may not ask.
 pub(super) async fn highest_ballot(
     client: &Client,
     patience: Duration,
@@ -19,8 +17,7 @@ pub(super) async fn highest_ballot(
     visit_partitions(client, None, patience).await
 }
 
-/// Puts all later versions above `ballot`. Returns false if the cluster is too old for that, or if the
-/// user may not write all keys.
+/// Puts all later versions above `ballot`. Returns false if the user may not write all keys.
 pub async fn raise_ballots(
     client: &Client,
     ballot: u32,
@@ -37,33 +34,24 @@ async fn visit_partitions(
 ) -> Result<Option<u32>, Error> {
     let mut request = BallotsRequest { first_partition: 0, ballot: raise_above.unwrap_or(0) };
     let (mut node, mut progressed) = (0, Instant::now());
-    let (mut failures, mut met_older) = (0, false);
     loop {
         let error = match client.ballots(node, raise_above.is_some(), request).await {
             Ok(done) if done.next_partition == 0 => return Ok(Some(done.ballot)),
             Ok(done) => {
                 request =
                     BallotsRequest { first_partition: done.next_partition, ballot: done.ballot };
-                (progressed, failures, met_older) = (Instant::now(), 0, false);
+                progressed = Instant::now();
                 continue;
             }
             Err(error) => error,
         };
-        let waited = progressed.elapsed();
-        failures += 1;
-        if error.lacks_registers() && raise_above.is_some() {
-            if waited >= patience.min(LEVEL_RISES_WITHIN) {
-                return Ok(None);
-            }
-        } else if error.code() == Code::PermissionDenied {
+        if error.code() == Code::PermissionDenied {
             return Ok(None);
-        } else if met_older || error.lacks_registers() || error.code() == Code::Unimplemented {
-            // In a mixed cluster, another node may have the service.
-            met_older = true;
-            if failures >= client.known_node_count() || waited >= patience {
-                return Ok(None);
-            }
-        } else if error.kind() == ErrorKind::Invalid || error.is_denial() || waited >= patience {
+        }
+        if error.kind() == ErrorKind::Invalid
+            || error.is_denial()
+            || progressed.elapsed() >= patience
+        {
             return Err(error);
         }
         node += 1;

@@ -17,7 +17,7 @@ use crate::types::Stamp;
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
-const NO_PROMISES: &str = "no node reported the registers' promises, which older releases cannot do: \
+const NO_PROMISES: &str = "this user may not read the registers' promises: \
     if a clock was ever ahead, fencing tokens may be lower after a restore";
 
 /// Every key with all its siblings, and then every register. It outlasts node failures and ring
@@ -103,11 +103,10 @@ impl Page {
 }
 
 /// Whether the same call may succeed later. A load balancer can report a lost node with any code
-/// that maps to `Internal`. The client's throttle has already waited out an overload. A node may be
-/// behind the cluster's feature level for a moment.
+/// that maps to `Internal`. The client's throttle has already waited out an overload.
 pub(super) fn is_transient(error: &Error) -> bool {
     let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused);
-    error.lacks_registers() || !(is_final || error.is_overload())
+    !(is_final || error.is_overload())
 }
 
 /// Says that a backup or restore is unfinished, with `advice` unless repeating it cannot help.

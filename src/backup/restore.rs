@@ -29,7 +29,6 @@ use super::{restore_missing, restore_registers};
 use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::context::Context;
 use crate::protocol::record::VersionVector;
-use crate::protocol::register::Kind;
 use crate::protocol::window::Window;
 use crate::text::{count, grouped};
 use crate::types::ClusterId;
@@ -47,8 +46,6 @@ pub struct Extremes {
     largest: [Option<(usize, Entry)>; 3],
     /// Whether some register has not expired.
     pub has_registers: bool,
-    /// The name of some sorted set that has not expired.
-    pub sorted_set: Option<Bytes>,
 }
 
 /// One attempt to write an entry.
@@ -330,9 +327,6 @@ impl Extremes {
         let lengths = entry.live(now_ms).map(|value| value.bytes.len());
         let sizes = [lengths.clone().max().unwrap_or(0), lengths.clone().count(), lengths.sum()];
         self.has_registers |= entry.space == KeySpace::Registers && sizes[1] > 0;
-        if entry.kind == Kind::SortedSet && sizes[1] > 0 {
-            self.sorted_set.get_or_insert_with(|| Bytes::copy_from_slice(entry.name()));
-        }
         for (largest, size) in self.largest.iter_mut().zip(sizes) {
             if largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
                 *largest = Some((size, entry.clone()));

@@ -4,8 +4,6 @@
 //! is compared with the cluster, written entry by entry, and compared again. A unit that is left half written lacks
 //! only saved entries, so a repeated restore completes it.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
@@ -25,8 +23,8 @@ enum Loaded {
     Done(Box<Restored>),
     /// It would have replaced or deleted something that is to be kept.
     Refused,
-    /// The cluster cannot run it.
-    Unsupported,
+    /// It exceeds a limit of the cluster.
+    TooLarge,
 }
 
 pub(super) async fn restore_unit(restore: &Restore, unit: &Unit) -> anyhow::Result<Batch> {
@@ -45,7 +43,7 @@ pub(super) async fn restore_unit(restore: &Restore, unit: &Unit) -> anyhow::Resu
                 let found = Box::pin(restore_difference::find(restore, unit, &prefixes)).await?;
                 return Ok((left_alone(restore, unit, &found), Vec::new()));
             }
-            Loaded::Refused | Loaded::Unsupported => {}
+            Loaded::Refused | Loaded::TooLarge => {}
         }
     }
     Box::pin(in_steps(restore, unit, &prefixes)).await
@@ -63,9 +61,6 @@ async fn at_once(
     entries: &[Entry],
     prefixes: &[Bytes],
 ) -> anyhow::Result<Loaded> {
-    if restore.lacks_group_loads.load(Relaxed) {
-        return Ok(Loaded::Unsupported);
-    }
     let now_ms = restore.now_ms();
     let is_live = |entry: &&Entry| entry.values[0].is_live(now_ms);
     let load = GroupLoad {
@@ -91,12 +86,8 @@ async fn at_once(
     match restore.client.registers().load_group(&load, restore.patience).await {
         Ok(response) if response.succeeded => Ok(done(response.written, response.deleted)),
         Ok(_) => Ok(Loaded::Refused),
-        Err(error) if error.lacks_registers() => {
-            restore.lacks_group_loads.store(true, Relaxed);
-            Ok(Loaded::Unsupported)
-        }
         Err(error) if error.reason() == "TRANSACTION_TOO_LARGE" || is_oversized(&error) => {
-            Ok(Loaded::Unsupported)
+            Ok(Loaded::TooLarge)
         }
         Err(error) => Err(error.into()),
     }
@@ -172,7 +163,6 @@ async fn in_steps(restore: &Restore, unit: &Unit, prefixes: &[Bytes]) -> anyhow:
 
 /// Counts the entries and the oversized ones. Also returns whether any has not expired.
 async fn check_sizes(restore: &Restore, unit: &Unit) -> anyhow::Result<(Restored, bool)> {
-    let limit = restore.client.registers().value_bytes_max(restore.patience).await?;
     let (mut restored, mut has_live) = (Restored::default(), false);
     let mut batches = unit.batches(&restore.selection)?;
     while let Some(batch) = batches.recv().await {
@@ -180,7 +170,7 @@ async fn check_sizes(restore: &Restore, unit: &Unit) -> anyhow::Result<(Restored
         restored.processed += batch.len() as u64;
         for entry in batch.iter().filter(|it| it.values[0].is_live(restore.now_ms())) {
             has_live = true;
-            if let Some(why) = restore.size_refusal_at(entry, limit) {
+            if let Some(why) = restore.size_refusal(entry) {
                 restored
                     .add_oversized(entry, format!("{why}, so all of {} is left out", unit.label()));
             }

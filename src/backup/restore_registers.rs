@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::entry::Entry;
 use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use crate::client::Error;
 use crate::client::registers::Load;
-use crate::client::{Client, Error};
-use crate::protocol::register::{Kind, Score, encode_elements};
+use crate::protocol::register::Kind;
 
 /// Concurrent writes of one batch. The API has no batch call for registers.
 pub(super) const WRITES_IN_FLIGHT: usize = 32;
@@ -28,31 +28,6 @@ enum Outcome {
     Expired,
     Exists,
     Oversized(String),
-}
-
-/// Fails unless the cluster supports registers. Waits briefly for its feature level to rise.
-pub async fn check_support(client: &Client, patience: Duration) -> anyhow::Result<()> {
-    let Err(error) = client.registers().value_bytes_max(patience).await else { return Ok(()) };
-    let context = if error.lacks_registers() {
-        "the backup has registers, which the cluster does not support yet; nothing was written. \
-         Upgrade every node, and run the command again"
-    } else {
-        "cannot check that the cluster supports registers; nothing was written"
-    };
-    Err(anyhow::Error::new(error).context(context))
-}
-
-/// Fails unless the cluster supports sorted sets. It writes to `name` on a condition that cannot hold.
-pub async fn check_sorted_sets(
-    client: &Client,
-    name: Bytes,
-    patience: Duration,
-) -> anyhow::Result<()> {
-    let (kind, value) = (Kind::SortedSet, encode_elements(&[Bytes::new(), Score::ZERO.encode()]));
-    let load = Load { database: 0, name, kind, value, ttl: None, version: Some(NO_SUCH_VERSION) };
-    let Err(error) = client.registers().load(&load, patience).await else { return Ok(()) };
-    let context = "cannot restore the backup's sorted sets; nothing was written";
-    Err(anyhow::Error::new(error).context(context))
 }
 
 /// Writes a batch of registers. A dry run adds their labels to `planned` instead.

@@ -1,6 +1,5 @@
 //! The target and the result of a restore, for both key spaces.
 
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -34,12 +33,10 @@ pub struct Restore {
     pub mode: Mode,
     /// Whether to count and name the writes instead of making them.
     pub dry_run: bool,
-    /// The cluster's `limits.value_bytes`, if it tells that.
-    pub value_bytes_max: Option<usize>,
+    /// The cluster's `limits.value_bytes`.
+    pub value_bytes_max: usize,
     /// When the backup finished, in Unix milliseconds.
     pub backup_ms: u64,
-    /// Set once the cluster has turned out too old to restore a group in one transaction.
-    pub lacks_group_loads: AtomicBool,
 }
 
 /// What a restore does with the data that the cluster has.
@@ -130,12 +127,9 @@ impl Restore {
         now_ms().saturating_add_signed(self.clock_offset_ms)
     }
 
-    /// Why the cluster would refuse one of the entry's values, if that is known.
+    /// Why the cluster would refuse one of the entry's values.
     pub(super) fn size_refusal(&self, entry: &Entry) -> Option<String> {
-        self.size_refusal_at(entry, self.value_bytes_max?)
-    }
-
-    pub(super) fn size_refusal_at(&self, entry: &Entry, limit: usize) -> Option<String> {
+        let limit = self.value_bytes_max;
         let largest = entry
             .live(self.now_ms())
             .map(|value| value.bytes.len())

@@ -173,14 +173,10 @@ fn failure(error: anyhow::Error, allow_partial: bool) -> anyhow::Error {
     let lacks_replicas = calls.any(|call| call.reason() == "QUORUM_NOT_REACHED");
     let message = match (allow_partial, lacks_replicas) {
         (false, true) => "too few replicas are up; --allow-partial exports what is still readable",
-        (true, true) => {
-            "this node's release cannot skip partitions that have no replica; stop the surviving \
-             nodes and use `coterie salvage`"
-        }
-        (true, false) if exit::of_error(&error) == Exit::Degraded => {
+        (true, _) if exit::of_error(&error) == Exit::Degraded => {
             "no node could serve the export; give the address of a survivor, or use `coterie salvage`"
         }
-        (_, false) => return error,
+        _ => return error,
     };
     let exit = if allow_partial { Exit::Error } else { Exit::Degraded };
     Coded { exit, message: message.to_owned(), source: Some(error.into()) }.into()

@@ -290,15 +290,11 @@ async fn write(
     let sent_ms = term::now_ms();
     let view = first_view(&client, CollectRequest::default()).await?;
     let clock_offset_ms = clock_offset_ms(&view, sent_ms, term::now_ms());
-    if extremes.has_registers {
-        restore_registers::check_support(&client, args.timeout).await?;
-    }
-    if let Some(name) = extremes.sorted_set.clone() {
-        restore_registers::check_sorted_sets(&client, name, args.timeout).await?;
-    }
+    let limit = client.registers().value_bytes_max(args.timeout).await;
+    let value_bytes_max = limit.context("cannot read limits.value_bytes; nothing was written")?;
     let marker = Marker::new(&client, backup.manifest(), args.timeout);
     let restore = Restore {
-        value_bytes_max: client.registers().value_bytes_max(args.timeout).await.ok(),
+        value_bytes_max,
         client,
         cluster: view.asked().cluster_id.parse()?,
         clock_offset_ms,
@@ -308,7 +304,6 @@ async fn write(
         mode: args.mode(),
         dry_run: args.dry_run,
         backup_ms: backup.manifest().finished_ms,
-        lacks_group_loads: false.into(),
     };
     let relation = relation(&restore.client, backup).await?;
     if args.missing_only {
@@ -354,7 +349,7 @@ async fn keep_tokens_rising(
     {
         term::note(format_args!(
             "warning: new fencing tokens exceed the old ones only if both clusters' clocks have \
-             always been right; raising them needs feature level 4 and the write role on all keys"
+             always been right; raising them needs the write role on all keys"
         ));
     }
     Ok(())
@@ -511,6 +506,6 @@ mod tests {
         assert_eq!(offset(&[9_000, 9_000, 1_050, 0, 0]), 0, "two of five are no majority");
         assert_eq!(offset(&[400, 400, 1_050, 0, 0]), -600);
         assert_eq!(offset(&[400]), -600);
-        assert_eq!(offset(&[0, 0]), 0, "older builds report no clock");
+        assert_eq!(offset(&[0, 0]), 0, "no node has reported its clock");
     }
 }

@@ -211,12 +211,6 @@ impl Client {
         transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
     }
 
-    /// How many nodes this client knows.
-    #[cfg(feature = "server")]
-    pub(crate) fn known_node_count(&self) -> usize {
-        self.shared.nodes.all().len()
-    }
-
     /// Reads or raises the ballots of some partitions. `node` counts through the known nodes.
     #[cfg(feature = "server")]
     pub(crate) async fn ballots(

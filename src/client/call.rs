@@ -176,7 +176,7 @@ where
             Ok(answer.into_inner())
         }
         Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
-        Ok(Err(status)) => Err(S::interpret(status)),
+        Ok(Err(status)) => Err(status),
         Err(_) => Err(silent(limit)),
     };
     attempt.end(&answer);

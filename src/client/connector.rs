@@ -122,7 +122,7 @@ impl Connector {
         match HealthClient::new(channel).check(request).await {
             Ok(answer) => Some(answer.get_ref().status() == ServingStatus::Serving),
             Err(status) if std::error::Error::source(&status).is_some() => None,
-            // A proxy or an older node may not know this check.
+            // A proxy may not know this check.
             Err(_) => Some(true),
         }
     }

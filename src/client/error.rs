@@ -188,11 +188,6 @@ impl Error {
             || [TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME].contains(&self.reason())
     }
 
-    /// Whether a node refused a call because its build or its feature level has no registers.
-    pub(crate) fn lacks_registers(&self) -> bool {
-        self.reason() == "UPGRADE_REQUIRED"
-    }
-
     /// Whether a node refused a call, without any effect, because too few replicas are available.
     pub(super) fn lacks_quorum(&self) -> bool {
         ["QUORUM_NOT_REACHED", "ZONES_NOT_REACHED"].contains(&self.reason())
@@ -393,7 +388,7 @@ fn kind(code: Code, cause: Option<&(dyn std::error::Error + 'static)>) -> ErrorK
         _ if cause.is_some_and(|cause| cause.downcast_ref::<Silent>().is_some()) => {
             ErrorKind::Timeout
         }
-        // tonic's own timer and older nodes say so by `Cancelled`.
+        // tonic's own timer says so by `Cancelled`.
         Code::Cancelled | Code::DeadlineExceeded => ErrorKind::Timeout,
         // An answer that is too large, for one, is no fault of the connection.
         Code::OutOfRange | Code::InvalidArgument => ErrorKind::Invalid,

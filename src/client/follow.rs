@@ -18,7 +18,7 @@ use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use super::identity::{ClusterIdentity, Membership, Report};
+use super::identity::{ClusterIdentity, Report};
 use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
@@ -193,7 +193,7 @@ async fn ask(
     cluster: Arc<ClusterIdentity>,
 ) -> (Arc<Node>, Option<StatusResponse>) {
     let report = Report::ask(node.channel(), &node.address).await;
-    let report = report.filter(|report| cluster.observe(report) == Membership::Ours);
+    let report = report.filter(|report| cluster.accepts(report));
     let status = report.map(|report| report.status);
     if let Some(status) = &status {
         node.set_id(&status.node_id);

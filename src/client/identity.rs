@@ -1,29 +1,24 @@
 //! Which cluster a client belongs to. It stays with the first one that it finds.
 //!
 //! Clusters that were bootstrapped from the same configuration share a cluster ID. Their
-//! *fingerprints* differ, because those cover the node IDs of the initial members. Older servers
-//! report no fingerprint, so the client recognizes them by the node IDs of their members.
+//! *fingerprints* differ, because those cover the node IDs of the initial members.
 
 use std::cmp::Reverse;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
-use tonic::transport::Endpoint;
 
 use super::connection::{Connection, Dialer};
-use super::connector::{BoxError, Check};
 use super::error::Error;
 use super::options::Options;
 use super::transport::{self, Effect};
 use crate::collections::{ColdSort as _, SmallSet};
 use crate::proto::identity::{ANY_CLUSTER, DISCOVERY, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};
-use crate::sync::lock;
 
 /// A node that does not report its status within this time is not used.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
@@ -34,29 +29,14 @@ const CHOOSE_WITHIN: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct ClusterIdentity {
     fingerprint: OnceLock<AsciiMetadataValue>,
-    members: Mutex<Option<Members>>,
     chosen: OnceCell<()>,
 }
 
 /// What a node reports about itself and its cluster.
 pub(super) struct Report {
     pub(super) status: StatusResponse,
+    /// `None` until the node has joined a cluster.
     fingerprint: Option<AsciiMetadataValue>,
-}
-
-/// Whether a node belongs to the client's cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Membership {
-    Ours,
-    Foreign,
-    /// The node has not joined a cluster, or there is nothing to compare.
-    Unknown,
-}
-
-#[derive(Debug)]
-struct Members {
-    cluster_id: String,
-    node_ids: SmallSet<String>,
 }
 
 impl ClusterIdentity {
@@ -74,84 +54,20 @@ impl ClusterIdentity {
         self.fingerprint.get().is_some()
     }
 
-    /// Whether a report of an older server can be compared with anything.
-    pub(super) fn knows_members(&self) -> bool {
-        lock(&self.members).is_some()
-    }
-
     /// Takes the fingerprint from the first response.
     pub(super) fn learn(&self, response: &MetadataMap) {
         if !self.has_fingerprint()
             && let Some(fingerprint) = response.get(FINGERPRINT)
-            && !self.knows_members()
         {
             self.fingerprint.get_or_init(|| fingerprint.clone());
         }
     }
 
-    /// Judges a report, and remembers it if it is from this cluster or is the first.
-    pub(super) fn observe(&self, report: &Report) -> Membership {
-        let Some(theirs) = Members::of(&report.status) else { return Membership::Unknown };
-        let mut members = lock(&self.members);
-        let is_ours = match (self.fingerprint.get(), &report.fingerprint, &*members) {
-            (Some(ours), Some(theirs), _) => ours == theirs,
-            (_, _, Some(ours)) => ours.overlap(&theirs),
-            (Some(_), None, None) => return Membership::Unknown,
-            (None, _, None) => true,
-        };
-        if !is_ours {
-            return Membership::Foreign;
-        }
-        *members = Some(theirs);
-        if let Some(fingerprint) = &report.fingerprint {
-            self.fingerprint.get_or_init(|| fingerprint.clone());
-        }
-        Membership::Ours
-    }
-
-    /// The check of each new connection to `endpoint`. An address that the caller gave is used
-    /// unless it is known to be foreign. A learned one is used only if it is known to be ours.
-    ///
-    /// Older servers ignore the expectations in a request's metadata. So after connecting, the
-    /// client asks for the node's status on a second connection. If the address changed hands
-    /// between the two, the first connection is already broken.
-    pub(super) fn check(
-        self: &Arc<Self>,
-        endpoint: Endpoint,
-        given: bool,
-        dialer: &Dialer,
-        timeout: Duration,
-    ) -> Check {
-        let (cluster, dialer) = (self.clone(), dialer.clone());
-        Arc::new(move || {
-            cluster.clone().verify(endpoint.clone(), given, dialer.clone(), timeout).boxed()
-        })
-    }
-
-    async fn verify(
-        self: Arc<Self>,
-        endpoint: Endpoint,
-        given: bool,
-        dialer: Dialer,
-        timeout: Duration,
-    ) -> Result<(), BoxError> {
-        if !self.knows_members() {
-            return Ok(());
-        }
-        let address = endpoint.uri().to_string();
-        let report = Report::ask(dialer.connection(endpoint, timeout), &address).await;
-        match report.map_or(Membership::Unknown, |report| self.observe(&report)) {
-            Membership::Ours => Ok(()),
-            Membership::Unknown if given => Ok(()),
-            Membership::Unknown => {
-                Err("the node at this address did not confirm that it belongs to the cluster"
-                    .into())
-            }
-            Membership::Foreign => Err("this address now belongs to a different cluster than the \
-                                        one that the client first used; if the cluster was \
-                                        bootstrapped again, create a new client"
-                .into()),
-        }
+    /// Whether a report is from this cluster. The first one with a fingerprint decides which that is.
+    pub(super) fn accepts(&self, report: &Report) -> bool {
+        let is_ours =
+            |theirs: &AsciiMetadataValue| self.fingerprint.get_or_init(|| theirs.clone()) == theirs;
+        report.fingerprint.as_ref().is_some_and(is_ours)
     }
 
     pub(super) fn is_chosen(&self) -> bool {
@@ -182,35 +98,34 @@ impl ClusterIdentity {
     ) -> Result<(), Error> {
         let mut asking = JoinSet::new();
         for address in given {
-            // The node's own channels must not connect before there is a cluster to check for.
             let (channel, address) =
                 (transport::channel(dialer, address, options)?, address.clone());
             asking.spawn(async move { (Report::ask(channel, &address).await, address) });
         }
-        // One report of each cluster, and the given addresses that it answered at or lists.
-        let mut clusters: Vec<(Report, Members, SmallSet<String>)> = Vec::new();
+        // The fingerprint of each cluster, and the given addresses that it answered at or lists.
+        let mut clusters: Vec<(AsciiMetadataValue, SmallSet<String>)> = Vec::new();
         while let Ok(Some(asked)) = timeout_at(until, asking.join_next()).await {
             let Ok((Some(report), address)) = asked else { continue };
-            let Some(members) = Members::of(&report.status) else { continue };
+            let Some(fingerprint) = report.fingerprint else { continue };
             let listed = report.status.members.iter().map(|member| &member.client_address);
             let listed = listed.filter(|listed| given.contains(listed));
             let addresses: SmallSet<String> = listed.cloned().chain([address]).collect();
-            match clusters.iter_mut().find(|(_, known, _)| known.overlap(&members)) {
-                Some((_, _, known)) => known.extend(addresses),
-                None => clusters.push((report, members, addresses)),
+            match clusters.iter_mut().find(|(known, _)| *known == fingerprint) {
+                Some((_, known)) => known.extend(addresses),
+                None => clusters.push((fingerprint, addresses)),
             }
-            if clusters.iter().any(|(_, _, addresses)| addresses.len() > given.len() / 2) {
+            if clusters.iter().any(|(_, addresses)| addresses.len() > given.len() / 2) {
                 break;
             }
         }
         // Dropping the calls would reset their streams.
         asking.detach_all();
-        clusters.cold_sort_by_key(|(_, _, addresses)| Reverse(addresses.len()));
+        clusters.cold_sort_by_key(|(_, addresses)| Reverse(addresses.len()));
         match &clusters[..] {
-            [(_, _, first), (_, _, second), ..] if first.len() == second.len() => {
+            [(_, first), (_, second), ..] if first.len() == second.len() => {
                 return Err(ambiguous(given));
             }
-            [(report, ..), ..] => _ = self.observe(report),
+            [(fingerprint, _), ..] => _ = self.fingerprint.set(fingerprint.clone()),
             [] => {}
         }
         Ok(())
@@ -247,22 +162,5 @@ impl Report {
         )
         .await
         .ok()
-    }
-}
-
-impl Members {
-    fn of(status: &StatusResponse) -> Option<Self> {
-        // A node also lists strangers that have contacted it, and those are never replicas.
-        let has_replicas = status.members.iter().any(|member| member.home);
-        let members = status.members.iter().filter(|member| member.home || !has_replicas);
-        let node_ids = members.map(|member| member.node_id.clone()).chain([status.node_id.clone()]);
-        let node_ids = node_ids.filter(|id| !id.is_empty()).collect();
-        let cluster_id = status.cluster_id.clone();
-        (!cluster_id.is_empty()).then_some(Self { cluster_id, node_ids })
-    }
-
-    fn overlap(&self, other: &Self) -> bool {
-        self.cluster_id == other.cluster_id
-            && self.node_ids.iter().any(|id| other.node_ids.contains(id))
     }
 }

@@ -93,7 +93,6 @@ impl Links {
     fn open(&self) -> Link {
         let connects = Arc::new(AtomicUsize::new(0));
         let counted = connects.clone();
-        // Every node that serves registers checks the expected cluster itself.
         let only_once: Check = Arc::new(move || {
             let verdict = match counted.fetch_add(1, Relaxed) {
                 0 => Ok(()),
@@ -144,7 +143,7 @@ impl Link {
         Ok(())
     }
 
-    /// A recent reading of the server's clock, unless it runs an older build.
+    /// A recent reading of the server's clock, unless a proxy answers the health check.
     pub(super) async fn clock(&self, limit: Duration) -> Result<Option<NodeClock>, Status> {
         let last = lock(&self.last_check).clone();
         match last.filter(|it| it.at.elapsed() < READING_AGE_MAX.min(limit / 4)) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::{Code, Request};
+use tonic::Request;
 
 use super::call::{self, Preference, within};
 use super::connection::Connection;
@@ -29,12 +29,7 @@ impl Group {
         query.request.reverse = false;
         let mut count = 0;
         loop {
-            let page = match self.count_page(&query).await {
-                Err(error) if error.code() == Code::Unimplemented => {
-                    return Ok(count + self.count_by_query(query).await?);
-                }
-                page => page?,
-            };
+            let page = self.count_page(&query).await?;
             count += page.count;
             if page.page_token.is_empty() {
                 return Ok(count);
@@ -52,16 +47,6 @@ impl Group {
         };
         let send = |mut stub: Stub, request| async move { stub.count(request).await };
         self.call("coterie.v1.Lookups/Count", message, Effect::Reads, query.timeout, send).await
-    }
-
-    /// For an older node, which can only list the sort keys.
-    async fn count_by_query(&self, query: Query) -> Result<u64, Error> {
-        let mut items = self.query(query.keys_only());
-        let mut count = 0;
-        while items.next().await?.is_some() {
-            count += 1;
-        }
-        Ok(count)
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) struct NodeClock {
 }
 
 impl NodeClock {
-    /// The reading in a health check's response. Older builds send none.
+    /// The reading in a health check's response. A proxy sends none.
     pub(super) fn of(metadata: &MetadataMap, received: Instant) -> Option<Self> {
         let (name, millis) = metadata.get(CLOCK)?.to_str().ok()?.split_once(':')?;
         Some(Self { name: name.to_owned(), millis: millis.parse().ok()?, received })

@@ -127,7 +127,7 @@ impl Nodes {
 
     /// The node did not answer.
     pub(super) fn failed(&self, node: &Node, error: &Error) {
-        if error.reason() == WRONG_NODE && self.cluster.has_fingerprint() {
+        if error.reason() == WRONG_NODE {
             // Until the next refresh, any node of this cluster will do at that address.
             node.set_id("");
         }
@@ -164,9 +164,8 @@ impl Node {
     ) -> Result<Self, Error> {
         let endpoint = endpoint(&address)?;
         let timeout = options.connect_timeout;
-        let check = cluster.check(endpoint.clone(), given, dialer, timeout);
         let channels = (0..options.channels_per_node.max(1))
-            .map(|_| dialer.checked_connection(endpoint.clone(), timeout, Some(check.clone())))
+            .map(|_| dialer.connection(endpoint.clone(), timeout))
             .collect();
         let (id, lanes, turn, out_until, broke, reserve, local, alias, suspect) =
             Default::default();
@@ -214,14 +213,9 @@ impl Node {
         }
     }
 
-    /// Like [`Node::expect`], for an admin call. Its caller names an address and not a node, so
-    /// the node ID is checked only where the cluster cannot be.
+    /// Like [`Node::expect`], for an admin call, whose caller names an address and not a node.
     pub(super) fn expect_for_admin(&self, metadata: &mut MetadataMap) {
-        if self.cluster.has_fingerprint() {
-            self.cluster.attach(metadata);
-        } else {
-            self.expect(metadata);
-        }
+        self.cluster.attach(metadata);
     }
 
     pub(super) fn channel(&self) -> Connection {

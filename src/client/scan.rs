@@ -117,7 +117,7 @@ impl Scan {
         let all = shared.nodes.all();
         shared.nodes.choose_cluster(&all, &shared.options, within(self.limit())).await?;
         let (mut tried, mut told) = (Vec::new(), None);
-        let mut stalled = *self.stalled.get_or_insert_with(Instant::now);
+        let stalled = *self.stalled.get_or_insert_with(Instant::now);
         loop {
             let node = match &self.stream {
                 Some((node, _)) => node.clone(),
@@ -136,11 +136,6 @@ impl Scan {
                 Err(error) => error,
             };
             self.stream = None;
-            if self.partial.as_mut().is_some_and(|partial| partial.falls_back(&error)) {
-                self.options.consistency = Some(Consistency::One);
-                stalled = *self.stalled.insert(Instant::now());
-                continue;
-            }
             // Who takes no connection was not asked, while there are others.
             let counts = tried.len() >= all.len() || !error.was_turned_away();
             self.failures += u32::from(counts);
@@ -206,8 +201,8 @@ impl Scan {
                     };
                     let mut request = Request::new(message);
                     node.expect(request.metadata_mut());
-                    if let Some(partial) = &mut self.partial {
-                        partial.on_request(request.metadata_mut());
+                    if self.partial.is_some() {
+                        Partial::request(request.metadata_mut());
                     }
                     let attempt = Attempt::begin("coterie.v1.Kv/Scan", &node.address);
                     attempt.tell(request.metadata_mut());
@@ -215,8 +210,8 @@ impl Scan {
                     attempt.end(&answer);
                     let answer = answer?;
                     node.cluster.learn(answer.metadata());
-                    if let Some(partial) = &mut self.partial {
-                        partial.on_response(answer.metadata());
+                    if self.partial.is_some() {
+                        Partial::check_response(answer.metadata())?;
                     }
                     &mut absent.insert((node.clone(), answer.into_inner())).1
                 }
@@ -226,8 +221,8 @@ impl Scan {
                 .message()
                 .await?
                 .ok_or_else(|| Status::unavailable("the scan ended before its last page"))?;
-            if let Some(partial) = &mut self.partial {
-                partial.on_page(&mut page)?;
+            if let Some(partial) = &self.partial {
+                partial.on_page(&mut page.page_token, page.partitions_total)?;
             }
             Ok(page)
         };

@@ -101,7 +101,7 @@ where
 
 /// Whether the transport of either end has ended a call whose time was up, in words of its own.
 pub(super) fn is_cut_off(status: &Status) -> bool {
-    // tonic's timer and older nodes use the first code.
+    // tonic's timer uses the first code.
     matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded)
         && status.message() == "Timeout expired"
 }

@@ -67,8 +67,7 @@ impl Zone {
     ) {
         let is_outdated = lock(&self.members).0 != seen.placement_hash;
         let ring = if is_outdated { fetch_ring(source).await } else { None };
-        // An older build hides the zones from most users, so the next refresh asks again.
-        if let Some(ring) = ring.filter(|ring| ring.members.iter().any(|it| !it.zone.is_empty())) {
+        if let Some(ring) = ring {
             let local = ring.members.into_iter().filter(|member| member.zone == self.name);
             *lock(&self.members) = (ring.hash, local.map(|member| member.name).collect());
         }
@@ -123,8 +122,6 @@ async fn check(node: &Node, local: &[String]) -> bool {
 /// Whether a node is one of the `local` members, and reaches another zone if there is one.
 fn is_preferred(status: &StatusResponse, local: &[String]) -> bool {
     let distant = status.members.iter().filter(|it| it.home && !local.contains(&it.name));
-    // An older build hides `reachable` from most users, even for itself.
-    let is_known = status.members.iter().any(|it| it.reachable);
-    let is_cut_off = is_known && distant.map(|it| it.reachable).max() == Some(false);
+    let is_cut_off = distant.map(|it| it.reachable).max() == Some(false);
     local.contains(&status.name) && !is_cut_off
 }

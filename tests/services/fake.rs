@@ -102,6 +102,8 @@ pub struct State {
     pub stuck: Option<String>,
     /// What it says of itself and the cluster, if not what every fake says.
     pub status: Option<NodeStatus>,
+    /// Nodes of one cluster share it.
+    pub fingerprint: u128,
     pub scans: usize,
     /// Whether the store cannot be read.
     pub unreadable: bool,
@@ -403,7 +405,7 @@ impl ClusterState for Fake {
         let placement = Placement::found(members.into(), 3, partitions);
         let ids = BTreeMap::from([(name("node-0"), NodeId(1))]);
         let view = View::new(NodeId(1), name("node-0"), Boot(1), cluster, Arc::new(placement), ids);
-        Some(Arc::new(view))
+        Some(Arc::new(view.with_fingerprint(self.state().fingerprint)))
     }
 
     fn status(&self) -> NodeStatus {

@@ -128,6 +128,7 @@ async fn a_pinned_client_stays_with_what_it_was_given() {
 async fn a_member_that_cannot_be_reached_or_is_of_another_cluster_is_not_used() {
     let nodes = cluster("one", 2).await;
     let foreign = cluster("another", 1).await;
+    foreign[0].0.state().fingerprint = 1;
     let gone = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gone = gone.local_addr().unwrap().to_string();
     let mut addresses: Vec<String> = nodes.iter().map(|node| node.1.address.clone()).collect();

@@ -1,5 +1,4 @@
-//! Addresses that pass to other nodes. These nodes report no cluster fingerprint, like those of
-//! older releases, and all clusters here have the same cluster ID.
+//! Addresses that pass to other nodes. All clusters here have the same cluster ID.
 
 use std::time::Duration;
 
@@ -48,6 +47,7 @@ async fn hand_over((_, server): Node) -> Node {
     ended.await.unwrap();
     until_spawned().await;
     let fake = Fake::default();
+    fake.state().fingerprint = 1;
     let server = fake.serve_at(address.parse().unwrap(), settings()).await;
     let node = [(fake, server)];
     introduce(&node, &["twin".to_owned()]);
@@ -147,6 +147,7 @@ async fn of_the_given_addresses_those_of_the_larger_cluster_are_used() {
 #[tokio::test]
 async fn given_addresses_that_are_split_evenly_between_clusters_are_an_error() {
     let (one, other) = (cluster("a", 1).await, cluster("b", 1).await);
+    other[0].0.state().fingerprint = 1;
     let given = [&one[0].1.address, &other[0].1.address];
     let client = Client::connect(given, Options::default()).unwrap();
     let error = client.set("k", "v").await.unwrap_err();

@@ -159,7 +159,6 @@ impl Deletion<'_> {
             match other.has_prefix(&self.client, &self.prefix).await {
                 Ok(true) => term::note(self.note_on(other)),
                 Ok(false) => {}
-                Err(error) if error.lacks_registers() => return,
                 Err(_) => {
                     return term::note(format_args!(
                         "note: could not check whether other data has the prefix {prefix}"

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::handle::Registers;
 use crate::client::call::{
@@ -39,16 +39,9 @@ pub(super) enum Kind {
     Load,
 }
 
-/// A gRPC service, whose generated client is `S`.
-struct Service<S> {
-    /// What it serves, for the error of a node that lacks it.
-    subject: &'static str,
-    stub: fn(&Link) -> S,
-}
-
 pub(super) struct Call<'a, S> {
     client: &'a Client,
-    service: Service<S>,
+    stub: fn(&Link) -> S,
     method: &'static str,
     kind: Kind,
     timeout: Duration,
@@ -93,7 +86,7 @@ impl Kind {
 
 impl<'a> Call<'a, Stub> {
     pub(super) fn new(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
-        Self::of(registers, Service { subject: "registers", stub: Link::stub }, method, kind)
+        Self::of(registers, Link::stub, method, kind)
     }
 
     /// Runs calls until the client's throttle, if it has one, no longer asks for another.
@@ -112,29 +105,21 @@ impl<'a> Call<'a, Stub> {
 }
 
 impl<'a> Call<'a, GroupStub> {
-    /// A call that only nodes with feature level 7 know.
-    pub(super) fn with_ranges(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
-        let subject = "steps on ranges and bounds on counters";
-        Self::of(registers, Service { subject, stub: Link::group_stub }, method, kind)
-    }
-
-    #[cfg(feature = "server")]
-    pub(super) fn for_dump(registers: &'a Registers) -> Self {
-        let service = Service { subject: "comparisons of registers", stub: Link::group_stub };
-        Self::of(registers, service, "coterie.v1.RegisterGroups/Dump", Kind::Read)
-    }
-
     pub(super) fn on_group(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
-        let subject = "transactions and queries of register groups";
-        Self::of(registers, Service { subject, stub: Link::group_stub }, method, kind)
+        Self::of(registers, Link::group_stub, method, kind)
     }
 }
 
 impl<'a, S> Call<'a, S> {
-    fn of(registers: &'a Registers, service: Service<S>, method: &'static str, kind: Kind) -> Self {
+    fn of(
+        registers: &'a Registers,
+        stub: fn(&Link) -> S,
+        method: &'static str,
+        kind: Kind,
+    ) -> Self {
         let timeout = registers.timeout;
         let until = within(timeout.saturating_add(kind.hold()));
-        Self { client: &registers.client, service, method, kind, timeout, until }
+        Self { client: &registers.client, stub, method, kind, timeout, until }
     }
 
     /// `send` adds the message to a request, and sends it.
@@ -176,13 +161,7 @@ impl<'a, S> Call<'a, S> {
             if !error.outcome_is_known() {
                 doubt = Some(error.clone());
             }
-            // One node may be behind the cluster's feature level for a moment.
-            let shows_support = |it: &mut Error| it.is_an_answer() && !it.lacks_registers();
-            let error =
-                told.take_if(|it| error.lacks_registers() && shows_support(it)).unwrap_or(error);
-            let may_help = is_transient(&error)
-                || (error.lacks_registers() && tried.len() < all.len())
-                || nodes.dialer.was_outdated(credentials, &error);
+            let may_help = is_transient(&error) || nodes.dialer.was_outdated(credentials, &error);
             if !may_help
                 || self.client.leaves_to_throttle(&error, tried.len())
                 || (doubt.is_some() && self.kind == Kind::Write)
@@ -275,9 +254,8 @@ impl<'a, S> Call<'a, S> {
         F: Fn(S, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
-        let subject = self.service.subject;
         let clock = self.prepare(link, patience).await;
-        let clock = clock.map_err(|status| Failed::of(status, node, subject, false))?;
+        let clock = clock.map_err(|status| Failed::of(status, node, false))?;
         let end = self.until.min(within(patience.saturating_add(self.kind.hold())));
         let (mut request, limit) = (Request::new(()), time_until(end));
         if self.kind != Kind::Scan {
@@ -289,13 +267,13 @@ impl<'a, S> Call<'a, S> {
         node.expect(request.metadata_mut());
         let span = Attempt::begin(self.method, &node.address);
         span.tell(request.metadata_mut());
-        let answer = match timeout_at(end, send((self.service.stub)(link), request)).await {
+        let answer = match timeout_at(end, send((self.stub)(link), request)).await {
             Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
             Ok(answer) => answer,
             Err(_) => Err(silent(limit)),
         };
         span.end(&answer);
-        let answer = answer.map_err(|status| Failed::of(status, node, subject, self.kind.writes()));
+        let answer = answer.map_err(|status| Failed::of(status, node, self.kind.writes()));
         if let Err(Failed { error, .. }) = &answer
             && self.kind.expires()
             && !error.outcome_is_known()
@@ -323,18 +301,9 @@ impl<'a, S> Call<'a, S> {
 
 impl Failed {
     /// `writes` tells whether a write was handed to the transport.
-    fn of(status: Status, node: &Node, subject: &str, writes: bool) -> Self {
-        let address = &node.address;
-        if status.code() == Code::Unimplemented {
-            let message = format!(
-                "the node at {address} does not serve {subject} and needs an upgrade; they work \
-                 once every node is upgraded"
-            );
-            let error = Error::concluded(Code::FailedPrecondition, "UPGRADE_REQUIRED", message);
-            return Self { error, is_turned_away: false };
-        }
+    fn of(status: Status, node: &Node, writes: bool) -> Self {
         let is_refused = was_refused_by_transport(&status);
-        let error = Error::from_status(status, address, writes && !is_refused);
+        let error = Error::from_status(status, &node.address, writes && !is_refused);
         let is_starting = ["NOT_FOUNDED", "NOT_SERVING"].contains(&error.reason());
         Self { is_turned_away: is_refused || is_starting || error.was_turned_away(), error }
     }

@@ -9,7 +9,7 @@ use super::step::{OnRange, Step, TransactionOutcome};
 use crate::client::error::Error;
 use crate::proto::{CommitRequest, TransactRequest, TransactResponse};
 
-/// Uses the older method if that can carry the steps.
+/// Uses `Transact` if that can carry the steps, and otherwise `Commit`.
 pub(super) async fn commit(
     registers: &Registers,
     group: Bytes,
@@ -34,7 +34,7 @@ pub(super) async fn commit(
             group,
             steps: steps.iter().map(Step::to_commit_step).collect::<Result<_, _>>()?,
         };
-        let call = Call::with_ranges(registers, "coterie.v1.RegisterGroups/Commit", kind(&steps));
+        let call = Call::on_group(registers, "coterie.v1.RegisterGroups/Commit", kind(&steps));
         call.run(|mut stub, request| {
             let request = request.map(|()| message.clone());
             async move { stub.commit(request).await }

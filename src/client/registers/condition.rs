@@ -17,7 +17,7 @@ pub enum Condition {
     /// The register has this value.
     Value(Bytes),
     /// The register is a counter of at least this. An absent one counts as 0, and any other value fails with
-    /// the reason `NOT_AN_INTEGER`. This condition and the next two need feature level 7.
+    /// the reason `NOT_AN_INTEGER`.
     AtLeast(i64),
     /// The register is a counter of at most this.
     AtMost(i64),

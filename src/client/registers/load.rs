@@ -20,10 +20,6 @@ use crate::protocol::register;
 
 /// The pause after a call has failed at every node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The feature level rises within seconds once every node supports it.
-const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(10);
-/// How long a node may be behind the cluster's feature level.
-const LEVEL_SPREADS_WITHIN: Duration = Duration::from_secs(2);
 
 /// A value to store in a register.
 pub(crate) struct Load {
@@ -78,8 +74,8 @@ impl Registers {
             async move { stub.load_many(request).await }
         };
         let call =
-            || Call::with_ranges(self, "coterie.v1.RegisterGroups/LoadMany", Kind::Load).run(&send);
-        persist(patience, LEVEL_SPREADS_WITHIN, || throttled(self, &call)).await
+            || Call::on_group(self, "coterie.v1.RegisterGroups/LoadMany", Kind::Load).run(&send);
+        persist(patience, || throttled(self, &call)).await
     }
 
     /// Stores a value, and retries for `patience`, even after an unknown outcome. Returns `None` if
@@ -101,7 +97,7 @@ impl Registers {
             }
             Call::throttled(self, "coterie.v1.Registers/Load", Kind::Load, &send).await.map(Some)
         };
-        persist(patience, LEVEL_SPREADS_WITHIN, call).await
+        persist(patience, call).await
     }
 
     /// Reads a register of any database and type, and retries for `patience`.
@@ -115,28 +111,23 @@ impl Registers {
             let message = RegisterDumpRequest { key: name.clone(), database: database.into() };
             async move { stub.dump(request.map(|()| message)).await }
         };
-        let call = || Call::for_dump(self).run(&send);
-        persist(patience, LEVEL_SPREADS_WITHIN, || throttled(self, &call)).await
+        let call = || Call::on_group(self, "coterie.v1.RegisterGroups/Dump", Kind::Read).run(&send);
+        persist(patience, || throttled(self, &call)).await
     }
 
-    /// A node's `limits.value_bytes`. It retries for `patience`, and waits briefly for the cluster to
-    /// support registers.
+    /// A node's `limits.value_bytes`. It retries for `patience`.
     pub(crate) async fn value_bytes_max(&self, patience: Duration) -> Result<usize, Error> {
         let send = |mut stub: Stub, request: Request<()>| async move {
             stub.limits(request.map(|()| RegisterLimitsRequest {})).await
         };
         let call = || Call::throttled(self, "coterie.v1.Registers/Limits", Kind::Read, send);
-        let limits = persist(patience, LEVEL_RISES_WITHIN, call).await?;
+        let limits = persist(patience, call).await?;
         Ok(limits.value_bytes.try_into().unwrap_or(usize::MAX))
     }
 }
 
 /// Repeats a call through an outage. The throttle has already waited out an overload.
-async fn persist<R, Called>(
-    patience: Duration,
-    for_feature_level: Duration,
-    call: impl Fn() -> Called,
-) -> Result<R, Error>
+async fn persist<R, Called>(patience: Duration, call: impl Fn() -> Called) -> Result<R, Error>
 where
     Called: Future<Output = Result<R, Error>>,
 {
@@ -148,14 +139,7 @@ where
         };
         // A load balancer can report a lost node with any code that maps to `Internal`.
         let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused);
-        let limit = if error.lacks_registers() {
-            patience.min(for_feature_level)
-        } else if is_final || error.is_overload() || error.is_denial() {
-            Duration::ZERO
-        } else {
-            patience
-        };
-        if began.elapsed() >= limit {
+        if is_final || error.is_overload() || error.is_denial() || began.elapsed() >= patience {
             return Err(error);
         }
         sleep(RETRY_PAUSE).await;

@@ -4,8 +4,7 @@
 //! The registers of a [`Group`] can be changed in one transaction, and read in order.
 //!
 //! Writes carry no request ID, so the client resends one only if that cannot apply it twice. After
-//! any other timeout or broken connection, [`Error::outcome_is_known`] is false. A cluster that has
-//! no registers yet fails every call with the reason `UPGRADE_REQUIRED`.
+//! any other timeout or broken connection, [`Error::outcome_is_known`] is false.
 //!
 //! ```no_run
 //! use std::time::Duration;

@@ -276,7 +276,7 @@ impl Items {
     }
 
     /// Identifies the items that were read, and the part of the range that they cover. `None` unless they came in
-    /// one page, and below feature level 7.
+    /// one page.
     #[must_use]
     pub fn range_version(&self) -> Option<RangeVersion> {
         (self.pages == 1 && !self.range_version.is_empty())

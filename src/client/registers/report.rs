@@ -14,7 +14,7 @@ pub(crate) struct GroupReport {
     pub(crate) changed: BTreeSet<Bytes>,
     /// The partitions in which other keys with a hash tag may show half of a transaction.
     pub(crate) split_partitions: u32,
-    /// Whether a node that makes no reports has shown an item.
+    /// Whether a scan without reports, which is one at ONE, has shown an item.
     pub(crate) is_unchecked: bool,
 }
 
@@ -54,8 +54,7 @@ impl GroupReport {
                 .to_owned()
         });
         let unchecked = self.is_unchecked.then(|| {
-            "register groups may show half of a transaction, because they were read at ONE or through \
-             a node of an older release"
+            "register groups may show half of a transaction, because they were read at ONE"
                 .to_owned()
         });
         [changed, split, unchecked].into_iter().flatten().collect()

@@ -11,8 +11,8 @@ use crate::client::error::Error;
 use crate::client::link::Stub;
 use crate::client::partial::Partial;
 use crate::proto::{
-    ALLOW_PARTIAL, GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse,
-    RegisterType, SCAN_CONSISTENCY,
+    GROUP_REPORTS, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
+    SCAN_CONSISTENCY,
 };
 use crate::register_item;
 
@@ -134,9 +134,9 @@ impl Scan {
         };
         let reported = self.report.on_page(&mut page, self.gets_reports);
         reported.map_err(|status| Error::from_status(status, "", false))?;
-        if let Some(partial) = &mut self.partial {
+        if let Some(partial) = &self.partial {
             partial
-                .on_progress(&mut page.page_token, page.partitions_done, page.partitions_total)
+                .on_page(&mut page.page_token, page.partitions_total)
                 .map_err(|status| Error::from_status(status, "", false))?;
         }
         self.has_ended = page.page_token.is_empty();
@@ -166,18 +166,18 @@ impl Scan {
             request.metadata_mut().insert(SCAN_CONSISTENCY, consistency.into());
             request.metadata_mut().insert(GROUP_REPORTS, MetadataValue::from_static("true"));
             if is_partial {
-                request.metadata_mut().insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
+                Partial::request(request.metadata_mut());
             }
             let (metadata, mut stream, extensions) =
                 stub.scan(request.map(|()| message.clone())).await?.into_parts();
+            if is_partial {
+                Partial::check_response(&metadata)?;
+            }
             let page = next_page(&mut stream, &message.page_token).await?;
             Ok(Response::from_parts(metadata.clone(), (metadata, stream, page), extensions))
         };
         let (metadata, stream, page) =
             Call::throttled(&self.registers, "coterie.v1.Registers/Scan", Kind::Scan, send).await?;
-        if let Some(partial) = &mut self.partial {
-            partial.on_response(&metadata);
-        }
         (self.stream, self.gets_reports) = (Some(stream), metadata.contains_key(GROUP_REPORTS));
         Ok(page)
     }

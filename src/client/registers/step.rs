@@ -119,7 +119,7 @@ impl Step {
         Self { on_range: Some(Box::new(on_range)), ..Self::new(Bytes::new(), None) }
     }
 
-    /// Whether a node below feature level 7 can run it.
+    /// Whether `Transact` can carry it.
     pub(super) fn is_basic(&self) -> bool {
         self.on_range.is_none() && self.condition.as_ref().and_then(Condition::bounds).is_none()
     }

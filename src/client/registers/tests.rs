@@ -147,7 +147,6 @@ impl RegisterGroups for Script {
         Ok(answer.map(|it| proto::TransactResponse { succeeded: it.succeeded, results: vec![] }))
     }
 
-    /// As an older build answers.
     async fn commit(&self, _: Request<proto::CommitRequest>) -> Answer<proto::TransactResponse> {
         Err(Status::unimplemented(""))
     }
@@ -166,7 +165,6 @@ impl RegisterGroups for Script {
         Err(Status::unimplemented(""))
     }
 
-    /// As an older build answers.
     async fn query(
         &self,
         _: Request<proto::RegisterQueryRequest>,
@@ -271,14 +269,6 @@ async fn a_transaction_settles_an_unknown_outcome_only_with_proof() {
 async fn a_count_adds_up_its_responses() {
     let (registers, _) = scripted([]).await;
     assert_eq!(registers.group("g").count(super::Query::all()).await.unwrap(), 6);
-}
-
-#[tokio::test]
-async fn a_node_without_register_groups_asks_for_an_upgrade() {
-    let (registers, _) = scripted([]).await;
-    let error = registers.group("g").query(Query::all()).next().await.unwrap_err();
-    assert_eq!(error.reason(), "UPGRADE_REQUIRED");
-    assert!(error.message().contains("register groups and needs an upgrade"), "{error}");
 }
 
 #[tokio::test]
@@ -390,19 +380,4 @@ async fn a_scan_resumes_after_its_last_page() {
         keys.extend(page.into_iter().map(|entry| entry.key));
     }
     assert_eq!(keys, ["k", "kk", "kkk"]);
-}
-
-#[tokio::test]
-async fn a_server_without_the_service_needs_an_upgrade() {
-    let (listener, address) = listen().await;
-    let server = tonic::transport::Server::builder()
-        .add_service(tonic_health::server::health_reporter().1)
-        .serve_with_incoming(TcpListenerStream::new(listener));
-    tokio::spawn(server);
-    let registers = connect(address);
-    let errors = [registers.set("k", "v").await.err(), registers.scan("").next().await.err()];
-    for error in errors.map(Option::unwrap) {
-        assert_eq!((error.reason(), error.outcome_is_known()), ("UPGRADE_REQUIRED", true));
-        assert!(error.message().contains("needs an upgrade"), "{error}");
-    }
 }

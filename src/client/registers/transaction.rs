@@ -93,7 +93,7 @@ impl Group {
     }
 }
 
-/// Steps on ranges need feature level 7. A transaction can have 16, whose items must fit one
+/// A transaction can have 16 steps on ranges, whose items must fit one
 /// [snapshot](Group::query) together. Their queries must have no limit, page token or empty bound.
 impl Step {
     /// Runs the transaction only if the range of `query` has no item.

@@ -271,7 +271,7 @@ impl View {
 
     /// The same view, of the cluster with this fingerprint.
     #[must_use]
-    pub(crate) fn with_fingerprint(self, fingerprint: u128) -> Self {
+    pub fn with_fingerprint(self, fingerprint: u128) -> Self {
         Self { fingerprint: Some(fingerprint), ..self }
     }
 
