@@ -4,6 +4,7 @@
 //! partition, so they are collected until it ends.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -45,11 +46,31 @@ pub(super) struct Unit {
 /// Holds each kind of work until it makes a batch.
 struct Sorter {
     sender: mpsc::Sender<anyhow::Result<Work>>,
-    single: (Vec<Entry>, usize),
-    units: Vec<Unit>,
+    singles: SingleBatch,
+    units: UnitBatch,
+    /// The register group that the latest entry belongs to.
     group: Option<Unit>,
-    tagged: (BTreeMap<Bytes, Unit>, usize),
+    tagged: TaggedKeys,
+}
+
+#[derive(Default)]
+struct SingleBatch {
+    entries: Vec<Entry>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct UnitBatch {
+    units: Vec<Unit>,
+    bytes: usize,
+}
+
+/// The keys with a hash tag that one partition has shown so far.
+#[derive(Default)]
+struct TaggedKeys {
     partition: Option<Partition>,
+    by_tag: BTreeMap<Bytes, Unit>,
+    bytes: usize,
 }
 
 impl Unit {
@@ -96,8 +117,7 @@ pub(super) fn read(
     let (sender, receiver) = mpsc::channel(2);
     let (entries, manifest) = (backup.reader(), backup.manifest().clone());
     tokio::task::spawn_blocking(move || {
-        let (single, units, tagged) = Default::default();
-        let mut sorter = Sorter { sender, single, units, group: None, tagged, partition: None };
+        let mut sorter = Sorter::new(sender);
         if let Err(error) = sorter.run(entries, &manifest, is_wanted) {
             _ = sorter.sender.blocking_send(Err(error));
         }
@@ -106,6 +126,16 @@ pub(super) fn read(
 }
 
 impl Sorter {
+    fn new(sender: mpsc::Sender<anyhow::Result<Work>>) -> Self {
+        Self {
+            sender,
+            singles: SingleBatch::default(),
+            units: UnitBatch::default(),
+            group: None,
+            tagged: TaggedKeys::default(),
+        }
+    }
+
     fn run(
         &mut self,
         mut entries: Entries,
@@ -135,33 +165,24 @@ impl Sorter {
                     }
                 }
             } else if let Some(tag) = entry.tag() {
-                let partition = Some(entry.partition(partitions));
-                if self.partition != partition || self.tagged.1 > TAGGED_BYTES_MAX {
+                let partition = entry.partition(partitions);
+                if !self.tagged.has_room_for(partition) {
                     self.end_tags();
                 }
-                (self.partition, self.tagged.1) = (partition, self.tagged.1 + entry.bytes());
-                self.tagged
-                    .0
-                    .entry(tag.clone())
-                    .or_insert_with(|| Unit::new(tag, false))
-                    .push(entry);
+                self.tagged.push(partition, tag, entry);
             } else {
                 self.add_single(entry);
             }
         }
         self.group.take().into_iter().for_each(|unit| self.add_unit(unit));
         self.end_tags();
-        for work in [
-            Work::Single(std::mem::take(&mut self.single.0)),
-            Work::Units(std::mem::take(&mut self.units)),
-        ] {
-            _ = self.sender.blocking_send(Ok(work));
-        }
+        self.send_singles();
+        self.send_units();
         Ok(())
     }
 
     fn end_tags(&mut self) {
-        for mut unit in std::mem::take(&mut self.tagged).0.into_values() {
+        for mut unit in take(&mut self.tagged).by_tag.into_values() {
             match unit.head.len() {
                 1 => self.add_single(unit.head.remove(0)),
                 _ => self.add_unit(unit),
@@ -170,19 +191,40 @@ impl Sorter {
     }
 
     fn add_single(&mut self, entry: Entry) {
-        self.single.1 += entry.bytes();
-        self.single.0.push(entry);
-        if self.single.0.len() >= BATCH_KEYS || self.single.1 >= BATCH_BYTES {
-            _ = self.sender.blocking_send(Ok(Work::Single(std::mem::take(&mut self.single).0)));
+        let batch = &mut self.singles;
+        batch.bytes += entry.bytes();
+        batch.entries.push(entry);
+        if batch.entries.len() >= BATCH_KEYS || batch.bytes >= BATCH_BYTES {
+            self.send_singles();
         }
     }
 
     fn add_unit(&mut self, unit: Unit) {
-        self.units.push(unit);
-        if self.units.len() >= BATCH_UNITS
-            || self.units.iter().map(|it| it.bytes).sum::<usize>() >= BATCH_BYTES
-        {
-            _ = self.sender.blocking_send(Ok(Work::Units(std::mem::take(&mut self.units))));
+        let batch = &mut self.units;
+        batch.bytes += unit.bytes;
+        batch.units.push(unit);
+        if batch.units.len() >= BATCH_UNITS || batch.bytes >= BATCH_BYTES {
+            self.send_units();
         }
+    }
+
+    fn send_singles(&mut self) {
+        _ = self.sender.blocking_send(Ok(Work::Single(take(&mut self.singles).entries)));
+    }
+
+    fn send_units(&mut self) {
+        _ = self.sender.blocking_send(Ok(Work::Units(take(&mut self.units).units)));
+    }
+}
+
+impl TaggedKeys {
+    fn has_room_for(&self, partition: Partition) -> bool {
+        self.partition == Some(partition) && self.bytes <= TAGGED_BYTES_MAX
+    }
+
+    fn push(&mut self, partition: Partition, tag: Bytes, entry: Entry) {
+        self.partition = Some(partition);
+        self.bytes += entry.bytes();
+        self.by_tag.entry(tag.clone()).or_insert_with(|| Unit::new(tag, false)).push(entry);
     }
 }
