@@ -23,7 +23,7 @@ pub enum Exit {
     Degraded = 4,
     /// Time ran out; whether the write took place is unknown.
     Unknown = 5,
-    /// A backup may hold half of a transaction, or lack acknowledged writes.
+    /// A backup, export or scan may hold half of a transaction, or a backup may lack acknowledged writes.
     NotWhole = 8,
 }
 
@@ -32,9 +32,6 @@ impl From<Exit> for ExitCode {
         Self::from(exit as u8)
     }
 }
-
-/// The exit code of a backup or an export that is kept, but has a register group that changed while it was read.
-pub(super) const GROUP_CHANGED: u8 = 8;
 
 /// An error with the exit code that it should end the process with.
 #[derive(Debug, thiserror::Error)]

@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::args::{self, Consistency, Target};
 use super::exit::{self, Coded, Exit};
 use super::local_path;
+use super::torn::Torn;
 use crate::client::{Error as CallError, FullScan, Options, ScanOptions};
 use crate::term::{self, Output};
 use crate::transfer::export::{run, to_file};
@@ -95,7 +96,7 @@ struct Document {
 ///
 /// # Errors
 /// If the cluster cannot be read, or the file cannot be written.
-pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> {
+pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     let format = Format::choose(args.format, &args.file);
     let format = if args.group_columns { format.with_group_columns() } else { format };
     let started = Instant::now();
@@ -135,12 +136,8 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> 
     let summary = summary.map_err(|error| failure(error, args.allow_partial))?;
     let report = gaps.as_ref().map(Report::of);
     let is_complete = report.as_ref().is_none_or(|report| report.complete);
-    let is_torn = !summary.torn.is_empty() && !args.allow_torn;
-    let exit = match (is_complete, is_torn) {
-        (true, false) => Exit::Ok.into(),
-        (true, true) => exit::GROUP_CHANGED.into(),
-        (false, _) => Exit::Degraded.into(),
-    };
+    let torn = Torn { reasons: &summary.torn, is_allowed: args.allow_torn };
+    let exit = if is_complete { torn.exit() } else { Exit::Degraded };
     if args.output == Output::Json {
         term::note(serde_json::to_string(&Document { summary, report })?);
         return Ok(exit);
@@ -159,9 +156,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<std::process::ExitCode> 
         ));
     }
     summary.notes().for_each(|note| term::note(format_args!("note: {note}")));
-    let (kind, advice) =
-        if is_torn { ("error", "; to accept that, use --allow-torn") } else { ("note", "") };
-    summary.torn.iter().for_each(|why| term::note(format_args!("{kind}: {why}{advice}")));
+    torn.report();
     report.iter().for_each(Report::warn);
     Ok(exit)
 }

@@ -68,6 +68,7 @@ mod sim;
 mod status;
 mod suggestion;
 mod top;
+mod torn;
 mod value;
 mod zone_lookup;
 
@@ -231,7 +232,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         // It has exit codes that `Exit` lacks.
         Command::Register(args) => return on_one_thread(register::register(args)),
         Command::Import(args) => on_one_thread(import::import(args)),
-        Command::Export(args) => return on_one_thread(export::export(args)),
+        Command::Export(args) => on_one_thread(export::export(args)),
         Command::Backup(args) => return on_one_thread(backup::backup(args)),
         Command::Restore(args) => return on_one_thread(restore::restore(args)),
         Command::Salvage(args) => salvage::salvage(&args),

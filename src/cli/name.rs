@@ -13,11 +13,18 @@ use crate::{item, term};
 /// A key or an item, as it was typed.
 #[derive(Args, Debug)]
 pub(super) struct NameArgs {
-    /// The key, 1 to 4096 bytes; with --sort, the group
+    /// The key, 1 to 4096 bytes; with --sort, the group (219 bytes with the sort key)
     pub(super) key: OsString,
-    /// The sort key of an item in the group KEY; the two can have 219 bytes together
+    #[command(flatten)]
+    sort: SortArgs,
+}
+
+/// The flags that make a name that of an item.
+#[derive(Args, Debug)]
+pub(super) struct SortArgs {
+    /// The sort key of an item in the group KEY
     #[arg(long, allow_negative_numbers = true)]
-    sort: Option<OsString>,
+    pub(super) sort: Option<OsString>,
     /// The sort key is a number; encode it as `coterie import` does
     #[arg(long, requires = "sort")]
     numeric: bool,
@@ -34,11 +41,19 @@ pub(super) struct Name {
     pub(super) label: String,
 }
 
+impl SortArgs {
+    /// # Errors
+    /// As [`sort_key`].
+    pub(super) fn parse(&self) -> anyhow::Result<Option<Bytes>> {
+        self.sort.as_ref().map(|sort| sort_key(sort, self.numeric)).transpose()
+    }
+}
+
 impl NameArgs {
     /// # Errors
     /// As [`sort_key`].
     pub(super) fn sort(&self) -> anyhow::Result<Option<Bytes>> {
-        self.sort.as_ref().map(|sort| sort_key(sort, self.numeric)).transpose()
+        self.sort.parse()
     }
 
     /// # Errors

@@ -28,7 +28,7 @@ use crate::backup::restore::Extremes;
 use crate::backup::restore_marker::Marker;
 use crate::backup::restore_target::{Conflict, Mode, Named, Restore, Restored};
 use crate::backup::selection::{Pattern, Selection};
-use crate::backup::{Backup, Entry, KeySpace, restore_registers};
+use crate::backup::{Backup, Entry, KeySpace};
 use crate::client::Client;
 use crate::collections::ColdSort as _;
 use crate::item::{exact_label, item_of, printable};

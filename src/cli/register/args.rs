@@ -297,12 +297,8 @@ Examples:
 pub(super) struct Subject {
     /// The register's key, at most 4095 bytes; with --sort, the register group
     key: OsString,
-    /// The sort key of an item in the register group KEY
-    #[arg(long, allow_negative_numbers = true)]
-    sort: Option<OsString>,
-    /// The sort key is a number; encode it as `coterie import` does
-    #[arg(long, requires = "sort")]
-    numeric: bool,
+    #[command(flatten)]
+    item: name::SortArgs,
     #[command(flatten)]
     pub(super) target: Target,
     /// Timeout for each request, including retries
@@ -472,12 +468,8 @@ pub(super) struct SuperviseArgs {
 impl Subject {
     /// The cluster's registers, and the key.
     pub(super) fn open(&self) -> anyhow::Result<(Registers, Bytes)> {
-        let key = register_key(&self.key, self.sort()?)?;
+        let key = register_key(&self.key, self.item.parse()?)?;
         Ok((self.target.client(self.options())?.registers(), key))
-    }
-
-    fn sort(&self) -> anyhow::Result<Option<Bytes>> {
-        self.sort.as_ref().map(|sort| name::sort_key(sort, self.numeric)).transpose()
     }
 
     pub(super) fn options(&self) -> Options {
@@ -486,9 +478,9 @@ impl Subject {
 
     pub(super) fn sought(&self, intent: Intent) -> Sought<'_> {
         Sought {
-            holder: if self.sort.is_some() { Holder::RegisterGroup } else { Holder::Register },
+            holder: if self.item.sort.is_some() { Holder::RegisterGroup } else { Holder::Register },
             name: name::bytes_of(&self.key),
-            sort: self.sort().unwrap_or_default(),
+            sort: self.item.parse().unwrap_or_default(),
             intent,
             target: &self.target,
         }
@@ -497,7 +489,7 @@ impl Subject {
     /// The key, for a message.
     pub(super) fn name(&self) -> String {
         let key = name::shown(&self.key);
-        match &self.sort {
+        match &self.item.sort {
             Some(sort) => format!("{} of group {key}", name::shown(sort)),
             None => key,
         }

@@ -7,11 +7,12 @@ use anyhow::Context as _;
 
 use super::args::ScanArgs;
 use super::listing::Listed;
-use crate::cli::exit::{Exit, GROUP_CHANGED};
+use crate::cli::exit::Exit;
 use crate::cli::key_space::KeySpace;
 use crate::cli::name::bytes_of;
 use crate::cli::namesakes::{not_found, note_on_prefix};
 use crate::cli::scan::ScanOutput;
+use crate::cli::torn::Torn;
 use crate::client::Options;
 use crate::client::registers::Entry;
 use crate::term;
@@ -33,16 +34,10 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
         }
         out.flush()?;
     }
-    let warnings = scan.report.warnings();
-    if !warnings.is_empty() && !args.allow_torn {
-        term::note(format_args!(
-            "error: {}. To accept that, pass --allow-torn",
-            warnings.join("; ")
-        ));
-        return Ok(GROUP_CHANGED.into());
-    }
-    for warning in warnings {
-        term::note(format_args!("warning: {warning}"));
+    let torn = Torn { reasons: &scan.report.warnings(), is_allowed: args.allow_torn };
+    torn.report();
+    if torn.exit() != Exit::Ok {
+        return Ok(torn.exit().into());
     }
     if shown == 0 {
         let note = note_on_prefix(KeySpace::REGISTERS, &prefix, &client, &args.target).await;
