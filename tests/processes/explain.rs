@@ -90,9 +90,7 @@ async fn set(cluster: &Cluster, node: usize, value: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
-    // A comparison would repair the stale replica before it is seen. From feature level 5, a restart starts one.
-    let settings = "[anti_entropy]\ninterval = \"24h\"\n[upgrade]\nmax_feature_level = 4\n";
-    let mut cluster = Cluster::start_with(3, &format!("{settings}{FULL_SIZE}")).await;
+    let mut cluster = Cluster::start_with(3, FULL_SIZE).await;
     let explained = explain(&cluster, &[0]).await;
     assert_eq!(explained.code, Some(3), "{}", explained.verdict());
 
@@ -129,6 +127,8 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     // Back, while the one that keeps its hint is away: stale, and the hint's holder is unknown.
     let keeper = usize::from(holder == "node-1");
     let other = 1 - keeper;
+    // A full disk keeps it from catching up before it is seen.
+    cluster.place_mut(2).environment.push(("COTERIE__STORAGE__MIN_FREE", "1000TiB".into()));
     cluster.start_nodes([other, 2]).await;
     let stale = explain(&cluster, &[2, other]).await;
     assert_eq!(stale.code, Some(4));
@@ -142,7 +142,9 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     assert_eq!(stale.home("node-2")["hash"], first.home("node-2")["hash"]);
 
     // All are back: the hint is handed over.
-    cluster.start_nodes([keeper]).await;
+    cluster.kill(2);
+    cluster.place_mut(2).environment.pop();
+    cluster.start_nodes([keeper, 2]).await;
     cluster.wait_without_hints().await;
     let whole = agreed(&cluster).await;
     cluster.kill_at_once(&[0, 1, 2]);

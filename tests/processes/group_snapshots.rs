@@ -1,4 +1,4 @@
-//! Register groups as queries, backups and restores see them, and the steps that need feature level 7.
+//! Register groups as queries, backups and restores see them, and steps on ranges and counters.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;

@@ -48,9 +48,9 @@ async fn run(cluster: &Cluster, line: &str) -> Said {
 }
 
 /// Four nodes with data.
-async fn prepare(state: State, more: &str) -> Cluster {
+async fn prepare(state: State) -> Cluster {
     let delay = if state == State::Healed { "heal_after = \"5s\"\n" } else { "" };
-    let mut cluster = Cluster::start_part(4, 4, Threads::One, &format!("{delay}{more}")).await;
+    let mut cluster = Cluster::start_part(4, 4, Threads::One, delay).await;
     write(&cluster, "old").await;
     run(&cluster, "coterie status --exit-when-healthy").await.exits(0);
     if state != State::Up {
@@ -125,7 +125,7 @@ fn start_empty(cluster: &mut Cluster, state: State) {
 
 async fn replace_the_node(state: State) {
     let commands = code(section(REPLACE, "Replace the node under the same name"), "coterie status");
-    let mut cluster = prepare(state, "").await;
+    let mut cluster = prepare(state).await;
     start_empty(&mut cluster, state);
     run(&cluster, commands[0]).await.exits(0);
     assert_whole(&mut cluster, NODES).await;
@@ -134,7 +134,7 @@ async fn replace_the_node(state: State) {
 /// The test plays the part of Kubernetes.
 async fn replace_the_volume(state: State) {
     let commands = code(section(KUBERNETES, "Replace a pod or its volume"), "kubectl -n coterie ");
-    let (mut cluster, mut is_replaced) = (prepare(state, "").await, false);
+    let (mut cluster, mut is_replaced) = (prepare(state).await, false);
     for command in commands.iter().map(|it| it.replace("coterie-1", "node-2")) {
         match command.split_once(" -- ") {
             Some((_, inner)) => _ = run(&cluster, inner).await.exits(0),
@@ -149,14 +149,11 @@ async fn replace_the_volume(state: State) {
     assert_whole(&mut cluster, NODES).await;
 }
 
-/// A limit on the feature level stands for the old build. Below level 6, nothing heals.
+/// This build also plays the old one.
 async fn upgrade(state: State) {
-    let limit = if state == State::Healed { "" } else { "[upgrade]\nmax_feature_level = 5\n" };
     let page = section(UPGRADES, "Upgrade a cluster");
-    let [can_restart, _check, status, heal, ..] = code(page, "coterie ")[..] else {
-        panic!("{page}")
-    };
-    let mut cluster = prepare(state, limit).await;
+    let [can_restart, _check, status, ..] = code(page, "coterie ")[..] else { panic!("{page}") };
+    let mut cluster = prepare(state).await;
     if state == State::Down {
         for command in code(section(REPLACE, "Remove the node"), "coterie ")
             .iter()
@@ -171,20 +168,16 @@ async fn upgrade(state: State) {
         if node != NODE || state == State::Up {
             cluster.kill(node);
         }
-        let more = &mut cluster.place_mut(node).more;
-        *more = more.replace(limit, "");
         cluster.spawn(node);
         run(&cluster, status).await.exits(0);
     }
-    until_status(&cluster, |status| status["feature_level"] == 7).await;
-    run(&cluster, heal).await.exits(0);
     assert_whole(&mut cluster, nodes.count()).await;
 }
 
 /// Nodes 0 and 1 are put back to snapshots.
 async fn recover(state: State) {
     let page = section(RECOVERY, "Resume from snapshots");
-    let mut cluster = prepare(if state == State::Down { State::Up } else { state }, "").await;
+    let mut cluster = prepare(if state == State::Down { State::Up } else { state }).await;
     let snapshot = |cluster: &Cluster, node: usize| cluster.dir().join(format!("snapshot-{node}"));
     for node in [0, 1] {
         cluster.kill(node);
@@ -256,7 +249,7 @@ async fn a_cluster_resumes_from_snapshots_with_a_node_in_any_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long soak: two clusters"]
 async fn the_advised_salvage_saves_the_data_of_a_lost_majority() {
-    let mut cluster = prepare(State::Down, "").await;
+    let mut cluster = prepare(State::Down).await;
     cluster.kill(3);
     let way = advised(&cluster, "salvage").await;
     cluster.kill_at_once(&[0, 1]);

@@ -285,21 +285,6 @@ async fn a_transaction_may_reach_each_limit_and_is_refused_whole_beyond_it() {
     assert_eq!(sorts(&full.query(Query::all()).collect().await.unwrap()), ["0", "1", "2", "3"]);
 }
 
-#[tokio::test]
-async fn an_older_feature_level_refuses_transactions_and_queries_but_serves_single_items() {
-    let cluster = Cluster::start_with(1, "[upgrade]\nmax_feature_level = 5\n").await;
-    let group = cluster.client_of(0).registers().group("g");
-    wait_until(LONG, "no registers", async || group.set("a", "1").await.is_ok()).await;
-    for error in [
-        group.transact([Step::set("a", "2")]).await.unwrap_err(),
-        group.query(Query::all()).next().await.unwrap_err(),
-    ] {
-        let parts = ["register groups need feature level 6", &cluster.place(0).name];
-        assert_refused(&error, "UPGRADE_REQUIRED", &parts);
-    }
-    assert_eq!(group.get("a").await.unwrap().unwrap().value, "1");
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_nothing_is_served_and_no_transaction_is_torn() {
     let mut cluster = Cluster::start(3).await;

@@ -153,27 +153,13 @@ async fn a_backup_and_a_salvage_restore_the_registers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_cannot_take_the_registers_gets_nothing_and_is_still_backed_up() {
+async fn a_cluster_whose_value_limit_is_too_low_gets_nothing_unless_oversized_registers_are_skipped()
+ {
     let (source, dir) = (Cluster::start_with(1, SMALL).await, folder());
-    let [backup, old] = ["backup", "old"].map(|name| path(&dir, name));
+    let backup = path(&dir, "backup");
     fill(&source).await;
     run(&source, &["backup", &backup]).await.exits(0);
     drop(source);
-
-    let held = Cluster::start_with(1, &format!("{SMALL}[upgrade]\nmax_feature_level = 2\n")).await;
-    let said = run(&held, &["restore", &backup, "--overwrite", "--timeout", "2s"]).await.exits(1);
-    assert_says(&said.err, &["nothing was written", "feature level 3"]);
-    let summary = json(&run(&held, &["backup", &old, "-o", "json"]).await.exits(0).out);
-    assert_eq!(["format", "keys"].map(|it| summary[it].clone()), [1, 0]);
-    assert_eq!(run(&held, &["export"]).await.exits(0).out, "");
-    assert_says(&run(&held, &["explain", "--register", "a"]).await.exits(1).err, &["level 3"]);
-    drop(held);
-
-    let held = Cluster::start_with(1, &format!("{SMALL}[upgrade]\nmax_feature_level = 3\n")).await;
-    let said = run(&held, &["restore", &backup, "--skip-oversized"]).await.exits(1);
-    assert_says(&said.err, &["nothing was written", "sorted sets need feature level 4"]);
-    assert!(contents(&held).await.is_empty());
-    drop(held);
 
     let small = Cluster::start_with(1, &format!("{SMALL}[limits]\nvalue_bytes = \"1KiB\"\n")).await;
     assert_says(&run(&small, &["restore", &backup]).await.exits(1).err, &["--skip-oversized"]);

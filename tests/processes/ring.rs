@@ -228,8 +228,7 @@ async fn a_dead_node_for_which_a_lost_disk_waits_is_given_up_only_with_consent()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_restarted_one_after_the_other_when_they_may_be_and_nobody_is_refused() {
-    let mut cluster =
-        Cluster::start_part(3, 3, Threads::Mixed, "[upgrade]\nmax_feature_level = 5\n").await;
+    let mut cluster = Cluster::start_part(3, 3, Threads::Mixed, "").await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "rolling");
     let began = Instant::now();
     for node in 0..3 {
@@ -246,17 +245,9 @@ async fn nodes_are_restarted_one_after_the_other_when_they_may_be_and_nobody_is_
         let (other, line) = ((node + 1) % 3, format!("can-restart node-{}", (node + 2) % 3));
         let said = type_at(&cluster, &[other], &line).await;
         assert_eq!(said.code, Some(4), "without node-{node}: {}", said.out);
-        // As in a rolling upgrade, the level rises only once the last node supports it.
-        assert!(cluster.metric(other, "coterie_feature_level").await.unwrap() <= 5.0);
-        cluster.place_mut(node).more.clear();
         cluster.spawn(node);
     }
     cluster.wait_ready().await;
-    for node in 0..3 {
-        let has_risen =
-            async || cluster.metric(node, "coterie_feature_level").await.is_ok_and(|it| it >= 6.0);
-        wait_until(CHANGED_WITHIN, "the feature level does not rise", has_risen).await;
-    }
     load.progress(100).await;
     let history = load.stop_without_failure(began).await;
     history.assert_nothing_lost(&cluster).await;

@@ -13,19 +13,10 @@ use crate::process::Signal;
 
 const KEYS: usize = 12;
 
-/// The cluster-wide feature level has risen once a node reports it.
-///
 /// A pipeline may fail if a node stalls for a replica timeout. On a busy machine, a process can wait
 /// longer than the default one for a CPU. The request timeout still spans several replica timeouts.
-async fn start_reserving(settings: &str) -> Cluster {
-    let timeouts = "[timeouts]\nreplica = \"2s\"\nrequest = \"20s\"\n";
-    let cluster = start(3, &[timeouts, settings].concat()).await;
-    for node in 0..3 {
-        let has_risen =
-            async || cluster.metric(node, "coterie_feature_level").await.is_ok_and(|it| it >= 5.0);
-        wait_until(LONG, "the feature level does not rise", has_risen).await;
-    }
-    cluster
+async fn start_patient() -> Cluster {
+    start(3, "[timeouts]\nreplica = \"2s\"\nrequest = \"20s\"\n").await
 }
 
 /// Sends the commands at once, and returns their replies. None may be an error.
@@ -45,7 +36,7 @@ async fn pipeline(redis: &mut Redis, commands: impl IntoIterator<Item = String>)
 #[tokio::test]
 #[ignore = "soak: 450 rounds of pipelines, and a restart"]
 async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer() {
-    let mut cluster = start_reserving("").await;
+    let mut cluster = start_patient().await;
     let (mut writer, mut mixed, mut single) =
         (connect(&cluster, 0).await, connect(&cluster, 1).await, connect(&cluster, 1).await);
     let (turn, is_over) = (&Cell::new(0), &Cell::new(false));
@@ -95,7 +86,7 @@ async fn a_pipeline_takes_effect_in_order_and_survives_the_restart_of_a_proposer
 /// After the restart, no node knows the sizes. Each program stops early, and some exceed their allowance.
 #[tokio::test]
 async fn large_values_and_long_replies_cause_no_error_in_a_mixed_pipeline() {
-    let mut cluster = start_reserving("").await;
+    let mut cluster = start_patient().await;
     let (mut redis, value) = (connect(&cluster, 0).await, "v".repeat(700 << 10));
     for key in 0..KEYS {
         assert_eq!(redis.set(&format!("big{key}"), &value).await, "OK");
@@ -118,28 +109,22 @@ async fn large_values_and_long_replies_cause_no_error_in_a_mixed_pipeline() {
 
 #[tokio::test]
 async fn messages_arrive_in_the_order_of_their_commits_and_of_their_connections() {
-    assert_messages_are_ordered("", "'publish'").await;
+    assert_messages_are_ordered("'publish'").await;
 }
 
 #[tokio::test]
 #[ignore = "long soak: a variation, with another script"]
 async fn a_script_that_builds_the_name_of_publish_keeps_that_order() {
-    assert_messages_are_ordered("", "'pub'..'lish'").await;
-}
-
-#[tokio::test]
-#[ignore = "long soak: a variation, at an older feature level"]
-async fn that_order_also_holds_before_proposers_report_messages() {
-    assert_messages_are_ordered("[upgrade]\nmax_feature_level = 5\n", "'pub'..'lish'").await;
+    assert_messages_are_ordered("'pub'..'lish'").await;
 }
 
 /// Each message has the writer, its own count of messages, the key, and the key's new value.
 /// `publish` is the Lua expression for the command's name.
-async fn assert_messages_are_ordered(settings: &str, publish: &str) {
+async fn assert_messages_are_ordered(publish: &str) {
     const TURNS: usize = 60;
     let message = "ARGV[1]..':'..KEYS[1]..':'..redis.call('incr', KEYS[1])";
     let script = format!("\"return redis.call({publish}, 'c', {message})\"");
-    let cluster = start_reserving(settings).await;
+    let cluster = start_patient().await;
     let mut reader = connect(&cluster, 2).await;
     reader.play("SUBSCRIBE c => [subscribe c 1]").await;
     let write = async |writer: usize| {

@@ -9,7 +9,7 @@ use crate::common::wait_until;
 use crate::process::Signal;
 use crate::turn;
 
-/// Three nodes with both listeners, at feature level 6. A request waits for a paused proposer.
+/// Three nodes with both listeners. A request waits for a paused proposer.
 async fn start_with_both_ports() -> Cluster {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     cluster.tell_all("partitions = 256\n[timeouts]\nreplica = \"2s\"\nrequest = \"20s\"\n");
@@ -17,13 +17,7 @@ async fn start_with_both_ports() -> Cluster {
         open_port(cluster.place_mut(node));
         cluster.place_mut(node).environment.push(("COTERIE__LISTEN__REDIS_CLUSTER", "auto".into()));
     }
-    let cluster = cluster.run().await;
-    for node in 0..3 {
-        let has_risen =
-            async || cluster.metric(node, "coterie_feature_level").await.is_ok_and(|it| it >= 6.0);
-        wait_until(LONG, "the feature level does not rise", has_risen).await;
-    }
-    cluster
+    cluster.run().await
 }
 
 async fn connect_in_cluster_mode(cluster: &Cluster, node: usize) -> Redis {
@@ -155,22 +149,6 @@ async fn sharded_channels_are_a_namespace_of_their_own_on_every_node_and_both_po
 
     cluster.kill_at_once(&[0, 2]);
     assert_eq!(reader.reply().await, CLOSED);
-}
-
-#[tokio::test]
-async fn sharded_channels_are_refused_and_empty_below_their_feature_level() {
-    let cluster = start(1, "[upgrade]\nmax_feature_level = 5\n").await;
-    let mut redis = connect(&cluster, 0).await;
-    wait_until(LONG, "nothing is published", async || redis.call("PUBLISH news m").await == "0")
-        .await;
-    redis
-        .play(
-            "SSUBSCRIBE news => -REFUSED
-             SPUBLISH news m => -REFUSED
-             PUBSUB SHARDNUMSUB news => [news 0]
-             PUBSUB SHARDCHANNELS => []",
-        )
-        .await;
 }
 
 #[tokio::test]

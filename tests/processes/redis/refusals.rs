@@ -6,19 +6,6 @@ use crate::common::wait_until;
 use crate::process::coterie;
 
 #[tokio::test]
-async fn new_commands_name_the_nodes_that_hold_the_level_back() {
-    let cluster = start(1, "[upgrade]\nmax_feature_level = 3\n").await;
-    let mut redis = connect(&cluster, 0).await;
-    let script = "EVAL \"redis.call('set', 'k', 1) redis.call('append', 'k', 2)\" 1 k";
-    for command in ["ZADD k 1 m", "APPEND k v", "PUBLISH news m", "SUBSCRIBE news", script] {
-        let reply = redis.call(command).await;
-        assert!(reply.starts_with("-REFUSED") && reply.contains("node-0"), "{command}: {reply}");
-    }
-    redis.play("EXISTS k => 0\nCLUSTER SLOTS => -ERR CLUSTER").await;
-    redis.play("SUBSCRIBE +sdown => [subscribe +sdown 1]").await;
-}
-
-#[tokio::test]
 async fn refusals_are_counted_and_a_refused_exec_does_not_look_like_a_conflict() {
     let cluster = start(1, "").await;
     let mut redis = connect(&cluster, 0).await;

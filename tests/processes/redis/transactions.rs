@@ -14,10 +14,10 @@ const PATIENT: &str = "[timeouts]\nreplica = \"2s\"\nrequest = \"20s\"\n";
 const NON_ATOMIC: &str = "[redis]\nallow_non_atomic = true\n";
 const TRANSFER: &str = "EVAL \"redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2])\" 2";
 
-/// Waits until the connection's node has the feature level for transactions.
+/// Waits until the connection's node serves transactions.
 pub(super) async fn until_transactions(redis: &mut Redis) {
-    let has_level = async || redis.call("EVAL_RO 'return 1' 2 {probe}a {probe}b").await == "1";
-    wait_until(LONG, "no transactions", has_level).await;
+    let serves = async || redis.call("EVAL_RO 'return 1' 2 {probe}a {probe}b").await == "1";
+    wait_until(LONG, "no transactions", serves).await;
 }
 
 async fn connect_to(address: SocketAddr) -> Redis {
@@ -91,8 +91,8 @@ async fn readers_on_any_node_never_see_half_of_a_change() {
 async fn readers_on_the_cluster_port_never_see_half_of_a_change() {
     let (cluster, mut masters) = cluster_listener::start(3).await;
     let owner = cluster_listener::owner(&mut masters, "EXISTS {t}a").await;
-    let has_level = async || masters[owner].call("MSETNX {t}probe 1").await == "1";
-    wait_until(LONG, "no transactions", has_level).await;
+    let serves = async || masters[owner].call("MSETNX {t}probe 1").await == "1";
+    wait_until(LONG, "no transactions", serves).await;
     assert_changes_are_atomic(&[cluster_listener::address(&cluster, owner); 2]).await;
     masters[owner].play("SMOVE {t}a other m => -CROSSSLOT\nRENAME {t}a other => -CROSSSLOT").await;
     masters[(owner + 1) % 3].play("RENAME {t}a {t}b => -MOVED").await;
@@ -217,32 +217,4 @@ async fn with_allow_non_atomic_a_transaction_above_the_limits_runs_key_by_key() 
     redis.play(&format!("EXEC => [{}]", ["1000000"; 5].join(" "))).await;
     redis.play(&format!("MSET {} => OK\nMGET {{t}}0 {{t}}4 => [w w]", tagged(5, " w"))).await;
     redis.play("MSETNX a 1 b 1 => -CROSSSLOT\nEXISTS a b => 0").await;
-}
-
-#[tokio::test]
-async fn below_the_feature_level_a_hash_tag_adds_no_atomicity() {
-    let cluster = start(1, "[upgrade]\nmax_feature_level = 5\n").await;
-    let mut redis = connect(&cluster, 0).await;
-    for command in [
-        "MSET {t}a 1 {t}b 1",
-        "MSETNX {t}a 1",
-        "LMOVE {t}a {t}b LEFT LEFT",
-        "WATCH {t}c {t}d",
-        "EVAL 'return 1' 2 {t}a {t}b",
-        "EVAL \"redis.call('msetnx', KEYS[1], 1)\" 1 {t}a",
-    ] {
-        let reply = redis.call(command).await;
-        assert!(reply.starts_with("-REFUSED") && reply.contains("level 6"), "{command}: {reply}");
-    }
-    let steps = "UNWATCH => OK
-        MULTI => OK
-        SET {t}a 1 => QUEUED
-        SET {t}b 1 => -REFUSED
-        EXEC => -EXECABORT
-        EVAL \"redis.call('get', '{t}b')\" 1 {t}a => -REFUSED a script can access only one key
-        SET {t}a 1 => OK
-        RENAME {t}a {t}b => OK
-        MGET {t}a {t}b => [nil 1]
-        DEL {t}a {t}b => 1";
-    redis.play(steps).await;
 }

@@ -1,4 +1,4 @@
-//! The healing policy: showing it, changing it, and a cluster that cannot have one.
+//! The healing policy: showing it and changing it.
 
 use super::session::Session;
 use crate::cluster::Cluster;
@@ -20,14 +20,4 @@ async fn the_policy_is_shown_and_changed() {
         session.run(line).await;
     }
     session.is("heal");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_below_feature_level_6_has_no_policy() {
-    let cluster = Cluster::start_with(1, "[upgrade]\nmax_feature_level = 5\n").await;
-    let mut session = Session::of(&cluster);
-    for line in ["coterie heal", "coterie heal --after 30m"] {
-        session.run(line).await;
-    }
-    session.is("heal-unsupported");
 }
