@@ -19,10 +19,6 @@ from coterie_client import _proto as proto
 SORTS = [b"", b"\0", b"a", b"a\0", b"ab", b"b", b"\xff"]
 
 
-def older_build(request, context):
-    context.abort(StatusCode.UNIMPLEMENTED, "")
-
-
 def response(sorts, token):
     return proto.QueryResponse(
         items=[{"sort": it.encode(), "context": b"seen"} for it in sorts], page_token=token
@@ -188,25 +184,6 @@ def test_a_count_agrees_with_a_query(client, group, key):
     assert group.count() == len(SORTS)
     for bounds in {"prefix": "a"}, {"gt": "", "lte": "ab"}, {"gte": "b", "lt": None}, {"lt": ""}:
         assert group.count(**bounds) == len(list(group.query(**bounds)))
-
-
-def test_a_count_goes_on_with_a_query_on_an_older_build(connect, fake):
-    first = proto.CountResponse(count=5, page_token=b"1")
-    node = fake(first, older_build, response("ab", b"2"), response("c", b""))
-    assert connect(node.address).group("g").count(prefix="p") == 8
-    assert [it.page_token for it in node.requests] == [b"", b"1", b"1", b"2"]
-    assert node.requests[-1].keys_only
-    assert node.requests[-1].range.prefix == b"p"
-
-
-def test_an_older_build_is_skipped(connect, fake):
-    old, new = fake(older_build), fake(proto.SetResponse(context=b"new"))
-    group = connect([old.address, new.address]).group("g")
-    assert [group.set("a", "v").context for _ in range(2)] == [b"new", b"new"]
-    assert old.requests[0] in new.requests
-    with pytest.raises(UnavailableError, match="older build") as caught:
-        connect(old.address, timeout=2).group("g").set("a", "v")
-    assert caught.value.reason == "UPGRADE_REQUIRED"
 
 
 def test_a_failed_range_delete_tells_whether_it_may_have_deleted(connect, fake):

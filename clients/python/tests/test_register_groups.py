@@ -200,15 +200,6 @@ def test_a_count_covers_more_items_than_a_page(client, key):
     )
 
 
-def test_a_server_without_register_groups_needs_an_upgrade(connect, fake):
-    node = fake(lambda _, context: context.abort(grpc.StatusCode.UNIMPLEMENTED, ""))
-    group = connect(node.address).registers.group("g")
-    for call in lambda: group.transact(Increment("n")), lambda: group.page(limit=1), group.count:
-        with pytest.raises(RefusedError, match="no register groups and needs an upgrade") as caught:
-            call()
-        assert caught.value.reason == "UPGRADE_REQUIRED"
-
-
 def test_the_inbox_example_repeats_the_same_delivery(connect, fake, inbox_type):
     node = fake(UNKNOWN, answer(False))
     inbox_type(connect(node.address), "7").deliver("hello", datetime.now(timezone.utc))

@@ -163,10 +163,3 @@ def test_a_lock_that_an_unknown_attempt_took_is_renewed_and_then_times_out(conne
 
     with pytest.raises(LockLostError):
         hold()
-
-
-def test_a_server_without_the_service_needs_an_upgrade(connect, fake):
-    node = fake(lambda _, context: context.abort(grpc.StatusCode.UNIMPLEMENTED, ""))
-    with pytest.raises(RefusedError, match="needs an upgrade") as caught:
-        connect(node.address).registers.increment("k")
-    assert caught.value.reason == "UPGRADE_REQUIRED"

@@ -34,8 +34,8 @@ from coterie_client.transaction import (
 pytestmark = pytest.mark.filterwarnings("error::coterie_client.GroupChangedWarning")
 
 
-def older_pages(names):
-    """The responses of a node that does not know `is_same_instant`, with one item each."""
+def changing_pages(names):
+    """The responses of a group that keeps changing, with one item each."""
     return [
         proto.RegisterQueryResponse(
             items=[proto.RegisterItem(sort=it.encode())],
@@ -101,12 +101,12 @@ def test_a_snapshot_fails_before_it_yields_a_later_instant(large):
     assert max(it.version for it in items) < newer
 
 
-def test_an_older_node_cannot_vouch_for_a_second_response(scripted):
-    group, requests = scripted(*older_pages("a"))
+def test_only_a_second_response_can_show_a_change(scripted):
+    group, requests = scripted(*changing_pages("a"))
     query = group.query(snapshot=True, page_token=b"t")
     assert (sorts(query), query.range_version, requests[0].large_page) == ("a", None, True)
     with pytest.warns(GroupChangedWarning) as caught:
-        page = scripted(*older_pages("abc"))[0].page(limit=3, snapshot=False)
+        page = scripted(*changing_pages("abc"))[0].page(limit=3, snapshot=False)
     assert (sorts(page.items), page.linearizable, len(caught)) == ("abc", False, 1)
 
 
@@ -127,13 +127,13 @@ def test_a_count_of_several_responses_checks_each(scripted, same, warns):
 
 def test_a_query_is_a_generator_and_warns_at_the_callers_line(fake):
     def read():
-        with Client(fake(*older_pages("abc")).address) as client:
+        with Client(fake(*changing_pages("abc")).address) as client:
             with contextlib.closing(client.registers.group("g").query(snapshot=False)) as query:
                 assert sorts([next(query), next(query)]) == "ab"
             assert not list(query)
 
     async def read_async():
-        async with AsyncClient(fake(*older_pages("abc")).address) as client:
+        async with AsyncClient(fake(*changing_pages("abc")).address) as client:
             async with contextlib.aclosing(
                 client.registers.group("g").query(snapshot=False)
             ) as query:
@@ -309,17 +309,3 @@ def test_a_commit_that_is_guarded_or_only_reads_is_resent(scripted):
         scripted(UNKNOWN, answer(False))[0].transact(*guarded)
     group, _ = scripted(lambda _, it: it.abort(grpc.StatusCode.UNAVAILABLE, ""), answer(False))
     assert not group.transact(RequireEmpty(), Get("n", if_at_most=1))
-
-
-def test_an_older_node_refuses_only_the_new_steps(scripted):
-    def older(request, context):
-        if isinstance(request, proto.CommitRequest):
-            context.abort(grpc.StatusCode.UNIMPLEMENTED, "")
-        return answer(True)(request, context)
-
-    group, _ = scripted(older)
-    assert group.transact(Increment("n", if_present=True))
-    for write in NEEDS_COMMIT:
-        with pytest.raises(RefusedError, match="steps on ranges") as caught:
-            write(group)
-        assert caught.value.reason == "UPGRADE_REQUIRED"

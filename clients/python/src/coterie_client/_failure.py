@@ -85,7 +85,7 @@ class Failure:
 
     @property
     def timed_out(self) -> bool:
-        """An older node reports an expired deadline as CANCELLED."""
+        """The node's gRPC library can report an expired deadline as CANCELLED."""
         return self.code in (StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED)
 
     @property
@@ -100,38 +100,6 @@ STALLED = Failure(StatusCode.DEADLINE_EXCEEDED, "the scan made no progress in ti
 CLOSED = Failure(StatusCode.UNAVAILABLE, "not sent, as the client is closed", outcome_known=True)
 ABORTED = Failure(StatusCode.CANCELLED, "the client was closed during the attempt")
 CUT_OFF = Failure(StatusCode.UNAVAILABLE, "the node reaches no other zone", outcome_known=True)
-NO_REGISTERS = Failure(
-    StatusCode.FAILED_PRECONDITION,
-    "this node does not serve registers and needs an upgrade; they work once all are upgraded",
-    "UPGRADE_REQUIRED",
-    outcome_known=True,
-)
-NO_REGISTER_GROUPS = Failure(
-    StatusCode.FAILED_PRECONDITION,
-    "this node has no register groups and needs an upgrade; they work once all are upgraded",
-    "UPGRADE_REQUIRED",
-    outcome_known=True,
-)
-NO_COMMIT = Failure(
-    StatusCode.FAILED_PRECONDITION,
-    "this node has no bounds on counters or steps on ranges, and needs an upgrade; "
-    "they work once all are upgraded",
-    "UPGRADE_REQUIRED",
-    outcome_known=True,
-)
-# Transient, because another node may have been upgraded already.
-NO_GROUPS = Failure(
-    StatusCode.UNAVAILABLE,
-    "this node runs an older build, which has no groups; upgrade it",
-    "UPGRADE_REQUIRED",
-    outcome_known=True,
-)
-# What UNIMPLEMENTED means for each service that an older build lacks.
-MISSING_SERVICES = {
-    "Groups": NO_GROUPS,
-    "RegisterGroups": NO_REGISTER_GROUPS,
-    "Registers": NO_REGISTERS,
-}
 
 
 def _details(status: str | bytes | None) -> tuple[proto.ErrorInfo, float]:

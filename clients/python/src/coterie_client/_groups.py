@@ -2,8 +2,6 @@
 
 from typing import Any, cast
 
-from grpc import StatusCode
-
 from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
@@ -78,29 +76,15 @@ class GroupOperations(KeyOperations):
         given: dict[str, Any] = dict(options)
         bounds = {name: it for name in BOUNDS if (it := given.pop(name, None)) is not None}
         rest = cast(Options, given)
-        selection = self._selection(bounds, rest)
-        request = proto.CountRequest(**selection)
+        request = proto.CountRequest(**self._selection(bounds, rest))
         total = 0
         while True:
             _, call = self._begin(rest)
-            try:
-                response = yield from call.one(methods.COUNT, request)
-            except CoterieError as error:
-                if error.code is not StatusCode.UNIMPLEMENTED:
-                    raise
-                break
+            response = yield from call.one(methods.COUNT, request)
             total += response.count
             if not response.page_token:
                 return total
             request.page_token = response.page_token
-        # An older node can only list the sort keys.
-        query = proto.QueryRequest(**selection, page_token=request.page_token, keys_only=True)
-        cursor = Cursor(self, query, None, rest)
-        while True:
-            found, more = yield from cursor.advance()
-            total += len(found)
-            if not more:
-                return total
 
     def _delete_range(self, options: RangeOptions) -> Steps[int]:
         """Reads each page, and deletes its items with their contexts.

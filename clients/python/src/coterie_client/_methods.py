@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from . import _proto as proto
 from ._arguments import Settings, Write
-from ._failure import NO_COMMIT, Failure
+from ._failure import Failure
 from ._retry import Method
 from ._steps import Send, Stream
 from ._types import Entry, Item, Record, RegisterEntry, Sibling, Written
@@ -102,7 +102,6 @@ COMMIT: Method[proto.CommitRequest, proto.TransactResponse] = Method(
     itemgetter(0),
     attrgetter("responses"),
     service="RegisterGroups",
-    missing=NO_COMMIT,
 )
 
 

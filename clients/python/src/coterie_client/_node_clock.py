@@ -18,7 +18,7 @@ class NodeClock:
 
     @classmethod
     def parse(cls, header: str | bytes | None, received: float) -> "NodeClock | None":
-        """Reads the header of a health check. Older builds send none."""
+        """Reads the header of a health check. A proxy sends none."""
         match = re.fullmatch(r"(\w+):([0-9]+)", header) if isinstance(header, str) else None
         return cls(match[1], int(match[2]), received) if match else None
 

@@ -182,8 +182,7 @@ class Pool(Generic[ChannelT]):
         """Records which node a link leads to, and which members are in the zone."""
         with self._lock:
             self._names[link.address] = name
-            # An older build hides the zones from most users.
-            self._local = local or self._local
+            self._local = local
             searches = len(self.addresses) == 1 and self._is_distant(link.address)
             # The other half is kept for leaving a node that is cut off.
             searches = searches and self._take_redial(REDIALS_MAX // 2)

@@ -63,7 +63,6 @@ class RegisterGroupOperations(RegisterOperations):
         self._check_steps(steps)
         messages, resend = [step._message for step in steps], _resend(steps)
         call = self.call(self.timeout(timeout))
-        # Older nodes have only Transact.
         if all(it.HasField("item") for it in messages):
             request = proto.TransactRequest(group=self.group, steps=[it.item for it in messages])
             response = yield from call.one(replace(_TRANSACT, resend=resend), request)

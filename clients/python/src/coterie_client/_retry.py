@@ -18,7 +18,7 @@ from grpc import StatusCode
 from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import CUT_OFF, MISSING_SERVICES, NO_GROUPS, Failure
+from ._failure import CUT_OFF, Failure
 from ._node_clock import NodeClock
 from ._pool import LOCATE_SECONDS, Link, Pool
 from ._routing import Router, discovery
@@ -75,7 +75,6 @@ class Method(Generic[T, R]):
     resend: Resend | None = None  # Set only for a write to a register.
     hold: float = 0.0  # For how long the node may hold its answer back.
     waits_for_quorum: bool = True
-    missing: Failure | None = None  # What UNIMPLEMENTED means, if it is newer than its service.
 
     def may_retry(self, failure: Failure) -> bool:
         if self.resend is None:
@@ -103,9 +102,8 @@ class Progress(Generic[T]):
         if self._writes_register and self._in_doubt:
             return
         self._in_doubt |= self._request_id is not None and not failure.outcome_known
-        # A node's answer explains more than a later connection failure, or an older build.
-        explains = failure.reason and failure is not NO_GROUPS
-        if explains or not failure.transient or not (self._failure and self._failure.reason):
+        # A node's answer explains more than a later connection failure.
+        if failure.reason or not failure.transient or not (self._failure and self._failure.reason):
             self._failure, self._address = failure, address
 
     def doubt(self) -> CoterieError | None:
@@ -284,9 +282,6 @@ class Call:
         yield from _send_expiring(send) if expires else [send]
         self._timeouts += time.monotonic() - started >= send.timeout * TIMED_OUT_SHARE
         results = method.results(send) if send.responses else []
-        unimplemented = send.failure and send.failure.code is StatusCode.UNIMPLEMENTED
-        if unimplemented and (missing := method.missing or MISSING_SERVICES.get(method.service)):
-            return [missing] * len(entries)
         if len(results) != len(entries):
             incomplete = Failure(StatusCode.INTERNAL, "the response is incomplete")
             return [send.failure or incomplete] * len(entries)

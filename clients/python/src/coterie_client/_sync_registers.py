@@ -191,7 +191,7 @@ class RegisterQuery(Generator[RegisterItem, None, None]):
     def range_version(self) -> bytes | None:
         """For `RequireUnchanged`. Read it after the loop, as it covers only one response.
 
-        It is None unless the query has read exactly one response, and below feature level 7.
+        It is None unless the query has read exactly one response.
         """
         return self._cursor.range_version
 

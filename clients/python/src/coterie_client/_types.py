@@ -363,4 +363,4 @@ class RegisterPage:
     linearizable: bool
     """The page shows one instant. See `RegisterGroup.query`."""
     range_version: bytes | None = field(default=None, compare=False)
-    """For `RequireUnchanged`. It is None if the page took several responses, or an older node."""
+    """For `RequireUnchanged`. It is None if the page took several responses."""

@@ -134,8 +134,7 @@ class RequireUnchanged(Step):
             raise TypeError(f"range_version must be bytes, not {type(range_version).__name__}")
         if not range_version:
             raise ValueError(
-                "the query has no range_version: it must have read exactly one response, "
-                "from a cluster at feature level 7 or later"
+                "the query has no range_version: it must have read exactly one response"
             )
         self._message = proto.CommitStep(require_unchanged=range_version)
 
