@@ -74,23 +74,6 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="CoteriePeerUnreachable", cluster="x"}'}
 
-  - name: CoteriePeerUnreachable tells apart clusters of an older build
-    interval: 1m
-    input_series:
-      - series: 'coterie_uptime_seconds{namespace="x", instance="n0"}'
-        values: 0+60x6
-      - series: 'coterie_uptime_seconds{namespace="y", instance="n0"}'
-        values: 0+60x6
-      - series: 'coterie_peer_reachable{namespace="x", instance="n0", peer="n2"}'
-        values: 0x6
-      - series: 'coterie_peer_reachable{namespace="y", instance="n0", peer="n2"}'
-        values: 1x6
-    promql_expr_test:
-      - eval_time: 5m
-        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoteriePeerUnreachable"})
-        exp_samples:
-          - {value: 1, labels: '{alertname="CoteriePeerUnreachable", namespace="x"}'}
-
   - name: CoteriePeerUnreachable is silent while one node reaches the peer
     interval: 1m
     input_series:
@@ -440,13 +423,13 @@ tests:
     input_series:
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x3 stale
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0x3 stale
       - series: 'up{instance="a0"}'
         values: 1x3 0x70
       - series: 'coterie_cluster_info{instance="b0", cluster_name="c", cluster_fingerprint="b"}'
         values: 1x70
-      - series: 'coterie_partitions_without_quorum{instance="b0"}'
+      - series: 'coterie_partitions_unavailable{instance="b0"}'
         values: 0x70
       - series: 'up{instance="b0"}'
         values: 1x70
@@ -461,13 +444,13 @@ tests:
     input_series:
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x3 stale
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0x3 stale
       - series: 'up{instance="a0"}'
         values: 1x3 stale
       - series: 'coterie_cluster_info{instance="b0", cluster_name="c", cluster_fingerprint="b"}'
         values: 1x65
-      - series: 'coterie_partitions_without_quorum{instance="b0"}'
+      - series: 'coterie_partitions_unavailable{instance="b0"}'
         values: 0x65
       - series: 'up{instance="b0"}'
         values: 1x65

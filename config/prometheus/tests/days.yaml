@@ -21,27 +21,6 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="CoterieSecurityPermissive", namespace="bad"}'}
 
-  - name: CoterieMembershipChangesRunOut
-    interval: 1h
-    input_series:
-      - series: 'coterie_membership_changes{namespace="bad", instance="n0"}'
-        values: 2047 2048
-      - series: 'coterie_membership_changes{namespace="good", instance="n0"}'
-        values: 2047 2047
-      - series: 'coterie_membership_changes_max{namespace="bad", instance="n0"}'
-        values: 4096 4096
-      - series: 'coterie_membership_changes_max{namespace="good", instance="n0"}'
-        values: 4096 4096
-      - series: 'coterie_membership_changes{namespace="unlimited", instance="n0"}'
-        values: 10000 10000
-      - series: 'coterie_membership_changes_max{namespace="unlimited", instance="n0"}'
-        values: 9007199254740992 9007199254740992
-    promql_expr_test:
-      - eval_time: 1h
-        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieMembershipChangesRunOut"})
-        exp_samples:
-          - {value: 1, labels: '{alertname="CoterieMembershipChangesRunOut", namespace="bad"}'}
-
   - name: CoterieTreesRebuilt
     interval: 1h
     input_series:

@@ -7,7 +7,7 @@ tests:
     input_series:
       - series: 'coterie_peer_reachable{instance="n0", namespace="x", peer="n2"}'
         values: 0x124
-      - series: 'coterie_partitions_without_quorum{instance="n0", namespace="x"}'
+      - series: 'coterie_partitions_unavailable{instance="n0", namespace="x"}'
         values: 9x124
       - series: 'coterie_requests_total{instance="n0", namespace="x", result="overloaded"}'
         values: 0+100x124
@@ -29,27 +29,6 @@ tests:
           - {value: 1, labels: '{alertname="CoterieHintsDoNotDrain", namespace="x"}'}
           - {value: 1, labels: '{alertname="CoterieChangeStuck", namespace="x"}'}
           - {value: 1, labels: '{alertname="CoterieRequestsFail", namespace="y"}'}
-
-  - name: cluster alerts take the name from coterie_build_info
-    interval: 15s
-    input_series:
-      - series: 'up{instance="n0"}'
-        values: 1x24
-      - series: 'coterie_build_info{instance="n0", cluster="c"}'
-        values: 1x24
-      - series: 'coterie_peer_reachable{instance="n0", peer="n2"}'
-        values: 0x24
-      - series: 'coterie_partitions_without_quorum{instance="n0"}'
-        values: 9x24
-      - series: 'coterie_requests_total{instance="n0", result="overloaded"}'
-        values: 0+100x24
-    promql_expr_test:
-      - eval_time: 6m
-        expr: group by (alertname, cluster_name) (ALERTS{alertstate="firing", alertname=~"CoterieQuorumLost|CoteriePeerUnreachable|CoterieRequestsFail"})
-        exp_samples:
-          - {value: 1, labels: '{alertname="CoterieQuorumLost", cluster_name="c"}'}
-          - {value: 1, labels: '{alertname="CoteriePeerUnreachable", cluster_name="c"}'}
-          - {value: 1, labels: '{alertname="CoterieRequestsFail", cluster_name="c"}'}
 
   - name: gossip stalls before the first scrape
     interval: 15s

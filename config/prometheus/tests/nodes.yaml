@@ -270,22 +270,6 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="CoterieClockSkew", namespace="bad"}'}
 
-  - name: CoterieClockSkew uses the default limit for an older build
-    interval: 1m
-    input_series:
-      - series: 'coterie_clock_skew_seconds{namespace="bad", instance="n0"}'
-        values: 61x3
-      - series: 'coterie_clock_skew_seconds{namespace="good", instance="n0"}'
-        values: 59x3
-    promql_expr_test:
-      - eval_time: 0m
-        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieClockSkew"})
-        exp_samples: []
-      - eval_time: 1m
-        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieClockSkew"})
-        exp_samples:
-          - {value: 1, labels: '{alertname="CoterieClockSkew", namespace="bad"}'}
-
   - name: CoterieMachineOverloaded sees a second, shorter stall
     interval: 1m
     input_series:

@@ -8,25 +8,25 @@ tests:
     input_series:
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x9 stale
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0x3 4096x5 stale
       - series: 'up{instance="a0"}'
         values: 1x9 0x9
       - series: 'coterie_cluster_info{instance="a1", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x3 stale
-      - series: 'coterie_partitions_without_quorum{instance="a1"}'
+      - series: 'coterie_partitions_unavailable{instance="a1"}'
         values: 0x3 stale
       - series: 'up{instance="a1"}'
         values: 1x3 0x15
       - series: 'coterie_cluster_info{instance="a2", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x3 stale
-      - series: 'coterie_partitions_without_quorum{instance="a2"}'
+      - series: 'coterie_partitions_unavailable{instance="a2"}'
         values: 0x3 stale
       - series: 'up{instance="a2"}'
         values: 1x3 0x15
       - series: 'coterie_cluster_info{instance="b0", cluster_name="c", cluster_fingerprint="b"}'
         values: 1x20
-      - series: 'coterie_partitions_without_quorum{instance="b0"}'
+      - series: 'coterie_partitions_unavailable{instance="b0"}'
         values: 0x20
       - series: 'up{instance="b0"}'
         values: 1x20
@@ -48,19 +48,19 @@ tests:
     input_series:
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x3 stale
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0x3 stale
       - series: 'up{instance="a0"}'
         values: 1x3 0x3
       - series: 'coterie_cluster_info{instance="a1", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x3 stale
-      - series: 'coterie_partitions_without_quorum{instance="a1"}'
+      - series: 'coterie_partitions_unavailable{instance="a1"}'
         values: 0x3 stale
       - series: 'up{instance="a1"}'
         values: 1x3 0x3
       - series: 'coterie_cluster_info{instance="b0", cluster_name="c", cluster_fingerprint="b"}'
         values: 1x6
-      - series: 'coterie_partitions_without_quorum{instance="b0"}'
+      - series: 'coterie_partitions_unavailable{instance="b0"}'
         values: 0x6
       - series: 'up{instance="b0"}'
         values: 1x6
@@ -79,19 +79,19 @@ tests:
     input_series:
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
         values: 1 stale _x2 1x12
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0 stale _x2 4096 0x11
       - series: 'up{instance="a0"}'
         values: 1 0x2 1x12
       - series: 'coterie_cluster_info{instance="a1", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x5 stale _x2 1x7
-      - series: 'coterie_partitions_without_quorum{instance="a1"}'
+      - series: 'coterie_partitions_unavailable{instance="a1"}'
         values: 0x5 stale _x2 4096 0x6
       - series: 'up{instance="a1"}'
         values: 1x5 0x2 1x7
       - series: 'coterie_cluster_info{instance="a2", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x10 stale _x2 1x2
-      - series: 'coterie_partitions_without_quorum{instance="a2"}'
+      - series: 'coterie_partitions_unavailable{instance="a2"}'
         values: 0x10 stale _x2 4096 0 0
       - series: 'up{instance="a2"}'
         values: 1x10 0x2 1x2
@@ -106,7 +106,7 @@ tests:
     input_series:
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x16
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0x16
       - series: 'up{instance="a0"}'
         values: 1x16
@@ -114,7 +114,7 @@ tests:
         values: 1x7 stale
       - series: 'coterie_cluster_info{instance="a3", cluster_name="c", cluster_fingerprint="a"}'
         values: _x8 1x8
-      - series: 'coterie_partitions_without_quorum{instance="a3"}'
+      - series: 'coterie_partitions_unavailable{instance="a3"}'
         values: _x8 4096 0x7
       - series: 'up{instance="a3"}'
         values: 1x16
@@ -128,38 +128,16 @@ tests:
     input_series:
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x16
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0x16
       - series: 'up{instance="a0"}'
         values: 1x16
       - series: 'coterie_cluster_info{instance="a1", cluster_name="c", cluster_fingerprint="a"}'
         values: 1x16
-      - series: 'coterie_partitions_without_quorum{instance="a1"}'
+      - series: 'coterie_partitions_unavailable{instance="a1"}'
         values: 4096x16
       - series: 'up{instance="a1"}'
         values: 1x16
-    promql_expr_test:
-      - eval_time: 4m
-        expr: count_over_time(ALERTS{alertname=~"CoterieQuorumLost"}[1h])
-        exp_samples: []
-
-  - name: the upgrade of the last node of an older build is silent
-    interval: 15s
-    input_series:
-      - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
-        values: 1x16
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
-        values: 0x16
-      - series: 'up{instance="a0"}'
-        values: 1x16
-      - series: 'coterie_uptime_seconds{instance="a1"}'
-        values: 900 stale _x6 0+15x8
-      - series: 'coterie_cluster_info{instance="a1", cluster_name="c", cluster_fingerprint="a"}'
-        values: _x8 1x8
-      - series: 'coterie_partitions_without_quorum{instance="a1"}'
-        values: _x8 0x8
-      - series: 'up{instance="a1"}'
-        values: 1 0x6 1x8
     promql_expr_test:
       - eval_time: 4m
         expr: count_over_time(ALERTS{alertname=~"CoterieQuorumLost"}[1h])
@@ -172,7 +150,7 @@ tests:
         values: 1x3 stale
       - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="b"}'
         values: _x4 1x12
-      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
         values: 0x16
       - series: 'up{instance="a0"}'
         values: 1x16

@@ -12,37 +12,23 @@ spec:
       interval: 15s
       rules:
         # A dead node exports nothing, so this rule remembers its cluster: for as long as the target
-        # exists, or for an hour if the target is gone. The newest sample wins, so the fallbacks for older
-        # builds subtract a second or two. Those builds export the name in the label cluster, which
-        # Prometheus renames to exported_cluster if the target has that label too.
+        # exists, or for an hour if the target is gone. The newest sample wins.
         - record: coterie:node:last_seen_seconds
           expr: |
             topk by (job, namespace, cluster, instance) (1,
               max by (job, namespace, cluster, instance, cluster_name, cluster_fingerprint) (
                 timestamp(coterie_cluster_info)
-                or (
-                  max without (cluster) (label_replace(timestamp(coterie_build_info), "cluster_name", "$1", "cluster", "(.*)"))
-                  or label_replace(timestamp(coterie_build_info), "cluster_name", "$1", "exported_cluster", "(.*)")
-                ) - 1 and on (job, namespace, cluster, instance) up
-                or timestamp(coterie_uptime_seconds) - 2
                 or last_over_time(coterie:node:last_seen_seconds[1h]) > time() - 3600
                 or last_over_time(coterie:node:last_seen_seconds[1h]) and on (job, namespace, cluster, instance) up
               )
             )
         - record: coterie:node:info
           expr: group without () (coterie:node:last_seen_seconds)
-        # 1 or 0. Older builds count only their own links. The oldest do not count partitions, so they
-        # need to reach half of their peers.
+        # 1 or 0.
         - record: coterie:node:has_quorum
-          expr: |
-            coterie_partitions_unavailable == bool 0
-            or on (job, namespace, cluster, instance) coterie_partitions_without_quorum == bool 0
-            or on (job, namespace, cluster, instance) (
-              avg without (peer) (max without (peer_id) (coterie_peer_reachable)) >= bool 0.5
-              unless on (job, namespace, cluster, instance) coterie_cluster_info{cluster_fingerprint=""}
-            )
+          expr: coterie_partitions_unavailable == bool 0
         # The first part covers what a new process counted before its first scrape. A connection that is
-        # closed at a limit counts as one overloaded request. The last part is for older builds.
+        # closed at a limit counts as one overloaded request.
         - record: coterie:node:requests:rate5m
           expr: |
             sum by (job, namespace, cluster, instance, result) (
@@ -56,11 +42,6 @@ spec:
                 rate(coterie_limit_reached_total{limit=~"client_connections|client_handshakes"}[5m]),
                 "result", "overloaded", "", ""
               )
-              or label_replace(
-                rate(rpc_server_call_duration_seconds_count{rpc_method=~"coterie.v1.Kv/.*"}[5m]),
-                "result", "failed",
-                "rpc_response_status_code", "RESOURCE_EXHAUSTED|UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|UNKNOWN|DATA_LOSS"
-              ) unless on (job, namespace, cluster, instance) rate(coterie_requests_total[5m])
             )
         - record: coterie:node:batch_keys:rate5m
           expr: |
@@ -101,17 +82,12 @@ spec:
               or on (job, namespace, cluster, instance) coterie:node:batch_keys:rate5m
             )
 
-        # A cluster is fine if any node that may belong to it has a quorum. The three parts are for
-        # clusters that are known by fingerprint, by name only, and by target labels only. The first
-        # part also fires if no node answers.
+        # A cluster is fine if any of its nodes has a quorum. The first part also fires if no node answers.
+        # The second is for clusters that are known only by their target labels.
         - alert: CoterieQuorumLost
           expr: |
             group without (instance) (coterie:node:info{cluster_fingerprint!=""})
               unless coterie:cluster:has_quorum == 1
-              unless on (job, namespace, cluster, cluster_name) coterie:cluster:has_quorum{cluster_fingerprint=""} == 1
-              unless on (job, namespace, cluster) coterie:cluster:has_quorum{cluster_name=""} == 1
-            or on (job, namespace, cluster, cluster_name) coterie:cluster:has_quorum{cluster_name!="", cluster_fingerprint=""}
-              unless on (job, namespace, cluster, cluster_name) coterie:cluster:has_quorum == 1
             or on (job, namespace, cluster) coterie:cluster:has_quorum{cluster_name=""}
               unless on (job, namespace, cluster) coterie:cluster:has_quorum == 1
           for: 30s
@@ -119,18 +95,13 @@ spec:
           annotations:
             summary: The cluster {{ $labels.cluster_name }} has lost its quorum.
             description: Every node reports unavailable partitions, or no node can be scraped. Run `coterie status` to see which nodes are down, cut off, rebuilding or full.
-        # A peer is fine if its cluster reaches its name, or if any node reaches its ID. The ID links older
-        # and upgraded nodes. An older node that does not know the ID defers to the upgraded nodes.
+        # A peer is fine if its cluster reaches its name, or if any node reaches its ID.
         - alert: CoteriePeerUnreachable
           expr: |
             max without (peer_id) (
               coterie:cluster:peer_reachable == 0
               unless ignoring (peer_id) coterie:cluster:peer_reachable == 1
               unless on (job, namespace, cluster, peer_id) coterie:cluster:peer_reachable{peer_id!=""} == 1
-              unless (
-                coterie:cluster:peer_reachable{cluster_fingerprint="", peer_id=""}
-                and on (job, namespace, cluster, peer) coterie:cluster:peer_reachable{cluster_fingerprint!=""} == 1
-              )
             )
           for: 5m
           labels: {severity: critical}
@@ -298,7 +269,7 @@ spec:
         # A single burst stays in the window for less than five minutes, so `for` must be shorter.
         - alert: CoterieRequestsFail
           expr: |
-            sum without (result) (coterie:cluster:requests:rate5m{result=~"overloaded|unavailable|internal|failed"})
+            sum without (result) (coterie:cluster:requests:rate5m{result=~"overloaded|unavailable|internal"})
               / sum without (result) (coterie:cluster:requests:rate5m) > 0.001
             or sum without (result) (coterie:cluster:batch_keys:rate5m{result=~"overloaded|unavailable|internal"})
               / sum without (result) (coterie:cluster:batch_keys:rate5m) > 0.001
@@ -354,11 +325,8 @@ spec:
           annotations:
             summary: Scrubbing on {{ $labels.instance }} is not keeping up.
             description: The number of unverified partitions has not fallen in a week. Consider raising scrub.bytes_per_second.
-        # Nodes of older builds do not export their limit, so they get the default.
         - alert: CoterieClockSkew
-          expr: |
-            coterie_clock_skew_seconds > coterie_clock_max_skew_seconds
-            or coterie_clock_skew_seconds > 60 unless coterie_clock_max_skew_seconds
+          expr: coterie_clock_skew_seconds > coterie_clock_max_skew_seconds
           for: 30s
           labels: {severity: warning}
           annotations:
@@ -385,12 +353,6 @@ spec:
           annotations:
             summary: Tombstone GC on {{ $labels.instance }} has been blocked for a day.
             description: A member is unreachable, or hints for a member are pending. The log names it. No data is lost while GC waits.
-        - alert: CoterieMembershipChangesRunOut
-          expr: max by (job, namespace, cluster) (coterie_membership_changes / coterie_membership_changes_max) >= 0.5
-          labels: {severity: warning}
-          annotations:
-            summary: The cluster has used at least half of its membership changes.
-            description: At the limit, no node can join, leave or be replaced. Upgrade the cluster to feature level 6, which has no limit.
     # These series come from kube-state-metrics, and exist only with the Kubernetes backup component.
     - name: coterie-backup
       rules:
