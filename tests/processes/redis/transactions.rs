@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use futures_util::future::join_all;
 
 use super::client::Redis;
-use super::{LONG, address, cluster_listener, connect, start};
+use super::{LONG, address, cluster_listener, start};
 use crate::common::wait_until;
 
 /// Long enough for a process that waits for a CPU.
