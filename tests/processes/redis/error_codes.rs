@@ -48,7 +48,15 @@ async fn a_node_without_a_placement_gives_loading() {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     open_port(cluster.place_mut(0));
     cluster.spawn(0);
-    connect_at_once(&cluster, 0).await.play("GET k => -LOADING\nSET k v => -LOADING").await;
+    let steps = "GET k => -LOADING
+        SET k v => -LOADING
+        ZADD k 1 m => -LOADING
+        EVAL 'return 1' 0 => -LOADING
+        PUBLISH news m => -LOADING
+        SUBSCRIBE news => -LOADING
+        PUBSUB CHANNELS => -LOADING
+        CLUSTER SLOTS => -LOADING";
+    connect_at_once(&cluster, 0).await.play(steps).await;
 }
 
 /// After CLUSTERDOWN or NOREPLICAS, go-redis resends a whole pipeline, with its writes to other keys.
