@@ -32,7 +32,7 @@ pub(crate) struct Salvage {
     tallies: Vec<Tally>,
     /// One for each partition that has been surveyed.
     plans: Vec<Plan>,
-    /// The same for their register partitions. Empty if the cluster cannot have had registers.
+    /// The same for their register partitions.
     register_plans: Vec<Plan>,
 }
 
@@ -122,15 +122,12 @@ impl Salvage {
 
     /// The first pass: verifies every record. `progress` gets the number of finished partitions.
     pub(crate) fn survey(&mut self, mut progress: impl FnMut(u16)) {
-        let has_registers = self.sources.iter().any(|source| source.may_have_registers);
         for partition in (0..self.partitions()).map(Partition) {
             let (plan, mut found) = self.survey_partition(partition);
             self.plans.push(plan);
-            if has_registers {
-                let (plan, of_registers) = self.survey_partition(partition.registers());
-                self.register_plans.push(plan);
-                found.iter_mut().zip(&of_registers).for_each(|(it, other)| it.add_registers(other));
-            }
+            let (plan, of_registers) = self.survey_partition(partition.registers());
+            self.register_plans.push(plan);
+            found.iter_mut().zip(&of_registers).for_each(|(it, other)| it.add_registers(other));
             self.tallies.iter_mut().zip(&found).for_each(|(tally, found)| tally.add(found));
             progress(partition.0 + 1);
         }
@@ -194,11 +191,9 @@ impl Salvage {
 
     /// Selects partitions by the coverage of their ordinary keys and of their registers.
     fn partitions_with(&self, select: impl Fn(Coverage, Coverage) -> bool) -> Vec<u16> {
-        let is_selected = |keys: &&Plan| {
-            let registers = self.register_plans.get(usize::from(keys.partition.0));
-            select(keys.coverage, registers.unwrap_or(keys).coverage)
-        };
-        self.plans.iter().filter(is_selected).map(|plan| plan.partition.0).collect()
+        let plans = self.plans.iter().zip(&self.register_plans);
+        let selected = plans.filter(|(keys, registers)| select(keys.coverage, registers.coverage));
+        selected.map(|(keys, _)| keys.partition.0).collect()
     }
 
     /// Names the partitions whose registers are less complete than their ordinary keys.

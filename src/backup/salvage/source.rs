@@ -3,16 +3,15 @@
 use bytes::Bytes;
 
 use crate::collections::SmallSet;
-use crate::protocol::control::{META_PREFIX, StoredCluster, level_to_store};
-use crate::protocol::feature::Capability;
+use crate::protocol::control::{META_PREFIX, StoredCluster};
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{Ballot, Journal, RegisterKey, belongs_to};
 use crate::protocol::rounds::{PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
+use crate::store::Space;
 use crate::store::offline::{Entries, OfflineStore};
-use crate::store::{Change, Space};
 use crate::types::{Key, Partition, Stamp};
 
 /// The default, which is assumed if the records fit it and no directory names the cluster.
@@ -27,8 +26,6 @@ pub(super) struct Source {
     pub(super) streams: Vec<Stream>,
     /// Whether hints may have been lost to damage.
     pub(super) has_damaged_hints: bool,
-    /// False if the metadata shows that the node had not prepared feature level 3.
-    pub(super) may_have_registers: bool,
 }
 
 /// The records under the keys `prefix ‖ partition ‖ key`.
@@ -87,11 +84,6 @@ impl Source {
         let is_damaged = entries.is_damaged();
         drop(entries);
         let cluster = StoredCluster::read(&control, store.node.as_ref());
-        let change = |(key, value)| Change { space: Space::Meta, key, value: Some(value) };
-        let level = level_to_store(&control.into_iter().map(change).collect::<Vec<_>>());
-        let may_have_registers = is_damaged
-            || cluster.is_none()
-            || level.is_some_and(|it| it.supports(Capability::Registers));
         let mut hints = store.scan(Space::Hints, b"");
         let targets: SmallSet<_> =
             hints.by_ref().filter_map(|(key, _)| hint_prefix(&key, 0)).collect();
@@ -104,7 +96,7 @@ impl Source {
         for (kind, prefixes) in [(Kind::Hints, targets), (Kind::Quarantined, quarantined)] {
             streams.extend(prefixes.into_iter().map(|prefix| Stream { kind, prefix }));
         }
-        Self { store, cluster, streams, has_damaged_hints, may_have_registers }
+        Self { store, cluster, streams, has_damaged_hints }
     }
 
     pub(super) fn has_data(&self) -> bool {

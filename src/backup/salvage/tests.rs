@@ -109,12 +109,6 @@ fn put(key: &Key, value: Option<Bytes>) -> Change {
     Change { space: Space::Records, key: stored.into(), value }
 }
 
-/// Stores that a node has prepared, committed and activated feature level 3.
-fn level_3() -> Change {
-    let value = Some(Bytes::from_static(&[3, 0, 3, 0, 3, 0]));
-    Change { space: Space::Meta, key: "control/feature".into(), value }
-}
-
 fn put_in(partition: Partition, key: &Key, record: &Record) -> Change {
     let value = Some(record.seal(partition, key).stored().clone());
     let key = [&partition.0.to_be_bytes()[..], key.bytes()].concat().into();
@@ -250,7 +244,6 @@ fn the_highest_stamp_of_a_register_wins_and_only_live_values_are_saved() {
     let old = ["table/value", "deleted", "expired"].map(|it| register(it, 1, Some("old"), None));
     fixture.commit("node-2", &[&old[..], &[register("", 2, Some("new"), None), promise]].concat());
     let changes = [
-        level_3(),
         register("", 1, Some("old"), None),
         register("table/value", 2, Some("new"), Some(Wall(1 << 50))),
         register("deleted", 2, None, None),
@@ -266,13 +259,11 @@ fn the_highest_stamp_of_a_register_wins_and_only_live_values_are_saved() {
 }
 
 #[test]
-fn a_lost_register_partition_is_reported_once_the_cluster_can_have_registers() {
+fn a_lost_register_partition_is_reported_whatever_the_stored_level() {
     let (fixture, nodes) = (Fixture::unpack("format-5"), ["node-0", "node-2"]);
     let lost = |partition| Mark::Lost.set(Partition(partition).registers());
     fixture.commit("node-0", &[lost(5), lost(6), Mark::Lost.set(Partition(9))]);
     fixture.commit("node-2", &[lost(6), lost(9)]);
-    assert_eq!(fixture.salvage(&nodes).minority, [9]);
-    fixture.commit("node-2", &[level_3()]);
     let Salvaged { minority, warnings, .. } = fixture.salvage(&nodes);
     assert_eq!(minority, [5, 6, 9]);
     for expected in [
@@ -289,7 +280,7 @@ fn a_half_applied_transaction_is_completed_from_the_journal() {
     let fixture = Fixture::unpack("format-5");
     let old = ["applied", "deleted", "later", "other", "settled", "unapplied"];
     let old = old.map(|sort| applied(item(sort, 1, Some("old"))));
-    fixture.commit("node-0", &[&old[..], &[level_3()]].concat());
+    fixture.commit("node-0", &old);
     let written = ["zeta", "a", "applied", "later", "settled", "unapplied"];
     let mut entries = written.map(|sort| item(sort, 2, Some("new"))).to_vec();
     entries.push(item("deleted", 2, None));
@@ -314,7 +305,7 @@ fn a_half_applied_transaction_is_completed_from_the_journal() {
 #[test]
 fn only_the_newest_journal_counts_even_if_it_is_empty() {
     let (fixture, nodes) = (Fixture::unpack("format-5"), ["node-0", "node-2"]);
-    fixture.commit("node-0", &[level_3(), journal(3, vec![item("void", 2, Some("x"))])]);
+    fixture.commit("node-0", &[journal(3, vec![item("void", 2, Some("x"))])]);
     fixture.commit("node-2", &[journal(5, vec![item("newest", 4, Some("x"))])]);
     assert_eq!(items(&fixture.salvage(&nodes)), ["newest=x"]);
     fixture.commit("node-2", &[journal(6, vec![])]);
@@ -329,7 +320,7 @@ fn a_malformed_journal_makes_its_partition_incomplete() {
     let undecodable = put_in(partition, RegisterKey::journal().stored(), &state.to_record());
     let misplaced = journal(3, vec![(RegisterKey::new(b"foo").unwrap(), state)]);
     for change in [undecodable, misplaced] {
-        fixture.commit("node-0", &[level_3(), change]);
+        fixture.commit("node-0", &[change]);
         let Salvaged { values, minority, .. } = fixture.salvage(&["node-0", "node-2"]);
         assert_eq!((values.len(), minority), (3 * 7, vec![partition.ordinary().0]));
     }
