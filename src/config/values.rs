@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::units;
+use crate::protocol::feature::FeatureLevel;
 use crate::security::{Mode, node_server_name};
 use crate::store::Durability;
 use crate::types::{NAME_BYTES_MAX, NodeId, NodeName};
@@ -225,12 +226,14 @@ impl Parse for AutoSize {
 }
 
 impl Parse for LevelLimit {
-    const ALLOWED: &'static str = "\"newest\", or a feature level such as 0";
+    const ALLOWED: &'static str = "\"newest\", or a feature level from 7. This build cannot hold a \
+        cluster at a lower level: remove the setting, and follow docs/upgrades.md";
     fn parse(raw: &Raw) -> Option<Self> {
         if raw.keyword().as_deref() == Some("newest") {
             return Some(Self(None));
         }
-        Some(Self(Some(u64::parse(raw)?.try_into().ok()?)))
+        let level = u16::try_from(u64::parse(raw)?).ok()?;
+        (FeatureLevel(level) >= FeatureLevel::OLDEST).then_some(Self(Some(level)))
     }
 }
 
