@@ -18,10 +18,9 @@ use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
 use super::wire::messages::ControlMessage;
-use crate::collections::{ColdSort as _, SmallMap};
+use crate::collections::ColdSort as _;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::expiry::{ClockBase, ClockFault, Comparison, ExpiryClock, TOLERANCE_MS};
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::quorum::majority;
 use crate::types::{Mono, NodeId, Now, Wall};
 
@@ -33,8 +32,6 @@ const CHECK_MS: u64 = 1_000;
 const ORDINARY_MS_MAX: u64 = 1_000;
 /// A single node has nobody to ask, so it follows a step that has lasted this long.
 const BLIP_MS_MAX: u64 = 10_000;
-/// The leases that an older build has granted outlast its upgrade or removal, but rarely by this much.
-const LAG_KEPT_MS: u64 = 600_000;
 
 /// What is worth a line in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +55,6 @@ struct Members {
 struct Heard {
     id: NodeId,
     is_connected: bool,
-    /// The highest level of its build, if it has announced it.
-    supports: Option<FeatureLevel>,
     /// The clock in its last message, which is slow by that message's delay.
     clock: ClockBase,
 }
@@ -82,8 +77,6 @@ struct Poll {
     median: Option<Interval>,
     /// The latest cluster time among the answers.
     told: Option<Interval>,
-    /// The same, without older builds. They tell a time that only a minority may have confirmed.
-    vouched: Option<Interval>,
     /// Whether every connected member has answered.
     is_complete: bool,
 }
@@ -108,8 +101,6 @@ pub(crate) struct Clocks {
     /// The other members whose stance is unclear.
     unclear: Vec<NodeId>,
     wants_probe: bool,
-    /// How far the clocks of older builds were behind when last known, and until when that counts.
-    lags_ms: SmallMap<NodeId, (u64, Mono)>,
 }
 
 impl Clocks {
@@ -127,7 +118,6 @@ impl Clocks {
             dissenters: BTreeSet::new(),
             unclear: Vec::new(),
             wants_probe: false,
-            lags_ms: SmallMap::new(),
         }
     }
 
@@ -251,9 +241,7 @@ impl Clocks {
         let mut time = kept.unwrap_or(median);
         // Where the wall clocks leave a choice, a node that cannot rely on its own goes by its peers.
         let is_local = [time.low, time.high].iter().all(|it| it.distance_ms(local) <= TOLERANCE_MS);
-        if let Some(told) =
-            poll.vouched.filter(|it| !is_local && it.gap_ms(time) <= ORDINARY_MS_MAX)
-        {
+        if let Some(told) = poll.told.filter(|it| !is_local && it.gap_ms(time) <= ORDINARY_MS_MAX) {
             let own = local.min(time.high);
             time = time.within(told);
             // The peer may have been paused, so it rules out only a clock beyond `clock.max_skew`.
@@ -306,7 +294,7 @@ impl Clocks {
             local: Some(ClockBase::of(now)).filter(|it| [range.low, range.high].contains(it)),
             fault,
             is_checking: !members.is_alone() && self.was_doubted_within(CHECK_MS, now),
-            lag_ms: self.lag_ms(now.mono, range.low, members),
+            lag_ms: TOLERANCE_MS.min(self.skew_ms_max),
         };
         if !before.is_some_and(|it| it.is_within(JITTER_MS, &clock)) {
             self.published = ExpiryClock::Compared(clock);
@@ -341,19 +329,6 @@ impl Clocks {
         env.log(Level::Warn, line);
     }
 
-    /// The margin for the expiry times of builds that set them by their own wall clock.
-    fn lag_ms(&mut self, now: Mono, time: ClockBase, members: &Members) -> u64 {
-        let is_older =
-            |peer: &&Heard| peer.supports.is_some_and(|it| !it.supports(Capability::ClusterTime));
-        for peer in members.heard.iter().filter(is_older) {
-            let lag_ms = peer.clock.min(time).distance_ms(time);
-            self.lags_ms.insert(peer.id, (lag_ms, now.after_millis(LAG_KEPT_MS)));
-        }
-        self.lags_ms.retain(|_, (_, until)| now < *until);
-        let highest = self.lags_ms.values().map(|(ms, _)| *ms).max().unwrap_or(0);
-        highest.saturating_add(TOLERANCE_MS).min(self.skew_ms_max)
-    }
-
     fn was_doubted_within(&self, ms: u64, now: Now) -> bool {
         self.doubted.is_some_and(|since| now.mono < since.after_millis(ms))
     }
@@ -368,18 +343,12 @@ impl Poll {
         let agreeing = stances.iter().filter(|(_, stance)| *stance == Stance::Agrees).count();
         let own = members.includes_me.then(|| Interval::at(local));
         let clocks = answers().filter_map(|(_, answer)| Some(answer?.wall)).chain(own);
-        let told = |is_believed: fn(&Heard) -> bool| {
-            let answers = answers().filter(|(peer, _)| is_believed(peer));
-            answers.filter_map(|(_, answer)| answer?.cluster_time).max_by_key(|it| it.low)
-        };
+        let told = answers().filter_map(|(_, answer)| answer?.cluster_time);
         Self {
             stances,
             backs_local: agreeing + usize::from(members.includes_me) >= majority,
             median: median(clocks, majority),
-            told: told(|_| true),
-            vouched: told(|peer| {
-                peer.supports.is_some_and(|it| it.supports(Capability::TimeChecks))
-            }),
+            told: told.max_by_key(|it| it.low),
             is_complete: answers().all(|(_, answer)| answer.is_some()),
         }
     }
@@ -413,8 +382,7 @@ impl Members {
         let heard = |&id: &NodeId| {
             let peer = peers.get(id)?;
             let clock = peer.clock.map(|it| ClockBase::of(Now { mono: it.at, wall: it.wall }))?;
-            let supports = peer.features.announced.map(|it| it.supported);
-            Some(Heard { id, is_connected: peer.is_connected(), supports, clock })
+            Some(Heard { id, is_connected: peer.is_connected(), clock })
         };
         let heard = cluster.ids.values().filter_map(heard).collect();
         Self { count: cluster.ids.len(), includes_me: cluster.is_voter(env.identity.id), heard }

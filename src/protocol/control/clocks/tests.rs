@@ -3,7 +3,6 @@
 use super::*;
 
 const START_MS: u64 = 100_000_000;
-const NEWEST: Option<FeatureLevel> = Some(FeatureLevel::NEWEST);
 /// The earliest time of a node that no majority has answered.
 const UNCONFIRMED: i64 = -100_000;
 
@@ -14,18 +13,11 @@ struct Node {
     delay_ms: u64,
     /// Whether peers give their wall clock as the cluster time.
     are_peers_sure: bool,
-    supports: Option<FeatureLevel>,
 }
 
 impl Node {
     fn starting(members: usize) -> Self {
-        Self {
-            clocks: Clocks::new(60_000),
-            members,
-            delay_ms: 0,
-            are_peers_sure: false,
-            supports: NEWEST,
-        }
+        Self { clocks: Clocks::new(60_000), members, delay_ms: 0, are_peers_sure: false }
     }
 
     fn running(members: usize) -> Self {
@@ -47,7 +39,7 @@ impl Node {
             let (id, clock) = (NodeId(id), ClockBase::of(Now { wall, ..now }));
             let time = self.are_peers_sure.then_some(wall);
             self.clocks.probes.on_answer(id, sent, now.mono, wall, time);
-            Heard { id, is_connected: true, supports: self.supports, clock }
+            Heard { id, is_connected: true, clock }
         };
         let heard = (0..).zip(peers).map(answer).collect();
         let members = Members { count: self.members, includes_me: true, heard };
@@ -81,7 +73,7 @@ fn the_time_is_unknown_only_without_a_majority_or_if_clocks_are_far_apart() {
             for (id, &ahead) in (0..).map(NodeId).zip(peers_ms) {
                 let clock = ClockBase::of(now).plus(ahead);
                 clocks.probes.on_answer(id, now.mono, now.mono, clock.read(now), None);
-                heard.push(Heard { id, is_connected: true, supports: NEWEST, clock });
+                heard.push(Heard { id, is_connected: true, clock });
             }
             clocks.compare(now, &Members { count, includes_me: true, heard })
         };
@@ -104,7 +96,7 @@ fn a_starting_node_does_not_adopt_a_clock_that_has_been_corrected_since_its_prob
             if is_answer {
                 clocks.probes.on_answer(id, now.mono, now.mono, clock.read(now), None);
             }
-            let heard = vec![Heard { id, is_connected: true, supports: NEWEST, clock }];
+            let heard = vec![Heard { id, is_connected: true, clock }];
             clocks.compare(now, &Members { count: 3, includes_me: true, heard })
         };
         let messages =
@@ -121,7 +113,7 @@ fn a_starting_node_does_not_adopt_a_clock_that_has_been_corrected_since_its_prob
 fn a_starting_node_does_not_adopt_a_wrong_clock_that_answers_first() {
     let now = Now { mono: Mono(0), wall: Wall(START_MS) };
     let right = ClockBase::of(now);
-    let peer = |id, clock| Heard { id: NodeId(id), is_connected: true, supports: NEWEST, clock };
+    let peer = |id, clock| Heard { id: NodeId(id), is_connected: true, clock };
     for wrong in [right.plus(700), right.minus(700)] {
         let mut clocks = Clocks::new(60_000);
         clocks.probes.on_answer(NodeId(1), now.mono, now.mono, wrong.read(now), None);
@@ -195,11 +187,9 @@ fn a_minority_confirms_no_time_even_if_it_agrees_and_is_sure() {
 }
 
 #[test]
-fn a_starting_node_takes_a_peers_cluster_time_unless_an_older_build_tells_it() {
-    let range = |supports| {
-        Node { are_peers_sure: true, supports, ..Node::starting(3) }.range(0, -900, &[0])
-    };
-    assert_eq!([NEWEST, Some(FeatureLevel(4))].map(range), [(0, 0), (-900, 0)]);
+fn a_starting_node_takes_a_peers_cluster_time() {
+    let mut node = Node { are_peers_sure: true, ..Node::starting(3) };
+    assert_eq!(node.range(0, -900, &[0]), (0, 0));
 }
 
 #[test]
