@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::budget::Budget;
 use super::settings::Config;
 use crate::protocol::control::ControlConfig;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::Tuning;
 use crate::store::Durability;
 
@@ -63,6 +64,7 @@ impl Config {
             skew_ms_max: u64::try_from(self.clock.max_skew.as_millis()).unwrap_or(u64::MAX),
             auto_join: self.membership.auto_join,
             settle_ms: u64::try_from(self.membership.settle.as_millis()).unwrap_or(u64::MAX),
+            supported_level: FeatureLevel::NEWEST,
         }
     }
 }

@@ -10,7 +10,7 @@
 //!   membership                       automatic joins, admin commands, state exchange
 //!   admission, recovery              handshake, Paxos; rollback detection, fencing, last-copy check
 //!   topology                         membership log, placement versions, the workers' view
-//!   bootstrap, upgrade, clocks, failure_detection
+//!   bootstrap, upgrade, level_floor, clocks, failure_detection
 //!   connections                      peers, streams, discovery
 //!   env, persistence, cluster, wire  services, values and formats
 //! ```
@@ -33,6 +33,7 @@ mod env;
 mod failure_detection;
 mod healing;
 mod interface;
+mod level_floor;
 mod log_usage;
 mod membership;
 mod node_reports;

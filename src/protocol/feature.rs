@@ -1,13 +1,13 @@
 //! The cluster feature level, and the capabilities that each level enables.
 //!
-//! Code asks whether a level [supports](FeatureLevel::supports) a named [`Capability`]. Only the table
+//! Code asks whether a level supports a named capability. Only the table
 //! in this file knows the numbers, and only the upgrade protocol compares them.
 
 use std::fmt;
 
 /// A set of formats that every member of a cluster can read. A cluster's level never falls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct FeatureLevel(pub(crate) u16);
+pub struct FeatureLevel(pub u16);
 
 /// Defines [`Capability`] from a table of levels, in ascending order.
 macro_rules! capabilities {
@@ -147,9 +147,9 @@ impl FeatureLevel {
     /// The highest level that has no registers.
     pub(crate) const WITHOUT_REGISTERS: Self = Self(Capability::Registers.level().0 - 1);
     /// The level of the previous release, and the lowest at which this build serves.
-    pub(crate) const OLDEST: Self = Self(7);
+    pub const OLDEST: Self = Self(7);
     /// The highest level that this build supports.
-    pub(crate) const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(7);
 
     /// A level from a node's report, where it is a wider number.
     pub(crate) fn reported(number: u32) -> Self {

@@ -31,7 +31,7 @@ pub mod control;
 pub mod defect;
 pub(crate) mod demand;
 pub(crate) mod expiry;
-pub(crate) mod feature;
+pub mod feature;
 pub(crate) mod late;
 pub mod lost;
 pub mod message;

@@ -52,8 +52,8 @@ pub(super) const QUARANTINED: &str = "forgotten-";
 /// live: builds of 1 would remove them. Since 3, the identity has a secret, which the commits in the journal are checked with. Since 4, the
 /// state of rounds has more in it: builds of 3 would take it for damaged.
 const FORMAT_VERSION: u32 = 4;
-/// The newest format that this build opens. A directory stays at [`FORMAT_VERSION`] until its node
-/// prepares a feature level, so that it can be rolled back.
+/// The newest format that this build opens. A new directory stays at [`FORMAT_VERSION`] until its
+/// engine stores a feature level, because a higher format proves that it has had an engine.
 const FORMAT_NEWEST: u32 = format_of(FeatureLevel::NEWEST);
 /// What `FORMAT` begins with.
 const FORMAT_TEXT: &str = "coterie data folder, format ";
@@ -224,10 +224,15 @@ impl DataFolder {
         std::fs::read_dir(path).ok().is_none_or(|mut entries| entries.any(is_trace))
     }
 
+    /// Whether builds from below the oldest feature level can open the directory at `path`.
+    pub(crate) fn has_older_format(path: &Path) -> bool {
+        stored_format(path).is_some_and(|format| format < format_of(FeatureLevel::OLDEST))
+    }
+
     /// Whether an engine has been open here, as far as the files other than the mark tell.
     pub(super) fn had_engine(&self) -> bool {
-        let format = read(&self.path.join(FORMAT)).ok().flatten().and_then(|it| parse_format(&it));
-        format.is_some_and(|format| format > FORMAT_VERSION) || Self::has_past(&self.path)
+        stored_format(&self.path).is_some_and(|format| format > FORMAT_VERSION)
+            || Self::has_past(&self.path)
     }
 
     /// Whether a node has run in the directory at `path`, even if it has been damaged since.
@@ -347,6 +352,10 @@ impl DataFolder {
 /// The directory format that goes with a feature level.
 const fn format_of(level: FeatureLevel) -> u32 {
     FORMAT_VERSION + level.0 as u32
+}
+
+fn stored_format(path: &Path) -> Option<u32> {
+    parse_format(&read(&path.join(FORMAT)).ok()??)
 }
 
 /// Durably marks the directory at `path` so that builds without `level` refuse to open it.

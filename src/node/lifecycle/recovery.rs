@@ -128,6 +128,7 @@ pub(super) fn traces_of_past(settings: &Config, current: &[(Bytes, Bytes)]) -> O
     DataFolder::has_past(directory).then(|| Traces {
         was_resized: Flag::Resized.is_set(directory),
         fingerprint: if needs_fingerprint { former_cluster(directory) } else { None },
+        has_older_format: DataFolder::has_older_format(directory),
     })
 }
 

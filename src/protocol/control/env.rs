@@ -36,6 +36,8 @@ pub(crate) enum Timer {
     SuspicionEnds(GossipId, u16),
     /// Start a Paxos round.
     Propose,
+    /// Count the wait of a directory from below the oldest feature level.
+    LevelFloor,
     /// Let every component act, although there is no input.
     Reconcile,
 }
@@ -77,6 +79,7 @@ pub(crate) struct Env {
     /// The active feature level, once it is durable.
     pub(crate) level: FeatureLevel,
     pub(crate) now: Now,
+    /// Since when peers can connect to this process.
     pub(crate) started_at: Mono,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) traffic: Traffic,

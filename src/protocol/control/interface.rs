@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::command::{Agreed, Order, Refusal};
 use super::wire::messages::{ADDRESS_BYTES_MAX, CLUSTER_NAME_BYTES_MAX};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::{MEMBERS_MAX, View, ZONE_BYTES_MAX};
 use crate::protocol::progress::Progress;
 use crate::protocol::step::{Change, Conditions, Reach};
@@ -63,6 +64,8 @@ pub struct ControlConfig {
     pub auto_join: bool,
     /// They do once nobody has come or gone for this long, in milliseconds.
     pub settle_ms: u64,
+    /// The highest feature level of this build. Only tests give another than [`FeatureLevel::NEWEST`].
+    pub supported_level: FeatureLevel,
 }
 
 /// What the control core is told.

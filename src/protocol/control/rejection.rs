@@ -18,6 +18,12 @@ pub(crate) const STOP_ONE: &str =
     "two nodes have the same name; stop the one that should not run, or give it another node.name";
 
 const OTHER_CLUSTER: &str = "its cluster is ";
+/// How a node without a feature level rejects a hello that requires one. The first release cannot
+/// decode such a hello.
+const NO_LEVEL: [&str; 2] = [
+    "this node is not at that feature level",
+    "its hello cannot be read: format version 4 is not known to this build",
+];
 
 /// Strangers told apart: bounds what they can make us keep.
 const STRANGERS_MAX: usize = 64;
@@ -43,6 +49,8 @@ pub(crate) enum Detail {
     Predecessor(NodeId),
     /// The rejecting node has committed to a feature level.
     Level { by: NodeId, requirement: Requirement },
+    /// The rejecting node is of an older release, and has committed to no feature level.
+    NoLevel,
 }
 
 /// What the rejected node is to make of it.
@@ -150,12 +158,13 @@ impl Rejection {
 
 impl Detail {
     fn parse(code: RejectionCode, sentence: &str) -> Option<Self> {
+        if NO_LEVEL.contains(&sentence) {
+            return Some(Self::NoLevel);
+        }
         if code == RejectionCode::NameLives
             || (code == RejectionCode::Later && sentence.contains("may still be running"))
         {
-            // The first release calls a node ID a disk.
-            let (_, rest) =
-                sentence.split_once("node ID ").or_else(|| sentence.split_once("the disk "))?;
+            let (_, rest) = sentence.split_once("node ID ")?;
             return rest.split([' ', ',']).next()?.parse().ok().map(Self::Predecessor);
         }
         let (head, _) = sentence.strip_prefix("node ")?.split_once(':')?;
@@ -297,17 +306,6 @@ mod tests {
         ] {
             assert_eq!(rejection.to_string(), text);
             assert_eq!(Rejection::parse(&text), Some(rejection));
-        }
-        for first_release in [
-            format!(
-                "name-lives: a is the disk {old} in this cluster, which lives, and this is {new}"
-            ),
-            format!("later: the disk {old} of a may still be running: asking it"),
-        ] {
-            assert_eq!(
-                Rejection::parse(&first_release).unwrap().detail,
-                Some(Detail::Predecessor(old))
-            );
         }
         let duplicate = format!("later: another running process has the node ID {old} of a");
         assert_eq!(Rejection::parse(&duplicate).unwrap().detail, None);

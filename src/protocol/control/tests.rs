@@ -7,6 +7,7 @@ mod disks;
 pub(super) mod fixtures;
 mod histories;
 mod identity;
+mod level_floor;
 mod net;
 mod orders;
 mod recovery;
@@ -55,9 +56,7 @@ fn three_and_five_founders_found_one_cluster_unanimously() {
                 assert_eq!(view.newest().my_member(), view.newest().placement.member(&node.name));
                 assert_eq!(view.newest().homes(Partition(0)).len(), count.min(3));
                 assert_eq!(node.control.as_ref().unwrap().not_ready(), None);
-                // A node that hears of the active level first commits and activates at once.
-                let steps = node.persists - 2;
-                assert!((1..=2).contains(&steps), "a promise, the founding and {steps} more");
+                assert_eq!(node.persists, 3, "the level, a promise and the bootstrap record");
             }
         }
     }

@@ -26,8 +26,8 @@
 //! *Bootstrap.* Initial members have no data to roll back. They skip the prepare step, and they
 //! create the cluster only after the level is active.
 //!
-//! The first release logs a warning for every unknown message. So a node first sends [`PROBE`],
-//! which that release ignores, and announces only to peers that understand it.
+//! *The floor.* Every hello requires at least [`FeatureLevel::OLDEST`]. A directory from below that
+//! level takes all three steps at once: see [`super::level_floor`].
 
 use super::cluster::Cluster;
 use super::connections::peers::{PEERS_MAX, Peer, PeerFeatures, Peers};
@@ -44,7 +44,7 @@ use crate::protocol::message;
 use crate::protocol::step::{Change, Space};
 use crate::types::{Boot, Mono, NodeId, NodeName};
 
-/// Where a node stores its [`Steps`]. The key is absent until the node prepares a level.
+/// Where a node stores its [`Steps`]. The key is absent in a new directory, and at level 0.
 pub(crate) const FEATURE_KEY: &[u8] = b"control/feature";
 /// Asks a peer for its announcement. It travels as the answer to a challenge that nobody made.
 pub(crate) const PROBE: Boot = Boot(u64::from_le_bytes(*b"features"));
@@ -78,6 +78,8 @@ pub struct FeatureReport {
 
 /// This node's part in raising the feature level.
 pub(crate) struct Upgrade {
+    /// The lowest level at which this build serves.
+    oldest: FeatureLevel,
     /// The highest level that this build can read and write.
     supported: FeatureLevel,
     /// The format version of this build's message envelopes.
@@ -93,10 +95,11 @@ pub(crate) struct Upgrade {
     rejected: SmallMap<Boot, Mono>,
 }
 
-impl Default for Upgrade {
-    fn default() -> Self {
+impl Upgrade {
+    pub(crate) fn new(supported: FeatureLevel) -> Self {
         Self {
-            supported: FeatureLevel::NEWEST,
+            oldest: FeatureLevel::OLDEST,
+            supported,
             envelope: message::FORMAT,
             limit: None,
             durable: Steps::NONE,
@@ -105,9 +108,7 @@ impl Default for Upgrade {
             rejected: SmallMap::new(),
         }
     }
-}
 
-impl Upgrade {
     /// Restores the steps that this disk has taken.
     pub(crate) fn restore(&mut self, steps: Steps) -> Result<(), ControlError> {
         if steps.prepared > self.supported {
@@ -126,6 +127,21 @@ impl Upgrade {
         self.durable.active
     }
 
+    /// Whether the directory has yet to be raised to the oldest level. Until then, the node accepts no
+    /// stream and publishes no view.
+    pub(crate) fn is_below_floor(&self) -> bool {
+        self.level() < self.oldest
+    }
+
+    /// Whether a peer that requires this runs below the oldest level.
+    pub(crate) fn is_older(&self, theirs: Option<Requirement>) -> bool {
+        theirs.is_none_or(|it| it.level < self.oldest)
+    }
+
+    pub(crate) fn raise_to_floor(&mut self, env: &mut Env) {
+        self.take_steps(env, Steps::activated(self.oldest));
+    }
+
     fn offered(&self) -> FeatureLevel {
         self.limit.map_or(self.supported, |limit| limit.min(self.supported))
     }
@@ -136,17 +152,8 @@ impl Upgrade {
 
     /// Pretends to be another build.
     #[cfg(test)]
-    pub(crate) fn imitate(&mut self, supported: FeatureLevel, envelope: u8) {
-        (self.supported, self.envelope) = (supported, envelope);
-    }
-
-    /// Starts the exchange of announcements on a new stream.
-    pub(crate) fn on_connected(&self, env: &mut Env, peers: &mut Peers, id: NodeId) {
-        if self.durable.committed > FeatureLevel::BASE {
-            self.announce(env, peers, id);
-        } else {
-            peers.send(env, id, ControlMessage::Alive(PROBE));
-        }
+    pub(crate) fn imitate(&mut self, oldest: FeatureLevel, envelope: u8) {
+        (self.oldest, self.envelope) = (oldest, envelope);
     }
 
     /// Asks a peer again while the level can still rise, in case an announcement was lost.
@@ -156,9 +163,8 @@ impl Upgrade {
         }
     }
 
-    /// Sends this node's announcement to a peer that understands it, now and after every step.
-    pub(crate) fn announce(&self, env: &mut Env, peers: &mut Peers, to: NodeId) {
-        peers.set_features(to, PeerFeatures { listens: true, ..features_of(peers, to) });
+    /// Sends this node's announcement. A peer gets it on every new stream, and after every step.
+    pub(crate) fn announce(&self, env: &mut Env, peers: &Peers, to: NodeId) {
         let (supported, offered, steps) = (self.supported, self.offered(), self.durable);
         peers.send(env, to, ControlMessage::Features(Announcement { supported, offered, steps }));
     }
@@ -172,14 +178,11 @@ impl Upgrade {
         announcement: Announcement,
         is_bootstrapping: bool,
     ) {
-        let PeerFeatures { listens, announced, .. } = features_of(peers, from);
+        let announced = features_of(peers, from).announced;
         // Two streams can reorder messages, and steps are never taken back.
         let steps = announcement.steps.join(announced.map_or(Steps::NONE, |known| known.steps));
         let announced = Some(Announcement { steps, ..announcement });
-        peers.set_features(from, PeerFeatures { listens, announced, is_bootstrapping });
-        if !listens {
-            self.announce(env, peers, from);
-        }
+        peers.set_features(from, PeerFeatures { announced, is_bootstrapping });
         if speaks_for(cluster, from) && steps.active <= self.supported {
             self.take_steps(env, Steps::activated(steps.active));
         }
@@ -203,18 +206,14 @@ impl Upgrade {
             (offered, slowest) = (offered.min(theirs.offered), slowest.meet(theirs.steps));
         }
         let committed = if is_bootstrapping { offered } else { offered.min(slowest.prepared) };
-        let next = Steps { prepared: offered, committed, active: FeatureLevel::BASE };
+        let next = Steps { prepared: offered, committed, ..Steps::NONE };
         self.take_steps(env, next.join(Steps::activated(slowest.committed)));
     }
 
     /// Whether the initial members must activate a level before they create the cluster.
     pub(crate) fn delays_bootstrap(&self, env: &Env, peers: &Peers) -> bool {
         let level = self.level();
-        let can_rise = |peer: &Peer| match peer.features.announced {
-            Some(theirs) => theirs.offered > level,
-            // A newer build answers the probe before it answers anything else.
-            None => !peer.recalled,
-        };
+        let can_rise = |peer: &Peer| peer.features.announced.is_none_or(|it| it.offered > level);
         self.offered() > level
             && other_members(env, peers, None).all(|(_, peer)| peer.is_none_or(can_rise))
     }
@@ -234,9 +233,7 @@ impl Upgrade {
             disconnect_unprepared(env, peers, cluster, steps.committed);
         }
         for id in peers.connected() {
-            if features_of(peers, id).listens {
-                self.announce(env, peers, id);
-            }
+            self.announce(env, peers, id);
         }
         if steps.active > before.active {
             let line = format!(
@@ -270,13 +267,13 @@ impl Upgrade {
         }
     }
 
-    /// What this node requires of its peers; nothing until it has committed to a level.
-    pub(crate) fn requirement(&self) -> Option<Requirement> {
-        let (level, envelope) = (self.durable.committed, self.envelope);
-        (level > FeatureLevel::BASE).then_some(Requirement { level, envelope })
+    /// What this node requires of its peers.
+    pub(crate) fn requirement(&self) -> Requirement {
+        Requirement { level: self.durable.committed.max(self.oldest), envelope: self.envelope }
     }
 
-    /// Checks that the sender of a hello requires the same as this node.
+    /// Checks that the sender of a hello requires the same as this node, and that this node is at
+    /// that level.
     pub(crate) fn check_hello(
         &mut self,
         env: &mut Env,
@@ -284,19 +281,20 @@ impl Upgrade {
         hello: &Hello,
     ) -> Result<(), Rejection> {
         let mine = self.requirement();
-        if hello.requirement == mine {
-            return Ok(());
+        if hello.requirement != Some(mine) {
+            let is_credible = |theirs: &Requirement| {
+                speaks_for(cluster, hello.record.descriptor.id)
+                    || theirs.level <= self.durable.prepared
+            };
+            if let Some(theirs) = hello.requirement.filter(is_credible) {
+                self.meet_requirement(env, theirs);
+            }
+            return Err(Rejection::level_required(env.identity.id, mine));
         }
-        let is_credible = |theirs: &Requirement| {
-            speaks_for(cluster, hello.record.descriptor.id) || theirs.level <= self.durable.prepared
-        };
-        if let Some(theirs) = hello.requirement.filter(is_credible) {
-            self.meet_requirement(env, theirs);
+        if self.is_below_floor() {
+            return Err(RejectionCode::Later.with("this node is still raising its data directory"));
         }
-        let Some(requirement) = mine else {
-            return Err(RejectionCode::Later.with("this node is not at that feature level"));
-        };
-        Err(Rejection::level_required(env.identity.id, requirement))
+        Ok(())
     }
 
     /// Whether a rejection only tells a newly seen process which level to commit to.
@@ -337,6 +335,10 @@ impl Upgrade {
 
     /// Commits to the level that a member requires, or records why this build cannot.
     fn meet_requirement(&mut self, env: &mut Env, Requirement { level, envelope }: Requirement) {
+        // Following an older node would raise the format of a directory that is older still.
+        if level < self.oldest {
+            return;
+        }
         let why = if level > self.supported {
             format!(
                 "incompatible build: the cluster is at feature level {level}, but this build \
@@ -350,8 +352,8 @@ impl Upgrade {
                 self.envelope
             )
         } else {
-            let active = FeatureLevel::BASE;
-            return self.take_steps(env, Steps { prepared: level, committed: level, active });
+            let steps = Steps { prepared: level, committed: level, ..Steps::NONE };
+            return self.take_steps(env, steps);
         };
         let now = env.now.mono;
         let last = self.conflict.replace((why.clone(), now));
@@ -366,7 +368,7 @@ impl Upgrade {
         peers: &Peers,
         cluster: Option<&Cluster>,
     ) -> FeatureReport {
-        let can_rise = self.level() < self.supported;
+        let can_rise = self.level() < self.supported && !self.is_below_floor();
         FeatureReport {
             level: self.level().0,
             supported: self.supported.0,
@@ -385,10 +387,9 @@ impl Upgrade {
         };
         let own = (&env.identity.name, blocker(self.supported, self.offered()));
         let others = other_members(env, peers, cluster).map(|(name, peer)| {
-            let why = match peer.map(|peer| peer.features.announced) {
+            let why = match peer.and_then(|peer| peer.features.announced) {
                 None => Some("is not connected".to_owned()),
-                Some(None) => blocker(FeatureLevel::BASE, FeatureLevel::BASE),
-                Some(Some(theirs)) => blocker(theirs.supported, theirs.offered),
+                Some(theirs) => blocker(theirs.supported, theirs.offered),
             };
             (name, why)
         });
@@ -456,23 +457,25 @@ mod tests {
     use super::*;
     use crate::protocol::control::tests::fixtures;
 
+    const NEXT: FeatureLevel = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
+
     #[test]
     fn only_a_member_can_make_this_node_commit_to_a_level() {
         let (env, cluster) = (&mut fixtures::env(), fixtures::cluster());
-        let requirement = Requirement { level: FeatureLevel::NEWEST, envelope: message::FORMAT };
+        let requirement = Requirement { level: NEXT, envelope: message::FORMAT };
         for (by, commits) in [(NodeId(9), false), (NodeId(2), true)] {
             let detail = Some(Detail::Level { by, requirement });
-            Upgrade::default().on_rejection(env, Some(&cluster), detail, true);
+            Upgrade::new(NEXT).on_rejection(env, Some(&cluster), detail, true);
             assert_eq!(env.persistence.complete(1).is_some(), commits);
         }
     }
 
     #[test]
     fn only_a_prepared_member_follows_a_newcomer_that_has_committed() {
-        let level = FeatureLevel::NEWEST;
-        for prepared in [FeatureLevel::BASE, level] {
-            let (env, mut upgrade) = (&mut fixtures::env(), Upgrade::default());
-            upgrade.restore(Steps { prepared, ..Steps::NONE }).unwrap();
+        let level = NEXT;
+        for prepared in [FeatureLevel::NEWEST, level] {
+            let (env, mut upgrade) = (&mut fixtures::env(), Upgrade::new(NEXT));
+            upgrade.restore(Steps { prepared, ..Steps::activated(FeatureLevel::NEWEST) }).unwrap();
             let hello = Hello {
                 cluster_name: env.config.cluster_name.clone(),
                 cluster: None,

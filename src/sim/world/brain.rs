@@ -76,6 +76,7 @@ impl World {
             skew_ms_max: self.config.tuning.skew_ms_max,
             auto_join: self.config.auto_join,
             settle_ms: 2_000,
+            supported_level: crate::protocol::feature::FeatureLevel::NEWEST,
         };
         let boot = node.process.as_ref().map_or(Boot(0), |process| process.boot);
         let identity = Identity {
@@ -105,7 +106,7 @@ impl World {
         }
         control.configure_recovery(self.orders.consent.clone());
         if host.is_some_and(|it| it.has_past) {
-            control.note_past(Traces { was_resized: true, fingerprint: None });
+            control.note_past(Traces { was_resized: true, ..Traces::default() });
         }
         if let Some(lifecycle) = &self.lifecycle {
             control.configure_healing(lifecycle.heal_after_ms);

@@ -232,10 +232,15 @@ impl Discovery {
         env.cluster_id.is_none().then_some(&mut self.answers)
     }
 
+    /// Whether the configured seeds have given no address yet, and still may.
+    pub(crate) fn is_resolving(&self, env: &Env) -> bool {
+        let may_resolve = !self.has_resolved || env.is_within(env.started_at, RESOLVE_MICROS);
+        self.seeds.is_empty() && self.seed_kind != SeedKind::None && may_resolve
+    }
+
     /// A seed that may belong to a running cluster.
     pub(crate) fn awaited_seed(&self, env: &Env, peers: &Peers) -> Option<AwaitedSeed> {
-        let may_resolve = !self.has_resolved || env.is_within(env.started_at, RESOLVE_MICROS);
-        if self.seeds.is_empty() && self.seed_kind != SeedKind::None && may_resolve {
+        if self.is_resolving(env) {
             return Some(AwaitedSeed::Unresolved);
         }
         let is_initial_member = |seed: SocketAddr| {

@@ -85,8 +85,6 @@ pub(crate) struct GossipState {
 /// What the running process of a peer has said about feature levels.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PeerFeatures {
-    /// It has sent a probe or an announcement, so it understands announcements.
-    pub(crate) listens: bool,
     pub(crate) announced: Option<Announcement>,
     /// It knew no cluster when it announced.
     pub(crate) is_bootstrapping: bool,

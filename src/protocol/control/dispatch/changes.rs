@@ -35,7 +35,11 @@ impl Control {
                 self.planner.on_durable(env, peers, topology, version, command);
             }
             Pending::Features(steps) => {
-                if self.upgrade.on_durable(env, peers, topology.cluster(), steps) {
+                let was_below_floor = self.upgrade.is_below_floor();
+                let has_risen = self.upgrade.on_durable(env, peers, topology.cluster(), steps);
+                if has_risen && was_below_floor {
+                    self.on_floor_reached();
+                } else if has_risen {
                     self.refresh_view();
                 }
             }

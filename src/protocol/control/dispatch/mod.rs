@@ -2,6 +2,7 @@
 
 mod changes;
 mod healing;
+mod level_floor;
 mod pacing;
 mod queries;
 mod recovery;
@@ -18,6 +19,7 @@ use super::connections::peers::Peers;
 use super::env::{Env, Timer};
 use super::failure_detection::detector::FailureDetector;
 use super::interface::{ControlEffect, ControlInput};
+use super::level_floor::LevelFloor;
 use super::membership::Membership;
 use super::recovery::Recovery;
 use super::topology::planner::Planner;
@@ -34,6 +36,7 @@ pub struct Control {
     pub(super) peers: Peers,
     pub(super) topology: Topology,
     pub(super) upgrade: Upgrade,
+    floor: LevelFloor,
     discovery: Discovery,
     detector: FailureDetector,
     clocks: Clocks,
@@ -81,6 +84,14 @@ impl Control {
 
     fn start(&mut self) {
         self.discovery.start(&self.env, &mut self.peers);
+        if self.upgrade.is_below_floor() {
+            self.start_below_floor();
+        } else {
+            self.start_components();
+        }
+    }
+
+    fn start_components(&mut self) {
         self.recovery.rollback.start(&mut self.env);
         self.recovery.expiry.start(&mut self.env, &mut self.recovery.consent);
         self.upgrade.warn_of_ignored_limit(&mut self.env);
@@ -109,6 +120,7 @@ impl Control {
                 Timer::Propose => self.on_propose_timer(),
                 Timer::Exchange => self.on_exchange_timer(),
                 Timer::Notes => self.write_notes(),
+                Timer::LevelFloor => self.on_floor_timer(),
                 Timer::Reconcile => {}
             }
             self.detector.flush(&mut self.env, &mut self.peers);
@@ -155,6 +167,17 @@ impl Control {
 
     /// Lets every component act on the current state, whatever the input was.
     fn reconcile(&mut self) {
+        if !self.upgrade.is_below_floor() {
+            self.advance_components();
+        }
+        let Self { env, peers, topology, detector, .. } = self;
+        if peers.take_addresses_changed() {
+            self.discovery.publish_targets(env, peers, topology.cluster(), detector.swim().known());
+        }
+        self.schedule_notes();
+    }
+
+    fn advance_components(&mut self) {
         self.upgrade.advance(&mut self.env, &self.peers, self.topology.cluster());
         self.advance_bootstrap();
         self.advance_ring();
@@ -177,10 +200,6 @@ impl Control {
                 env.publish_conditions(conditions);
             }
         }
-        if peers.take_addresses_changed() {
-            self.discovery.publish_targets(env, peers, topology.cluster(), detector.swim().known());
-        }
-        self.schedule_notes();
     }
 
     fn compare_clocks(&mut self) {
@@ -191,7 +210,7 @@ impl Control {
     }
 
     fn refresh_view(&mut self) {
-        if self.recovery.fencing.withholds_view() {
+        if self.upgrade.is_below_floor() || self.recovery.fencing.withholds_view() {
             return;
         }
         self.compare_clocks();

@@ -34,7 +34,7 @@ impl Control {
             record: self.env.own_record(),
             epoch: self.detector.swim().me().epoch,
             wall: now.wall,
-            requirement: self.upgrade.requirement(),
+            requirement: Some(self.upgrade.requirement()),
         };
         hello.encode()
     }
@@ -77,8 +77,7 @@ impl Control {
         let restarting = "the node has lost data and is restarting with a new node ID";
         self.bootstrap
             .exclusion(env)
-            // A node that reaches a majority is not the one with the wrong build.
-            .or_else(|| self.upgrade.conflict(env).filter(|_| !topology.reaches_majority(peers)))
+            .or_else(|| self.why_level_blocks())
             .or_else(|| self.recovery.fencing.is_restarting().then(|| restarting.to_owned()))
             .map(NotReady::other)
             .or_else(|| self.why_not_admitted())

@@ -24,7 +24,7 @@ impl Control {
     /// Says that the data directory has belonged to a cluster, or has lost writes. Call it before the
     /// first step.
     pub(crate) fn note_past(&mut self, traces: Traces) {
-        self.recovery.past = Past::found_at(self.env.now.mono, traces);
+        self.recovery.past = Past::found(traces);
     }
 
     /// Whether the driver should keep calling [`Self::on_rebuild_reports`].

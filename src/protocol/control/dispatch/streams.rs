@@ -20,7 +20,7 @@ use crate::protocol::control::membership::exchange::{
     EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Sections,
 };
 use crate::protocol::control::recovery::fencing::{Rejecter, concerns_other_predecessor};
-use crate::protocol::control::rejection::{Rejection, RejectionCode};
+use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
 use crate::protocol::control::upgrade::PROBE;
 use crate::protocol::control::wire::messages::{ControlMessage, Hello, Push};
 use crate::protocol::feature::Capability;
@@ -60,6 +60,10 @@ impl Control {
             self.discovery.check_caller(env, peers, hello)?;
         }
         check_identity(env, peers, topology.cluster(), &hello.record)?;
+        if self.upgrade.is_older(hello.requirement) {
+            self.on_older_node(hello.record.internal);
+        }
+        let Self { env, peers, topology, .. } = self;
         self.upgrade.check_hello(env, topology.cluster(), hello)?;
         peers.accept(conn, hello, env.now.mono)
     }
@@ -72,7 +76,7 @@ impl Control {
         self.recovery.fencing.on_connected(record.internal);
         env.emit(ControlEffect::Accept(conn, id));
         self.bootstrap.on_connected(env, &record.descriptor);
-        self.upgrade.on_connected(env, peers, id);
+        self.upgrade.announce(env, peers, id);
         self.recovery.rollback.send_mark(env, peers, id);
         let greeting = self.sections().greeting(id, hello.cluster);
         self.peers.push(&mut self.env, id, greeting);
@@ -91,6 +95,14 @@ impl Control {
             && let Some(answers) = self.discovery.answers(env)
         {
             answers.on_rejection(seed, &rejection);
+        }
+        let is_older = match rejection.detail {
+            Some(Detail::Level { requirement, .. }) => self.upgrade.is_older(Some(requirement)),
+            Some(Detail::NoLevel) => true,
+            Some(Detail::Predecessor(_)) | None => false,
+        };
+        if let Some(address) = address.filter(|_| is_older) {
+            return self.on_older_node(address);
         }
         if self.upgrade.on_rejection(env, topology.cluster(), rejection.detail, address.is_some()) {
             return;

@@ -27,7 +27,7 @@ use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::stored::StoredCluster;
 use crate::protocol::control::wire::messages::Founded;
 use crate::protocol::step::{Change, Space};
-use crate::types::{Mono, NodeId, NodeName, Wall};
+use crate::types::{NodeId, NodeName, Wall};
 
 /// How long a recovered node looks for a member that knows the cluster before it may bootstrap.
 const SEARCH_MICROS: u64 = 5_000_000;
@@ -47,34 +47,39 @@ pub(crate) struct Traces {
     pub was_resized: bool,
     /// The cluster's fingerprint, if a quarantined engine has it.
     pub fingerprint: Option<u128>,
+    /// Builds from below the oldest feature level can still open the directory.
+    pub has_older_format: bool,
 }
 
 /// What the past of a data directory keeps its node from doing.
 #[derive(Default)]
 pub(crate) struct Past {
-    /// When the node started, if its directory has belonged to a cluster or has lost writes.
-    started: Option<Mono>,
+    /// The directory has belonged to a cluster, or has lost writes.
+    exists: bool,
     traces: Traces,
     /// The peers whose bootstrap record is that of another cluster.
     foreign: BTreeSet<NodeId>,
 }
 
 impl Past {
-    pub(crate) fn found_at(now: Mono, traces: Traces) -> Self {
-        Self { started: Some(now), traces, foreign: BTreeSet::new() }
+    pub(crate) fn found(traces: Traces) -> Self {
+        Self { exists: true, traces, foreign: BTreeSet::new() }
     }
 
     pub(crate) fn exists(&self) -> bool {
-        self.started.is_some()
+        self.exists
+    }
+
+    pub(crate) fn has_older_format(&self) -> bool {
+        self.traces.has_older_format
     }
 
     /// Whether this node may take part in a bootstrap.
     pub(crate) fn allows_bootstrap(&self, env: &Env, peers: &Peers, consent: &Consent) -> bool {
-        self.started.is_none_or(|started| {
-            consent.rollback
+        !self.exists
+            || consent.rollback
                 && self.can_bootstrap(env, peers)
-                && !env.is_within(started, SEARCH_MICROS)
-        })
+                && !env.is_within(env.started_at, SEARCH_MICROS)
     }
 
     /// Rejects a peer whose bootstrap record is not that of the quarantined engine. With consent, the

@@ -7,6 +7,7 @@ use crate::protocol::control::interface::{ConnId, ControlConfig, Identity};
 use crate::protocol::control::topology::state::{StoredRing, Topology};
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::messages::{Descriptor, Founded, Hello, PeerRecord};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::step::Conditions;
 use crate::types::{Boot, CommitNumber, Generation, Mono, NodeId, NodeName, Now, Wall};
@@ -50,6 +51,7 @@ pub fn env() -> Env {
         skew_ms_max: 60_000,
         auto_join: true,
         settle_ms: 1_000,
+        supported_level: FeatureLevel::NEWEST,
     };
     let identity = Identity { id, name: me, generation, boot, recovered: CommitNumber(0) };
     let mut env = Env::new(config, identity, 0, Now { mono: Mono(0), wall: Wall(0) });

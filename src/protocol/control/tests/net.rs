@@ -186,6 +186,7 @@ impl World {
             skew_ms_max: 60_000,
             auto_join: true,
             settle_ms: 3_000,
+            supported_level: FeatureLevel::NEWEST,
         };
         self.nodes.push(Node {
             name: name(node),
@@ -290,10 +291,11 @@ impl World {
         };
         node.announced = node.commits;
         let seed = self.seed ^ boot.0;
-        let control = Control::new(node.config.clone(), identity, durable, seed, now);
-        let is_raised = stored_steps(&node.disk).is_some();
-        match control.and_then(|control| node.build.start(control, is_raised)) {
+        let config =
+            ControlConfig { supported_level: node.build.supported(), ..node.config.clone() };
+        match Control::new(config, identity, durable, seed, now) {
             Ok(mut control) => {
+                node.build.configure(&mut control);
                 let seeds = xxhash_rust::xxh3::xxh3_64(format!("{:?}", node.seeds).as_bytes());
                 let site = crate::protocol::control::Site { seeds, directory: index as u64 };
                 control.describe_start(crate::protocol::control::SeedKind::None, site);
@@ -446,11 +448,7 @@ impl World {
                 match (input, end.accepted) {
                     (ControlInput::Message(_, bytes), Some(from)) => {
                         self.step(end.node, ControlInput::Synced(from, CommitNumber(announced)));
-                        let build = self.nodes[end.node].build;
-                        build.assert_can_read(&bytes);
-                        if build.knows(&bytes) {
-                            self.step(end.node, ControlInput::Message(from, bytes));
-                        }
+                        self.step(end.node, ControlInput::Message(from, bytes));
                     }
                     (ControlInput::Message(..), None) => {}
                     (input, _) => self.step(end.node, input),
@@ -524,8 +522,7 @@ impl World {
         for (sender, receiver) in [(from, b), (to, a)] {
             let now = self.clock(sender);
             let Some(control) = &self.nodes[sender].control else { continue };
-            let reader = self.nodes[self.ends[&receiver].node].build;
-            let hello = reader.read_hello(control.hello(now));
+            let hello = control.hello(now);
             let hello = ControlInput::Hello(receiver, self.nodes[sender].config.internal, hello);
             self.at(1_000, Event::Frame(receiver, hello, 0));
         }
@@ -575,7 +572,6 @@ impl World {
         let boot = self.nodes[index].boot;
         match effect {
             ControlEffect::SendDatagram(to, bytes) => self.send_datagram(index, to, &bytes),
-            ControlEffect::Send(_, bytes) if !self.nodes[index].build.knows(&bytes) => {}
             ControlEffect::Send(to, bytes) => {
                 let Some(&conn) = self.nodes[index].streams.get(&to) else { return };
                 let Some(end) = self.ends.get(&conn) else { return };
@@ -594,7 +590,6 @@ impl World {
             ControlEffect::Reject(conn, reason) => {
                 let Some(end) = self.ends.get(&conn) else { return };
                 let other = *self.ends.get(&end.peer).unwrap_or(end);
-                let reason = self.nodes[other.node].build.read_rejection(reason);
                 let rejected = ControlInput::Rejected(other.conn, reason);
                 self.at(1_000, Event::Input(other.node, other.boot, rejected));
                 self.close(conn);
@@ -609,6 +604,7 @@ impl World {
                 self.keep(index, changes);
             }
             ControlEffect::View(view) => {
+                assert!(view.feature_level() >= self.nodes[index].build.oldest());
                 self.check_view(index, &view);
                 self.nodes[index].view = Some(view);
                 self.check_feature_level();
@@ -690,8 +686,7 @@ impl World {
     /// older build can open.
     fn check_feature_level(&self) {
         let level_of = |node: &Node| node.view.as_ref().map(|view| view.feature_level());
-        let level = self.nodes.iter().filter_map(level_of).max();
-        let Some(level) = level.filter(|level| *level > FeatureLevel::BASE) else { return };
+        let Some(level) = self.nodes.iter().filter_map(level_of).max() else { return };
         let writes = |index: &Index| {
             let node = &self.nodes[*index];
             node.control.is_some() && level_of(node) == Some(level)

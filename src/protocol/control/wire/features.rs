@@ -30,7 +30,7 @@ pub(crate) struct Requirement {
 }
 
 impl Steps {
-    pub(crate) const NONE: Self = Self::activated(FeatureLevel::BASE);
+    pub(crate) const NONE: Self = Self::activated(FeatureLevel(0));
 
     pub(crate) const fn activated(level: FeatureLevel) -> Self {
         Self { prepared: level, committed: level, active: level }

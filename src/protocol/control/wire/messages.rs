@@ -86,7 +86,7 @@ pub(crate) struct Hello {
     /// Orders the sender's gossip identities.
     pub(crate) epoch: u64,
     pub(crate) wall: Wall,
-    /// Present once the sender has committed to a feature level.
+    /// Absent from an older release that has committed to no feature level.
     pub(crate) requirement: Option<Requirement>,
 }
 
@@ -118,7 +118,7 @@ pub(crate) enum ControlMessage {
     Claim(Box<Claim>),
     /// The answer.
     Verdict(Box<Verdict>),
-    /// The sender's feature levels. Never sent to the first release.
+    /// The sender's feature levels.
     Features(Announcement),
     /// Replaces `Alive` in the answer to a clock probe, and adds the cluster time. Sent from feature level 4.
     ClusterTime(Boot, Wall),
