@@ -86,9 +86,8 @@ impl Header {
         let index = rows.iter().position(|row| missing(&cell_names(row), options).is_empty())?;
         let row = &rows[index];
         layout::check_skipped(&rows[..index], row, options, findings);
-        let width = row.used_width();
-        let is_padded = width > 1 && (1..width).all(|at| row.cell(at).starts_with(b" "));
-        let dialect = Dialect { trim: dialect.trim || (is_padded && !options.literal), ..*dialect };
+        let trim = dialect.trim || (row.is_padded() && !options.literal);
+        let dialect = Dialect { trim, ..*dialect };
         Some(Self { dialect, names: cell_names(row), line: row.line })
     }
 }

@@ -7,7 +7,6 @@ use anyhow::{anyhow, bail, ensure};
 use super::rows::{Dialect, Row, Rows};
 use crate::collections::ColdSort as _;
 use crate::term;
-use crate::transfer::doubt::Doubt;
 use crate::transfer::findings::Findings;
 use crate::transfer::input::Sample;
 use crate::transfer::options::InputOptions;
@@ -33,8 +32,8 @@ pub struct Layout {
     pub naming: Naming,
     /// Cells beyond this many must be empty.
     pub width: usize,
-    /// The columns that are not imported: the index, the header, and the doubt that a value raises.
-    pub others: Vec<(usize, String, Doubt)>,
+    /// The columns that are not imported: the index and the header of each.
+    pub others: Vec<(usize, String)>,
 }
 
 /// What names the record of a row.
@@ -119,8 +118,7 @@ impl Layout {
         check_skipped(&rows[..index], header, options, findings);
         let other = |column| {
             let name = String::from_utf8_lossy(header.cell(column).trim_ascii()).into_owned();
-            let doubt = Doubt::of_ignored(&name);
-            (!used.contains(&column) && !doubt.is_settled(options)).then_some((column, name, doubt))
+            (!used.contains(&column)).then_some((column, name))
         };
         let (header_line, width) = (header.line, header.used_width().max(2));
         Ok(Self {
@@ -227,13 +225,13 @@ pub fn ambiguous_delimiter(one: u8, other: u8) -> anyhow::Error {
     anyhow!("the delimiter is ambiguous; use {} or {}", delimiter_flag(one), delimiter_flag(other))
 }
 
-/// Whether the header row has a space after each delimiter, which makes such spaces padding.
+/// Whether the sample has a header row that [is padded](Row::is_padded).
 pub fn is_padded(sample: Sample, dialect: Dialect, options: &InputOptions) -> bool {
     let trimmed = first_rows(sample, Dialect { trim: true, ..dialect });
     let Some((index, _)) = find_header(&trimmed, options) else { return false };
     let rows = first_rows(sample, dialect);
     let header = rows.iter().find(|row| row.line == trimmed[index].line);
-    header.is_some_and(|row| (1..row.used_width().max(2)).all(|at| row.cell(at).starts_with(b" ")))
+    header.is_some_and(Row::is_padded)
 }
 
 /// Whether a record consists of column names. Only a first row is suspected of other names than

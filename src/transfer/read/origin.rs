@@ -40,18 +40,12 @@ pub enum Origin {
 
 impl Origin {
     pub fn of_tsv(sample: Sample) -> Self {
-        let dialect = Dialect {
-            delimiter: b'\t',
-            quoted: false,
-            escaped: false,
-            trim: false,
-            line_end: b'\n',
-        };
-        Self::of(sample, dialect)
+        let dialect = Dialect::tabs(false, b'\n');
+        Self::of(sample, &first_rows(sample, dialect), dialect)
     }
 
-    pub fn of(sample: Sample, dialect: Dialect) -> Self {
-        let rows = first_rows(sample, dialect);
+    /// `rows` are the first rows of the sample.
+    pub fn of(sample: Sample, rows: &[Row], dialect: Dialect) -> Self {
         let is_header = |row: &Row| {
             row.cells().eq(COLUMNS)
                 || (dialect.quoted && row.cells().eq(COLUMNS.into_iter().take(2)))
@@ -109,8 +103,11 @@ impl Origin {
 /// The origin of a table that is being read. A sample may hold only one large row, so later keys can
 /// still show that the table is no export.
 pub struct Provenance {
-    pub origin: Origin,
+    origin: Origin,
     is_csv: bool,
+    /// The key of the last record.
+    previous_key: Option<Vec<u8>>,
+    /// The first keys.
     keys: Vec<Vec<u8>>,
     /// The doubts among those keys that the origin has explained.
     explained: Vec<(Doubt, Place)>,
@@ -118,7 +115,19 @@ pub struct Provenance {
 
 impl Provenance {
     pub fn new(origin: Origin, is_csv: bool) -> Self {
-        Self { origin, is_csv, keys: Vec::new(), explained: Vec::new() }
+        Self { origin, is_csv, previous_key: None, keys: Vec::new(), explained: Vec::new() }
+    }
+
+    pub fn has_records(&self) -> bool {
+        self.previous_key.is_some()
+    }
+
+    /// Whether a row that looks like a header stands where export would have put its key. The header of a
+    /// second export that was appended to the file does not.
+    pub fn is_exported(&self, key: &[u8], is_first: bool) -> bool {
+        let keys: Vec<Vec<u8>> = self.previous_key.iter().cloned().chain([key.to_vec()]).collect();
+        self.origin >= (if is_first { Origin::Export } else { Origin::ShortExport })
+            && has_ring_order(&keys)
     }
 
     /// Takes the next record, and counts the doubts that stand.
@@ -129,6 +138,7 @@ impl Provenance {
         place: Place,
         findings: &mut Findings,
     ) {
+        key.clone_into(self.previous_key.get_or_insert_default());
         let is_on_trial = self.origin != Origin::Other && self.keys.len() < CHECKED_KEYS_MAX;
         if is_on_trial {
             self.keys.push(key.to_vec());
@@ -159,7 +169,7 @@ pub fn needs_blank_line(line: &[u8], is_alone: bool) -> bool {
 }
 
 /// Whether some ring would list these keys in this order.
-pub fn has_ring_order(keys: &[Vec<u8>]) -> bool {
+fn has_ring_order(keys: &[Vec<u8>]) -> bool {
     let is_telling = keys.len() > 2 * FEW_KEYS && !keys.is_sorted();
     fits_a_ring(keys, if is_telling { 2 } else { USUAL_PARTITIONS_MIN })
 }

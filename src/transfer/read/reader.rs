@@ -233,8 +233,7 @@ fn detect(input: &mut Input, name: &Path, options: &InputOptions) -> InputFormat
 }
 
 fn detect_by_rows(input: &mut Input, options: &InputOptions) -> InputFormat {
-    let line_end = lines::line_end(input);
-    let dialect = Dialect { delimiter: b'\t', quoted: true, escaped: false, trim: false, line_end };
+    let dialect = Dialect::tabs(true, lines::line_end(input));
     let sample = input.sample();
     if tsv::could_be_export(sample) {
         return InputFormat::Tsv;
@@ -263,8 +262,7 @@ fn detect_by_rows(input: &mut Input, options: &InputOptions) -> InputFormat {
 }
 
 fn has_quoted_header(input: &mut Input, options: &InputOptions) -> bool {
-    let line_end = lines::line_end(input);
-    let dialect = Dialect { delimiter: b'\t', quoted: true, escaped: false, trim: false, line_end };
+    let dialect = Dialect::tabs(true, lines::line_end(input));
     let rows = layout::first_rows(input.head(), dialect);
     rows.first().is_some_and(|row| row.is_quoted(0) && layout::columns_of(row, options).is_some())
 }

@@ -24,6 +24,13 @@ pub struct Dialect {
     pub line_end: u8,
 }
 
+impl Dialect {
+    /// Tabs between cells, and no padding.
+    pub fn tabs(quoted: bool, line_end: u8) -> Self {
+        Self { delimiter: b'\t', quoted, escaped: false, trim: false, line_end }
+    }
+}
+
 /// Why the cells of a row cannot be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -79,6 +86,12 @@ impl Row {
     /// Whether a cell was enclosed in quotes.
     pub fn is_quoted(&self, index: usize) -> bool {
         self.cells.get(index).is_some_and(|cell| cell.quoted)
+    }
+
+    /// Whether a space follows each delimiter. In a header row, that makes such spaces padding.
+    pub fn is_padded(&self) -> bool {
+        let width = self.used_width();
+        width > 1 && (1..width).all(|at| self.cell(at).starts_with(b" "))
     }
 
     /// Spaces next to a delimiter are a key or a value, so only a line without one can be padded.

@@ -5,7 +5,7 @@ use std::io;
 use super::cells::{self, applying};
 use super::layout::{self, Layout, Naming};
 use super::lines;
-use super::origin::{Origin, Provenance, has_ring_order};
+use super::origin::{Origin, Provenance};
 use super::records::Records;
 use super::rows::{Dialect, Fault, Row, Rows};
 use crate::item::item_of;
@@ -28,8 +28,6 @@ pub struct Table {
     layout: Layout,
     options: InputOptions,
     provenance: Provenance,
-    /// The key of the last record.
-    previous_key: Option<Vec<u8>>,
 }
 
 impl Table {
@@ -44,8 +42,7 @@ impl Table {
         findings: &mut Findings,
     ) -> anyhow::Result<Self> {
         let (quoted, line_end) = (format != InputFormat::Tsv, lines::line_end(&mut input));
-        let mut dialect =
-            Dialect { delimiter: b'\t', quoted, escaped: false, trim: options.trim, line_end };
+        let mut dialect = Dialect { trim: options.trim, ..Dialect::tabs(quoted, line_end) };
         let hint = sep_line(input.head().bytes).filter(|_| format == InputFormat::Csv);
         if format == InputFormat::Csv {
             let sample = input.sample();
@@ -60,11 +57,11 @@ impl Table {
                 && layout::is_padded(sample, dialect, options);
         }
         let sample = input.sample();
-        let mut origin = Origin::of(sample, dialect);
+        let mut rows = layout::first_rows(sample, dialect);
+        let mut origin = Origin::of(sample, &rows, dialect);
         if matches!(options.encoding, Some(Encoding::Text(_))) {
             origin = origin.min(Origin::EditedExport);
         }
-        let mut rows = layout::first_rows(sample, dialect);
         rows.retain(|row| hint.is_none() || row.line > 1);
         // `key` and `value` are a valid record, and a TSV export has a header only with group columns.
         let is_pairs = origin >= Origin::ShortExport && !quoted && tsv::could_be_export(sample);
@@ -76,15 +73,7 @@ impl Table {
         layout.header_line = layout.header_line.max(hint.is_some().into());
         let provenance = Provenance::new(origin, quoted);
         let (rows, row) = (Rows::new(input, dialect), Row::default());
-        Ok(Self {
-            rows,
-            row,
-            format,
-            layout,
-            options: options.clone(),
-            provenance,
-            previous_key: None,
-        })
+        Ok(Self { rows, row, format, layout, options: options.clone(), provenance })
     }
 
     fn check(&self) -> Result<(), LineError> {
@@ -147,11 +136,11 @@ impl Table {
         };
         let record = Record::new(key, self.field(value, &mut doubts)?);
         self.provenance.observe(&record.key, doubts, Place::line(row.line), findings);
-        for (column, name, doubt) in self.layout.others.iter().filter(|it| !is_empty(it.0)) {
+        for (column, name) in self.layout.others.iter().filter(|it| !is_empty(it.0)) {
             let names_item =
                 matches!(self.layout.naming, Naming::Key { item } if item.contains(&Some(*column)));
             if !names_item || item_of(&record.key).is_none() {
-                findings.count_column(*doubt, name, self.place());
+                findings.count_ignored(name, self.place());
             }
         }
         Ok(record)
@@ -182,22 +171,14 @@ impl Table {
             ));
         }
         let (cell, value) = (row.cell(column), row.cell(self.layout.columns[1]));
-        let is_first = self.previous_key.is_none() && self.layout.header_line == 0;
+        let is_first = !self.provenance.has_records() && self.layout.header_line == 0;
         let header = applying([
             (Doubt::Header, layout::looks_like_header(cell, value, is_first)),
             (Doubt::SwappedHeader, layout::looks_swapped(cell, value, is_first)),
         ]);
-        doubts.extend(header.filter(|_| !self.is_exported(&key, is_first)));
+        doubts.extend(header.filter(|_| !self.provenance.is_exported(&key, is_first)));
         doubts.extend(cell.starts_with(BOM).then_some(Doubt::Bom));
         Ok(key)
-    }
-
-    /// Whether a row that looks like a header stands where export would have put its key. The header of a
-    /// second export that was appended to the file does not.
-    fn is_exported(&self, key: &[u8], is_first: bool) -> bool {
-        let keys: Vec<Vec<u8>> = self.previous_key.iter().cloned().chain([key.to_vec()]).collect();
-        self.provenance.origin >= (if is_first { Origin::Export } else { Origin::ShortExport })
-            && has_ring_order(&keys)
     }
 
     /// The bytes in a column.
@@ -213,11 +194,7 @@ impl Records for Table {
                 return Err(io::Error::other(BAD_QUOTE));
             }
             if self.row.line > self.layout.header_line {
-                let parsed = self.check().and_then(|()| self.record(findings));
-                if let Ok(record) = &parsed {
-                    self.previous_key.get_or_insert_default().clone_from(&record.key);
-                }
-                return Ok(Some(parsed));
+                return Ok(Some(self.check().and_then(|()| self.record(findings))));
             }
         }
         Ok(None)
