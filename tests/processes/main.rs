@@ -43,6 +43,7 @@ mod healing;
 mod import_defaults;
 mod import_redis;
 mod impostors;
+mod interrupted_work;
 mod kills;
 mod late_attempts;
 mod load;

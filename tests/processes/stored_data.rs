@@ -18,40 +18,54 @@ use crate::turn;
 const PREFIXES: [&str; 3] = ["table", "journal", "hinted"];
 
 /// One directory of `tests/fixtures`.
-struct Fixture(PathBuf);
+pub struct Fixture {
+    directory: PathBuf,
+    /// It has one key of each kind under each of these.
+    prefixes: &'static [&'static str],
+}
 
 impl Fixture {
     fn named(name: &str) -> Self {
-        Self(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name))
+        Self::with_prefixes(name, &PREFIXES)
+    }
+
+    pub fn with_prefixes(name: &str, prefixes: &'static [&'static str]) -> Self {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
+        Self { directory, prefixes }
     }
 
     fn export(&self) -> PathBuf {
-        self.0.join("export.ndjson")
+        self.directory.join("export.ndjson")
     }
 
     /// Each key, and what `get --all-siblings -o json` printed for it when the fixture was written.
-    fn reads(&self) -> Vec<(String, Value)> {
+    pub fn reads(&self) -> Vec<(String, Value)> {
         let reads = self.lines("reads.ndjson");
-        assert_eq!(reads.len(), 9 * PREFIXES.len());
+        assert_eq!(reads.len(), 9 * self.prefixes.len());
         reads
     }
 
     fn lines(&self, file: &str) -> Vec<(String, Value)> {
-        let text = std::fs::read_to_string(self.0.join(file)).unwrap();
+        let text = std::fs::read_to_string(self.directory.join(file)).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let pair = |line: Value| (line["key"].as_str().unwrap().to_owned(), line["read"].clone());
         lines.map(pair).collect()
     }
 
-    /// A stopped cluster on a copy of the data directories.
+    /// A stopped cluster of three nodes on a copy of the data directories.
     async fn unpack(&self, format: u32) -> Cluster {
-        let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+        self.unpack_nodes(3, format, FULL_SIZE).await
+    }
+
+    /// Like [`Self::unpack`], for any number of nodes, and with `replication` settings.
+    pub async fn unpack_nodes(&self, nodes: u16, format: u32, replication: &str) -> Cluster {
+        let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
         let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(self.0.join("data.tar.gz")).arg("-C").arg(cluster.dir());
+        tar.arg("-xzf").arg(self.directory.join("data.tar.gz")).arg("-C").arg(cluster.dir());
         run(tar, |tar| tar).await.exits(0);
         cluster.set_threads(Threads::Mixed);
         // The test looks for tombstones, so tombstone GC must not remove them.
-        cluster.tell_all(&format!("{FULL_SIZE}[collection]\ninterval = \"0s\"\n"));
+        cluster.tell_all(&format!("{replication}[collection]\ninterval = \"0s\"\n"));
         for node in 0..cluster.size() {
             let place = cluster.place_mut(node);
             "fixture".clone_into(&mut place.cluster);
@@ -62,7 +76,7 @@ impl Fixture {
     }
 
     /// Every read and the export give what they gave when the fixture was written.
-    async fn assert_served_by(&self, cluster: &Cluster, node: usize) {
+    pub async fn assert_served_by(&self, cluster: &Cluster, node: usize) {
         let address = cluster.address(node);
         for (key, expected) in self.reads() {
             let get = ["get", &key, "--all-siblings", "-o", "json", "--addr", &address, "--pinned"];
@@ -71,7 +85,31 @@ impl Fixture {
             let read: Value = read.unwrap_or_else(|_| panic!("{key}: {said:?}"));
             assert!(includes(&read, &expected), "{key}: expected {expected}, got {read}");
         }
-        assert_eq!(export(cluster, node).await, self.complete_export());
+        // The recorded export leaves out the large values that only slow a transfer down.
+        let export = export(cluster, node).await;
+        let lines = export.split_inclusive('\n');
+        let export: String = lines.filter(|it| !it.starts_with(r#"{"key":"filler/"#)).collect();
+        assert_eq!(export, self.complete_export());
+    }
+
+    /// Every register has its recorded value and version, and the counters count on.
+    pub async fn assert_registers_work(&self, cluster: &Cluster, node: usize) {
+        let export = std::fs::read_to_string(self.export()).unwrap();
+        for part in [r#""type":"hash""#, r#""type":"set""#, r#""database":15,"type":"list""#] {
+            assert_eq!(export.matches(part).count(), self.prefixes.len(), "{part}");
+        }
+        let (address, registers) = (cluster.address(node), self.lines("registers.ndjson"));
+        assert_eq!(registers.len(), 6 * self.prefixes.len());
+        for (key, expected) in registers {
+            let said = coterie(&["register", "get", &key, "-o", "json", "--addr", &address]).await;
+            let read = serde_json::from_str(&said.out);
+            let read = read.unwrap_or_else(|_| panic!("{key}: {said:?}"));
+            assert!(includes(&read, &expected), "{key}: expected {expected}, got {read}");
+            if key.ends_with("/counter") {
+                let sum = cluster.client_of(0).registers().increment(key, 1).await.unwrap();
+                assert_eq!(sum.integer(), Some(3));
+            }
+        }
     }
 
     /// The fixture's export, with the expiry and the siblings if its build left those out.
@@ -130,7 +168,7 @@ impl Fixture {
     }
 
     /// A context from the fixture replaces exactly the siblings that it was read with.
-    async fn assert_contexts_work(&self, cluster: &Cluster) {
+    pub async fn assert_contexts_work(&self, cluster: &Cluster) {
         let client = cluster.client_of(0);
         for (key, read) in self.reads().into_iter().filter(|(key, _)| key.ends_with("/siblings")) {
             let (context, address) = (read["context"].as_str().unwrap(), cluster.address(0));
@@ -325,21 +363,6 @@ async fn open_with_registers(format: u32) -> Cluster {
 
 async fn open_fixture_with_registers(fixture: &Fixture, format: u32) -> Cluster {
     let cluster = fixture.open(format).await;
-    // `open` has compared the export.
-    let export = std::fs::read_to_string(fixture.export()).unwrap();
-    for part in [r#""type":"hash""#, r#""type":"set""#, r#""database":15,"type":"list""#] {
-        assert_eq!(export.matches(part).count(), PREFIXES.len(), "{part}");
-    }
-    let (address, registers) = (cluster.address(2), fixture.lines("registers.ndjson"));
-    assert_eq!(registers.len(), 6 * PREFIXES.len());
-    for (key, expected) in registers {
-        let said = coterie(&["register", "get", &key, "-o", "json", "--addr", &address]).await;
-        let read = serde_json::from_str(&said.out).unwrap_or_else(|_| panic!("{key}: {said:?}"));
-        assert!(includes(&read, &expected), "{key}: expected {expected}, got {read}");
-        if key.ends_with("/counter") {
-            let sum = cluster.client_of(0).registers().increment(key, 1).await.unwrap();
-            assert_eq!(sum.integer(), Some(3));
-        }
-    }
+    fixture.assert_registers_work(&cluster, 2).await;
     cluster
 }
