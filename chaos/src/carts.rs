@@ -112,7 +112,7 @@ impl Shop {
             let (kind, limit) = (ListingKind::Final, FINAL_LIMIT);
             let mut listing = Listing { call, kind, reverse, limit, ..Listing::default() };
             self.list(&group, &mut listing, usize::MAX).await;
-            let is_over = matches!(listing.call.outcome, Outcome::Ok | Outcome::Unsupported);
+            let is_over = listing.call.is_ok();
             if is_over || attempt == FINAL_ATTEMPTS {
                 return listing;
             }
@@ -174,7 +174,6 @@ impl Shop {
         call.outcome = match error {
             None => Outcome::Ok,
             Some(error) if !error.outcome_is_known() => Outcome::Unknown,
-            Some(error) if error.reason() == "UPGRADE_REQUIRED" => Outcome::Unsupported,
             Some(_) => Outcome::Failed,
         };
     }

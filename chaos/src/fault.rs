@@ -33,7 +33,7 @@ pub enum Fault {
     ZoneLoss,
     /// Every node is asked to stop and started again, one after the other.
     RollingRestart,
-    /// A rolling restart from the old binary to the new one, with one rollback. It happens once.
+    /// A rolling upgrade from the previous release, with a rollback. It happens once.
     Upgrade,
     /// A node that is no member is started, on an empty disk.
     Join,

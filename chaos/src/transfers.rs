@@ -115,7 +115,7 @@ impl Banks {
             let mut audit = Audit { call, ..Audit::default() };
             let result = read_all(&group, &mut audit).await;
             self.end(&mut audit.call, result.as_ref().err());
-            let is_over = audit.receipts.is_some() || audit.call.outcome == Outcome::Unsupported;
+            let is_over = audit.receipts.is_some();
             self.recorder.record(&TransferEvent::Audit(audit));
             if is_over {
                 return;
@@ -169,7 +169,6 @@ impl Banks {
         call.outcome = match error {
             None => Outcome::Ok,
             Some(error) if !error.outcome_is_known() => Outcome::Unknown,
-            Some(error) if asks_for_upgrade(error) => Outcome::Unsupported,
             Some(_) => Outcome::Failed,
         };
     }
@@ -246,12 +245,6 @@ pub async fn read_restored(
         banks.insert(name, bank);
     }
     Ok(banks)
-}
-
-/// Whether a node refused the call because the feature level is too low. The client gives the same
-/// reason for an old node's `UNIMPLEMENTED`.
-pub fn asks_for_upgrade(error: &Error) -> bool {
-    error.outcome_is_known() && error.reason() == "UPGRADE_REQUIRED"
 }
 
 /// The receipts take several pages, so they count only if no late transfer changed the book meanwhile.

@@ -98,7 +98,6 @@ impl Key<'_> {
             is_checked(op)
                 && op.ended_us().is_some_and(|ended| ended < replaced_before)
                 && !guarantee::may_have_run_twice(history, op)
-                && !guarantee::is_before_upgrade(history, op)
         };
         let explains = |op: &Op| match values.first() {
             Some(shown) => op.invoke.value.as_ref() == Some(shown),

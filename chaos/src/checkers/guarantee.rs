@@ -1,7 +1,7 @@
 //! The limits of the write guarantee, as far as a client can observe them.
 //!
 //! A write without a context that checked a majority replaces every earlier write that a majority
-//! stored. Once the feature level has risen, a retry with the same request id is safe across the
+//! stored. A retry with the same request id is safe across the
 //! key's next eight writes, if each of them checked a majority. Checkers may excuse an earlier write
 //! that survives a later one only for the reasons in [`Excuse`].
 
@@ -18,8 +18,6 @@ const DELAYING: [&str; 4] = ["partition", "zone-cut", "network", "slow-disk"];
 /// Why the guarantee does not cover a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Excuse {
-    /// It began before an upgrade raised the feature level.
-    BeforeUpgrade,
     /// It, or a later write that had to replace it, did not check a majority.
     Unchecked,
     /// An abandoned attempt may have been more than eight writes behind.
@@ -32,28 +30,11 @@ impl Excuse {
     /// The reason as the verdict prints it.
     pub fn label(self) -> &'static str {
         match self {
-            Self::BeforeUpgrade => "written before the feature level rose",
             Self::Unchecked => "unchecked write",
             Self::FarBehind => "retry more than eight writes late",
             Self::Collected => "retry after tombstone GC",
         }
     }
-}
-
-/// Whether registers worked before the first fault. A release that has them also gives the write
-/// guarantee, so an upgrade from it excuses nothing.
-pub fn began_with_registers(history: &History) -> bool {
-    let first_us = history.faults.first().map_or(0, |event| event.t_us);
-    let mut before = history.registers.iter().take_while(|op| op.call.t_us < first_us);
-    before.any(|op| op.answer().is_some())
-}
-
-/// Whether `write` began before the end of an upgrade from a release that may lack the guarantee.
-pub fn is_before_upgrade(history: &History, write: &Op) -> bool {
-    let mut ends = history.faults.iter().filter(|event| event.phase == Phase::End);
-    history.header.nemeses.contains("upgrade")
-        && !ends.any(|end| end.kind == "upgrade" && end.t_us <= write.invoke.t_us)
-        && !began_with_registers(history)
 }
 
 /// Whether more than eight of a key's operations may have written between `write` and `until_us`.
@@ -70,11 +51,10 @@ pub fn is_far_behind(write: &Op, ops: &[&Op], until_us: u64) -> bool {
 
 /// Whether an abandoned attempt of a strict write may count as a new write by `until_us`. Strict
 /// writes always check a majority.
-pub fn may_repeat(history: &History, write: &Op, ops: &[&Op], until_us: u64) -> bool {
+pub fn may_repeat(write: &Op, ops: &[&Op], until_us: u64) -> bool {
     // Histories without `abandoned` were recorded before retries were guaranteed to be safe.
     let is_covered = write.answer().is_some_and(|answer| answer.abandoned.is_some());
-    write.has_abandoned_attempt()
-        && (!is_covered || is_before_upgrade(history, write) || is_far_behind(write, ops, until_us))
+    write.has_abandoned_attempt() && (!is_covered || is_far_behind(write, ops, until_us))
 }
 
 /// Whether an attempt of `write` other than the acknowledged one may have run. A node that is not a
@@ -90,9 +70,6 @@ pub fn excuse(history: &History, write: &Op, ops: &[&Op]) -> Option<Excuse> {
     let ended = write.ended_us().unwrap_or(u64::MAX);
     let later = || ops.iter().filter(move |op| op.writes() && op.invoke.t_us >= ended);
     let is_checked = |op: &Op| op.answer().is_some_and(|answer| answer.unchecked == Some(false));
-    if is_before_upgrade(history, write) {
-        return Some(Excuse::BeforeUpgrade);
-    }
     if !is_checked(write) || !later().any(|op| is_checked(op)) {
         return Some(Excuse::Unchecked);
     }

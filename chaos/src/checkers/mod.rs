@@ -27,7 +27,6 @@ mod transfers;
 mod winner;
 
 pub use self::availability::{Availability, availability};
-pub use self::carts::lacks_groups;
 pub use self::full::writes_to_resume;
 pub use self::judgement::{Judgement, Violation};
 pub use self::registers::tally;

@@ -47,8 +47,7 @@ pub fn judge(history: &History) -> Judgement {
         let overwrites = Overwrites::new(lives.values());
         for (value, began, ended) in reads {
             let may_return = |life: &Life| {
-                life.write.answer().is_none()
-                    || guarantee::may_repeat(history, life.write, &ops, ended)
+                life.write.answer().is_none() || guarantee::may_repeat(life.write, &ops, ended)
             };
             if value.and_then(|value| lives.get(value)).is_some_and(may_return) {
                 judgement.open += 1;

@@ -138,13 +138,7 @@ impl Key<'_> {
         let excuse = guarantee::excuse(self.history, write, self.writes)?;
         let may_be_newest = guarantee::may_have_run_twice(self.history, write)
             || guarantee::clocks_jumped(self.history);
-        let is_possible = match anomaly {
-            Anomaly::Hidden => true,
-            // Below feature level 1, a value is shown in preference to a newer tombstone.
-            Anomaly::Revived => may_be_newest || excuse == Excuse::BeforeUpgrade,
-            Anomaly::Lost | Anomaly::Stale => may_be_newest,
-        };
-        is_possible.then_some(excuse)
+        (matches!(anomaly, Anomaly::Hidden) || may_be_newest).then_some(excuse)
     }
 }
 
@@ -261,15 +255,14 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_excuses_only_earlier_writes_and_no_loss() {
-        let upgraded_at = |t_us, second: Vec<Event>, values: &[&str]| {
-            let upgrade = of_kind("upgrade", fault(&["n1"], 0, t_us, Some("seen")));
+    fn an_upgrade_excuses_nothing() {
+        let during_upgrade = |second: Vec<Event>, values: &[&str]| {
+            let upgrade = of_kind("upgrade", fault(&["n1"], 0, 99, Some("seen")));
             let mut history = history([set(1), second, upgrade, last(KEY, values)]);
             history.header.nemeses = ["upgrade".to_owned()].into();
             outcome_of(&history)
         };
-        assert_eq!(upgraded_at(15, del(2), &["v1"]), Excuse::BeforeUpgrade.label());
-        assert_eq!(upgraded_at(5, del(2), &["v1"]), "revived key");
-        assert_eq!(upgraded_at(99, set(2), &[]), "lost write");
+        assert_eq!(during_upgrade(del(2), &["v1"]), "revived key");
+        assert_eq!(during_upgrade(set(2), &[]), "lost write");
     }
 }

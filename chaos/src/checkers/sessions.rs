@@ -31,7 +31,7 @@ pub fn judge(history: &History) -> Judgement {
             Action::Read => {
                 let Some(values) = op.answer().and_then(|a| a.values.as_ref()) else { continue };
                 let read = values.first().map_or("0", String::as_str);
-                session.read(history, &op.invoke.key, read, &mut judgement);
+                session.read(&op.invoke.key, read, &mut judgement);
             }
             Action::Delete => {}
         }
@@ -44,7 +44,7 @@ pub fn judge(history: &History) -> Judgement {
             }
             continue;
         };
-        session.read(history, key, values.first().map_or("0", String::as_str), &mut judgement);
+        session.read(key, values.first().map_or("0", String::as_str), &mut judgement);
     }
     judgement
 }
@@ -59,7 +59,7 @@ impl<'a> Session<'a> {
         self.writes.push(op);
     }
 
-    fn read(&mut self, history: &History, key: &str, value: &str, judgement: &mut Judgement) {
+    fn read(&mut self, key: &str, value: &str, judgement: &mut Judgement) {
         let Some(read) = number(value).filter(|read| *read <= self.ceiling) else {
             judgement.judged += 1;
             judgement.wrong(key, format!("a read returned `{value}`, which no client wrote"));
@@ -67,7 +67,7 @@ impl<'a> Session<'a> {
         };
         let may_return = |write: &&Op| {
             write.invoke.value.as_deref() == Some(value)
-                && guarantee::may_repeat(history, write, &self.writes, u64::MAX)
+                && guarantee::may_repeat(write, &self.writes, u64::MAX)
         };
         if read < self.floor && self.writes.iter().any(may_return) {
             judgement.open += 1;

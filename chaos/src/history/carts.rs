@@ -44,8 +44,6 @@ pub enum Outcome {
     Failed,
     /// It failed, perhaps with effect.
     Unknown,
-    /// The node answered `UPGRADE_REQUIRED`.
-    Unsupported,
 }
 
 /// Adds or removes a line. No line is added twice.

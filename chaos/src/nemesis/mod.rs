@@ -11,7 +11,6 @@ mod healing;
 mod hold;
 mod security;
 mod upgrade;
-mod upgrade_transactions;
 mod volumes;
 mod watch;
 
@@ -109,7 +108,6 @@ pub struct Director<'a, T> {
     has_backed_up: bool,
     /// Whether enabling security was attempted.
     has_enabled_security: bool,
-    uses: Uses,
     /// The Redis clients, if there are any. Faults aim at their master.
     pub redis: Option<Arc<Redis>>,
     /// Each makes one group of register clients idle.
@@ -120,13 +118,6 @@ pub struct Director<'a, T> {
     network: Option<Network>,
     /// Nodes that ended without having been asked to, and other misbehaviour that fails the run.
     pub crashes: Vec<String>,
-}
-
-/// What the clients use that an old binary may lack.
-#[derive(Default)]
-struct Uses {
-    registers: bool,
-    register_groups: bool,
 }
 
 /// A fault that was chosen: where it strikes.
@@ -181,7 +172,6 @@ impl<'a, T: Target> Director<'a, T> {
             long_fault_ended: None,
             has_backed_up: false,
             has_enabled_security: false,
-            uses: Uses::default(),
             redis: None,
             idle_switches: Vec::new(),
             down_since_us: None,
@@ -199,8 +189,6 @@ impl<'a, T: Target> Director<'a, T> {
     pub async fn run(&mut self, scenario: &Scenario, mut until: Instant) {
         self.network = scenario.network;
         self.zones = scenario.zones.unwrap_or(1);
-        self.uses =
-            Uses { registers: scenario.registers.is_some(), register_groups: scenario.transfers() };
         let mut round: Vec<&Nemesis> = Vec::new();
         loop {
             if !round.iter().any(|nemesis| self.is_possible(nemesis.fault)) {

@@ -9,7 +9,7 @@ use coterie::proto::{
     RegisterCondition, RegisterDeleteRequest, RegisterExpireRequest, RegisterGetRequest,
     RegisterIncrementRequest, RegisterSetRequest, RegisterState,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 use tonic_types::StatusExt as _;
 
 use super::redis::Redis;
@@ -142,8 +142,6 @@ fn classify(status: &Status) -> Error {
         Some(outcome) if outcome == "known" => Outcome::Known,
         Some(_) => Outcome::Unknown,
         None if never_connected(status) || was_never_accepted(status) => Outcome::NotSent,
-        // A node of an older release has no such service.
-        None if status.code() == Code::Unimplemented => Outcome::Known,
         None => Outcome::Broken,
     };
     let reason = info.map_or_else(|| format!("{:?}", status.code()), |it| it.reason);
@@ -216,7 +214,7 @@ mod tests {
         let told = |outcome: &str| {
             let metadata = [("outcome".to_owned(), outcome.to_owned())];
             let details = ErrorDetails::with_error_info("REASON", "coterie.v1", metadata);
-            classify(&Status::with_error_details(Code::Unavailable, "", details)).outcome
+            classify(&Status::with_error_details(tonic::Code::Unavailable, "", details)).outcome
         };
         assert_eq!([told("known"), told("unknown")], [Outcome::Known, Outcome::Unknown]);
         assert_eq!(classify(&Status::unavailable("")).outcome, Outcome::Broken);

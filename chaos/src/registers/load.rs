@@ -161,7 +161,7 @@ async fn probe(caller: Caller, route: Route, request: Request) {
     let (first, mut response) = caller.call(&route, Purpose::Load, request.clone()).await;
     while let Response::Error(error) = response {
         let is_down = matches!(error.outcome, Outcome::NotSent | Outcome::Broken)
-            || matches!(&*error.reason, "SHUTTING_DOWN" | "UPGRADE_REQUIRED" | "Unimplemented");
+            || error.reason == "SHUTTING_DOWN";
         if is_down || Instant::now() > until {
             return;
         }

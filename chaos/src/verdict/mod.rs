@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use self::comparison::Comparison;
-use crate::checkers::{Availability, Judgement, availability, judge, lacks_groups};
+use crate::checkers::{Availability, Judgement, availability, judge};
 use crate::history::backups::Backups;
 use crate::history::carts::Outcome;
 use crate::history::{History, Phase};
@@ -168,9 +168,6 @@ fn warnings(history: &History, never_struck: &[String]) -> Vec<String> {
     if history.header.backups == Backups::Unsupported {
         warnings.push("backups were not checked: they need three local or netns nodes".to_owned());
     }
-    if lacks_groups(history) {
-        warnings.push("sorted groups were not checked: the nodes run an older build".to_owned());
-    }
     warnings
 }
 
@@ -221,7 +218,7 @@ fn writes(history: &History, judgements: &[Judgement]) -> Writes {
         match call.outcome {
             Outcome::Ok => writes.acknowledged += 1,
             Outcome::Unknown => writes.unknown += 1,
-            Outcome::Failed | Outcome::Unsupported => writes.failed += 1,
+            Outcome::Failed => writes.failed += 1,
         }
     }
     writes

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::judgement::Judgement;
-use crate::history::carts::{Call, Carts, Edit, Line, Listing, ListingKind, Outcome, value_of};
+use crate::history::carts::{Carts, Edit, Line, Listing, ListingKind, value_of};
 use crate::history::{Fault, Header, History, faults};
 
 /// The edits of one line that may have had an effect.
@@ -25,7 +25,7 @@ struct Life<'a> {
 type Cart<'a> = BTreeMap<&'a str, Life<'a>>;
 
 pub fn judge(history: &History) -> Vec<Judgement> {
-    if history.header.carts == Carts::Off || lacks_groups(history) {
+    if history.header.carts == Carts::Off {
         return Vec::new();
     }
     let promise =
@@ -65,13 +65,6 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         judgement.inconclusive.push(why);
     }
     judgements
-}
-
-/// Whether the nodes ran a build without groups from beginning to end.
-pub fn lacks_groups(history: &History) -> bool {
-    let listings = history.listings.iter().map(|listing| &listing.call);
-    let mut calls = listings.chain(history.edits.iter().map(|edit| &edit.call));
-    calls.clone().any(|call| call.outcome == Outcome::Unsupported) && !calls.any(Call::is_ok)
 }
 
 /// Whether a node may have forwarded this add, and retried it.
@@ -170,7 +163,7 @@ fn check_final_listings(history: &History, to: &mut Judgement) {
         let call = &listing.call;
         if listing.complete {
             unread.remove(&call.cart);
-        } else if call.outcome != Outcome::Unsupported {
+        } else {
             to.wrong(&call.cart, format!("{} failed: {}", described(listing), call.error));
         }
     }

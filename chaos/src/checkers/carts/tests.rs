@@ -1,6 +1,6 @@
 use super::*;
+use crate::history::carts::{Call, Outcome};
 use crate::history::testing::{fault, history, of_kind};
-use crate::verdict::Judged;
 
 type Change = fn(&mut History);
 
@@ -178,12 +178,7 @@ fn each_side_of_a_split_must_add_remove_and_list_while_it_lasts() {
 }
 
 #[test]
-fn a_run_that_checked_no_cart_is_inconclusive_unless_the_nodes_have_no_groups() {
+fn a_run_that_checked_no_cart_is_inconclusive() {
     let failed = run(&[ending(Outcome::Failed, add("a", 0))], &[]);
     assert_eq!(judge(&failed).iter().flat_map(|it| &it.inconclusive).count(), 3);
-    let mut old = run(&[ending(Outcome::Unsupported, add("a", 0))], &[]);
-    assert!(judge(&old).is_empty());
-    assert!(Judged::of(&old).warnings[0].starts_with("sorted groups were not checked"));
-    old.edits.push(add("b", 10));
-    assert_eq!(judge(&old).len(), 3, "an upgrade has brought groups");
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::calls::{Keys, describe, final_read};
 use crate::checkers::Judgement;
-use crate::checkers::guarantee::began_with_registers;
 use crate::history::registers::{Op, Outcome, Purpose, Setup};
 use crate::history::{Fault, History, faults};
 
@@ -15,11 +14,8 @@ pub fn judge(history: &History, setup: &Setup, keys: &Keys<'_>) -> Judgement {
     let promise = "while a quorum is up, register calls through healthy nodes succeed";
     let mut judgement = Judgement::new("R5", promise);
     let faults = faults(history);
-    // If the old release has no registers, they exist only once the upgrade has ended.
-    let upgrade = faults.iter().find(|it| it.begin.kind == "upgrade");
-    let start = upgrade.filter(|_| !began_with_registers(history)).map_or(0, Fault::end_us);
     let load = history.registers.iter().filter(|op| op.call.purpose != Purpose::Final);
-    let load: Vec<&Op> = load.filter(|op| op.call.t_us >= start).collect();
+    let load: Vec<&Op> = load.collect();
     let is_excused = |op: &Op| {
         faults.iter().filter(|it| it.overlaps(op.call.t_us, op.ended_us())).any(|fault| {
             !fault.leaves_quorum(history.header.replicas)

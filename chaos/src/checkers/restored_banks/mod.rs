@@ -10,13 +10,13 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use super::judgement::Judgement;
-use super::transfers::{Bank, banks, count, lacks_register_groups, total};
+use super::transfers::{Bank, banks, count, total};
 use crate::history::backups::{Backup, Backups, Restore, RestoredBank};
 use crate::history::transfers::{PADDING_BYTES, PADDING_ITEMS, TOTAL, Transfer};
 use crate::history::{Fault, History, faults};
 
 pub fn judge(history: &History) -> Option<Judgement> {
-    if history.header.backups != Backups::On || lacks_register_groups(history) {
+    if history.header.backups != Backups::On {
         return None;
     }
     let promise =

@@ -35,7 +35,7 @@ impl Bank<'_> {
 }
 
 pub fn judge(history: &History) -> Vec<Judgement> {
-    if !history.header.transfers || lacks_register_groups(history) {
+    if !history.header.transfers {
         return Vec::new();
     }
     let promise = "every query of a register group is up to date, and shows the right total";
@@ -60,15 +60,6 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     }
     summarize(history, &mut totals, &mut effects);
     vec![totals, effects]
-}
-
-/// Whether the cluster served no call, and still asked for an upgrade in the end. A scenario
-/// that is run on an older build then has the verdict of its other clients.
-pub fn lacks_register_groups(history: &History) -> bool {
-    let audits = &history.transfers.audits;
-    audits.last().is_some_and(|it| it.call.outcome == Outcome::Unsupported)
-        && !audits.iter().any(|it| it.call.is_ok())
-        && !history.transfers.transfers.iter().any(|it| it.call.is_ok())
 }
 
 pub fn banks(history: &History) -> BTreeMap<&str, Bank<'_>> {
@@ -168,9 +159,8 @@ fn check_balances(
 fn summarize(history: &History, totals: &mut Judgement, effects: &mut Judgement) {
     let audits = &history.transfers.audits;
     let failed = audits.iter().filter(|it| !it.call.is_ok()).count();
-    let refused = audits.iter().filter(|it| it.call.outcome == Outcome::Unsupported).count();
-    totals.note = format!("{failed} queries failed, {refused} of them for want of an upgrade");
-    totals.count([("failed", failed), ("unsupported", refused)]);
+    totals.note = format!("{failed} queries failed");
+    totals.count([("failed", failed)]);
     if !audits.iter().any(|it| it.call.is_ok() && it.receipts.is_none() && !it.book.is_empty()) {
         totals.inconclusive.push("T1 checked no query of a register group under load".into());
     }

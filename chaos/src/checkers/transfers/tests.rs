@@ -158,12 +158,9 @@ fn a_run_without_a_successful_query_or_transfer_is_inconclusive() {
 }
 
 #[test]
-fn a_run_in_which_every_call_asks_for_an_upgrade_claims_nothing() {
+fn a_run_in_which_every_call_fails_is_inconclusive() {
     let mut history = History::default();
     history.header.transfers = true;
-    let refused = Audit { call: call(0, Outcome::Unsupported), ..Audit::default() };
-    history.transfers.audits = vec![refused];
-    assert!(judge(&history).is_empty());
-    history.transfers.audits[0].call.outcome = Outcome::Failed;
+    history.transfers.audits = vec![Audit { call: call(0, Outcome::Failed), ..Audit::default() }];
     assert_eq!(inconclusive(&history).len(), 2);
 }
