@@ -66,10 +66,6 @@ pub(crate) fn explain(
         RegisterError::NotStarted(Refusal::Zones(why)) => {
             (error::refused_for_zones(why, message(&why.to_string())), why.to_string())
         }
-        RegisterError::NotStarted(Refusal::ZonesNeedUpgrade) => rejected(
-            "UPGRADE_REQUIRED",
-            "one zone has a majority of replicas, so replication.min_zones = 2 needs feature level 4",
-        ),
         RegisterError::NotStarted(Refusal::DiskFull) => refused(
             Reason::StoreRefused,
             &format!(

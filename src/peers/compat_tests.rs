@@ -1,9 +1,9 @@
-//! Streams between nodes are framed as in release 22ef933. See `protocol::compat_tests`.
+//! Streams between nodes are framed as in release 22ef933. See `protocol::golden_tests`.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::frame::{self, Decoder, Frame};
-use crate::protocol::compat_tests::assert_same_bytes;
+use crate::protocol::golden_tests::assert_same_bytes;
 
 fn encode(frames: &[Frame]) -> Bytes {
     let mut out = BytesMut::new();

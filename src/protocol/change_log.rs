@@ -1,6 +1,6 @@
 //! The stored format of the *change log*: how each commit of a record changes its Merkle tree.
 //!
-//! From feature level 5, every such commit carries a log entry, so the two are atomic. A saved tree
+//! Every such commit carries a log entry, so the two are atomic. A saved tree
 //! plus the later entries is therefore the tree of the stored records, even after a crash.
 //!
 //! ```text

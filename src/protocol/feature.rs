@@ -144,8 +144,6 @@ capabilities! {
 impl FeatureLevel {
     /// The formats of the first release, which does not announce a level.
     pub(crate) const BASE: Self = Self(0);
-    /// The highest level that has no registers.
-    pub(crate) const WITHOUT_REGISTERS: Self = Self(Capability::Registers.level().0 - 1);
     /// The level of the previous release, and the lowest at which this build serves.
     pub const OLDEST: Self = Self(7);
     /// The highest level that this build supports.

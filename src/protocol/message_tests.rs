@@ -4,96 +4,49 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::codec::DecodeError;
-use super::compat_tests::{PARTITION, data_messages, key};
-use super::message::{
-    CallId, DataMessage, Envelope, Message, PartialRecord, PassAnswer, PlacementTag, ProbeAnswer,
-    ProbeRequest, ReadAnswer, ScanRequest,
-};
-use super::op::{Outcome, Receipt};
+use super::golden_tests::{PARTITION, encoded, key, packet, peer_messages};
+use super::message::{Body, CallId, Packet, PartialRecord, PeerMessage, ReadAnswer};
 use super::record::Record;
-use super::record::digest::Digest;
 use super::record::tests::histories;
-use super::scan::ScanFilter;
-use crate::types::{CommitNumber, Dot, NodeId, Partition, RoundNumber, TraceContext};
+use crate::types::{Dot, RoundNumber, TraceContext};
 
-fn envelope(message: Message) -> Envelope {
-    let trace = TraceContext { trace: 1, span: 2, flags: 1 };
-    Envelope {
-        from: NodeId(7),
-        placement: PlacementTag { number: 1, hash: 9 },
-        synced: CommitNumber(3),
-        confirmed: true,
-        trace: Some(trace),
-        message,
-    }
+fn traced(body: Body) -> Packet {
+    let mut packet = packet(body);
+    packet.header.trace = Some(TraceContext { trace: 1, span: 2, flags: 1 });
+    packet
 }
 
-fn bytes(envelope: &Envelope) -> Bytes {
-    let mut out = Vec::new();
-    envelope.encode(&mut out);
-    out.into()
-}
-
-/// The released messages, and the variants that they lack.
-fn samples(record: &Record) -> Vec<DataMessage> {
-    let mut all = data_messages(record);
+/// The golden samples, and a partial record that leaves out the other half of the values.
+fn samples(record: &Record) -> Vec<Packet> {
+    let mut all = peer_messages(record);
     let dots: Vec<Dot> = record.siblings().iter().map(|sibling| sibling.dot).collect();
     let crc = record.seal(PARTITION, &key()).crc();
-    let partial = PartialRecord::of(record, crc, &dots[dots.len() / 2..]);
-    all.push(DataMessage::ReadReply(CallId(5), RoundNumber(300), ReadAnswer::Partial(partial)));
-    let digest = Digest::of(record).seal(PARTITION, &key());
-    all.push(DataMessage::ReadReply(CallId(5), RoundNumber(300), ReadAnswer::Digest(digest)));
-    all.extend(prefix_scans());
-    for message in all.clone() {
-        if let DataMessage::Read(read) = &message {
-            all.push(DataMessage::ReadDigest(read.clone()));
-        }
-        if let DataMessage::PassReply(call, PassAnswer::Ended(Outcome::Written(receipt))) = message
-        {
-            let receipt = Receipt { hints: vec![], ..receipt };
-            all.push(DataMessage::PassReply(call, PassAnswer::Unchecked(receipt)));
-        }
-    }
-    all
-}
-
-fn prefix_scans() -> [DataMessage; 3] {
-    let (call, prefix) = (CallId(6), Bytes::from_static(b"user/"));
-    let scan = ScanRequest { call, after: "user/1".into(), bytes_max: 7 };
-    let filter = ScanFilter { prefix: prefix.clone(), omit_values_above: Some(512) };
-    let partitions = vec![Partition(1), Partition(321)];
-    let answer = ProbeAnswer { empty: partitions.clone(), occupied: vec![Partition(65)] };
-    [
-        DataMessage::FilteredScan(scan, filter),
-        DataMessage::Probe(call, ProbeRequest { prefix, partitions }),
-        DataMessage::ProbeReply(call, answer),
-    ]
+    let partial = ReadAnswer::Partial(PartialRecord::of(record, crc, &dots[dots.len() / 2..]));
+    all.push(PeerMessage::ReadReply(CallId(5), RoundNumber(300), partial, None));
+    all.into_iter().map(|message| traced(Body::Data(PARTITION, message))).collect()
 }
 
 proptest! {
     #[test]
     fn every_message_comes_back(records in histories()) {
-        for message in samples(&records[0]) {
-            let sent = envelope(Message::Data(PARTITION, message));
-            prop_assert_eq!(Envelope::decode(bytes(&sent)), Ok(sent));
+        for sent in samples(&records[0]) {
+            prop_assert_eq!(Packet::decode(encoded(&sent)), Ok(sent));
         }
     }
 
     #[test]
     fn messages_that_share_a_header_come_back_in_order(records in histories()) {
-        let messages = samples(&records[0]).into_iter();
-        let sent: Vec<_> = messages.map(|it| envelope(Message::Data(PARTITION, it))).collect();
-        let mut shared = bytes(&sent[0]).to_vec();
-        let sent: Vec<_> = sent.into_iter().map(super::message::Packet::from).collect();
+        let sent = samples(&records[0]);
+        let mut shared = encoded(&sent[0]).to_vec();
         sent[1..].iter().for_each(|next| next.encode_body(&mut shared));
         let mut received = vec![];
-        prop_assert_eq!(super::message::Packet::decode_all(shared.into(), &mut received), Ok(()));
+        prop_assert_eq!(Packet::decode_all(shared.into(), &mut received), Ok(()));
         prop_assert_eq!(received, sent);
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(input: Vec<u8>) {
-        let _ = Envelope::decode(input.into());
+        let _ = Packet::decode(input.into());
     }
 
     #[test]
@@ -102,12 +55,12 @@ proptest! {
         at: prop::sample::Index,
         bit in 0..8u8,
     ) {
-        for message in samples(&records[0]) {
-            let mut damaged = bytes(&envelope(Message::Data(PARTITION, message))).to_vec();
+        for packet in samples(&records[0]) {
+            let mut damaged = encoded(&packet).to_vec();
             let at = at.index(damaged.len());
-            let _ = Envelope::decode(Bytes::copy_from_slice(&damaged[..at]));
+            let _ = Packet::decode(Bytes::copy_from_slice(&damaged[..at]));
             damaged[at] ^= 1 << bit;
-            let _ = Envelope::decode(damaged.into());
+            let _ = Packet::decode(damaged.into());
         }
     }
 
@@ -130,10 +83,21 @@ proptest! {
 }
 
 #[test]
+fn no_part_of_a_message_is_accepted() {
+    for packet in samples(&Record::default()) {
+        let bytes = encoded(&packet);
+        assert!(
+            (0..bytes.len()).all(|end| Packet::decode(bytes.slice(..end)).is_err()),
+            "{packet:?}"
+        );
+    }
+}
+
+#[test]
 fn a_control_message_comes_back_and_a_newer_format_is_named() {
-    let sent = envelope(Message::Control(Bytes::from_static(b"hello")));
-    assert_eq!(Envelope::decode(bytes(&sent)), Ok(sent.clone()));
-    let mut newer = bytes(&sent).to_vec();
+    let sent = traced(Body::Control(Bytes::from_static(b"hello")));
+    assert_eq!(Packet::decode(encoded(&sent)), Ok(sent.clone()));
+    let mut newer = encoded(&sent).to_vec();
     newer[0] = 9;
-    assert_eq!(Envelope::decode(newer.into()), Err(DecodeError::Version(9)));
+    assert_eq!(Packet::decode(newer.into()), Err(DecodeError::Version(9)));
 }

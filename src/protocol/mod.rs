@@ -24,14 +24,14 @@ pub(crate) mod change_log;
 pub mod clock;
 pub mod codec;
 pub(crate) mod compat;
-#[cfg(test)]
-pub(crate) mod compat_tests;
 pub mod context;
 pub mod control;
 pub mod defect;
 pub(crate) mod demand;
 pub(crate) mod expiry;
 pub mod feature;
+#[cfg(test)]
+pub(crate) mod golden_tests;
 pub(crate) mod late;
 pub mod lost;
 pub mod message;

@@ -39,7 +39,7 @@ pub(crate) struct Query {
     is_full: bool,
 }
 
-/// A request for one page of a range of a partition. From feature level 5, it repairs stale replicas.
+/// A request for one page of a range of a partition. It repairs stale replicas.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {
     pub(crate) partition: Partition,
@@ -49,7 +49,7 @@ pub struct RangeQuery {
 }
 
 impl RangeQuery {
-    /// The nearest request that replicas below feature level 5 understand. Its page is read forward, and
+    /// The nearest scan of the whole partition. Its page is read forward, and
     /// can have keys on either side of the range.
     pub(crate) fn as_scan(&self) -> ScanQuery {
         let Self { partition, consistency, ref scan, .. } = *self;
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_for_older_replicas_starts_after_every_item_before_the_range() {
+    fn the_nearest_scan_starts_after_every_item_before_the_range() {
         let keys = item::keys_with_prefix(b"g", b"b");
         let scan = Query::new(keys, Direction::Forward, 1).page;
         let (partition, consistency) = (Partition(0), Consistency::One);

@@ -16,12 +16,11 @@ use super::record::Sealed;
 use super::step::Page;
 use crate::types::{KEY_BYTES_MAX, Key, Partition};
 
-/// Added to `bytes_max` for a *bounded* page, from feature level 4. Other pages have at least one record
+/// Added to `bytes_max` for a *bounded* page. Other pages have at least one record
 /// of any size, but a replica declines a bounded page if a record is larger than the page.
 pub(crate) const BOUNDED: u32 = 0xb000_0000;
 
-/// What replicas may leave out of a page. Below feature level 2 they leave out nothing, so the
-/// receiver of a page must apply the filter too.
+/// What replicas may leave out of a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScanFilter {

@@ -1,7 +1,7 @@
-//! Page tokens have the same bytes as in release 22ef933. See `protocol::compat_tests`.
+//! Page tokens have the same bytes as in release 22ef933. See `protocol::golden_tests`.
 
 use super::token::{PageToken, prefix_hash};
-use crate::protocol::compat_tests::assert_same_bytes;
+use crate::protocol::golden_tests::assert_same_bytes;
 use crate::types::{ClusterId, Partition};
 
 #[test]

@@ -1,4 +1,4 @@
-//! The frames of a broadcast. They travel as control messages, from feature level 4.
+//! The frames of a broadcast. They travel as control messages.
 
 use bytes::{BufMut as _, Bytes};
 
@@ -19,7 +19,6 @@ pub(crate) enum Verb {
     ListPatterns = 3,
     /// Loads a script. Without one, forgets all.
     Script = 4,
-    /// Needs `Capability::ShardChannels`, like the next.
     CountShardSubscribers = 5,
     ListShardChannels = 6,
 }
@@ -39,7 +38,7 @@ const VERBS: [Verb; 7] = [
 pub(crate) type Counts = Vec<(Bytes, usize)>;
 
 /// An answer repeats the header of its call or probe.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(super) caller: NodeId,
     pub(super) callee: NodeId,
@@ -51,9 +50,9 @@ pub(crate) struct Header {
     pub(super) sent: Mono,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Body {
-    /// Only a publish call has causes, and only with `Capability::CausalMessages`.
+    /// Only a publish call has causes.
     Call(Verb, Vec<Bytes>, Vec<Cause>),
     Answer(Counts),
     Probe,
@@ -71,7 +70,7 @@ pub(crate) fn encode(header: Header, body: &Body) -> Bytes {
             out.extend([0, *verb as u8]);
             out.varint(args.len() as u64);
             args.iter().for_each(|arg| out.bytes(arg));
-            // Without causes, the frame is the one that older builds read.
+            // The causes fill the rest of the frame.
             for Cause { call, age_micros } in causes {
                 out.put_u64_le(call.boot.0);
                 out.varint(call.published);
@@ -120,4 +119,34 @@ pub(super) fn decode(frame: Bytes) -> Result<(Header, Body), DecodeError> {
         _ => return Err(malformed),
     };
     r.end().map(|()| (header, body))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::golden_tests::assert_same_bytes;
+
+    #[test]
+    fn frames_are_encoded_as_in_bd75b339() {
+        let (caller, callee, boot) = (NodeId(1), NodeId(2), Boot(300));
+        let header = Header { caller, callee, boot, position: 400, published: 5, sent: Mono(600) };
+        let cause = Cause { call: CallId { boot: Boot(7), published: 800 }, age_micros: 900 };
+        let calls = [
+            (Verb::Publish, vec![cause]),
+            (Verb::CountSubscribers, vec![]),
+            (Verb::ListChannels, vec![]),
+            (Verb::ListPatterns, vec![]),
+            (Verb::Script, vec![]),
+            (Verb::CountShardSubscribers, vec![]),
+            (Verb::ListShardChannels, vec![]),
+        ];
+        let calls = calls.map(|(verb, causes)| Body::Call(verb, vec!["news".into()], causes));
+        let others = [Body::Answer(vec![("news".into(), 200)]), Body::Probe, Body::ProbeAnswer];
+        assert_same_bytes(
+            include_str!("../../../tests/fixtures/bd75b339/wire/broadcasts.hex"),
+            &calls.into_iter().chain(others).map(|body| (header, body)).collect::<Vec<_>>(),
+            |(header, body)| encode(*header, body),
+            |bytes| decode(bytes).unwrap(),
+        );
+    }
 }

@@ -37,7 +37,7 @@ const BOOTS_MAX: usize = 4;
 pub(crate) enum Input<T> {
     /// Calls the other nodes.
     Call(T, Verb, Vec<Bytes>),
-    /// Publishes on all nodes, this one included, in causal order. Needs `Capability::CausalMessages`.
+    /// Publishes on all nodes, this one included, in causal order.
     Publish {
         /// Waits for the other nodes.
         others: T,

@@ -20,7 +20,7 @@ const SEQUENCES: u16 = 16_384;
 pub(crate) struct Content {
     pub(crate) channel: Bytes,
     pub(crate) payload: Bytes,
-    /// Sharded channels have their own names and subscribers. They exist from feature level 6.
+    /// Sharded channels have their own names and subscribers.
     pub(crate) is_sharded: bool,
 }
 

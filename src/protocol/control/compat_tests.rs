@@ -1,5 +1,5 @@
 //! Hellos, control messages and gossip datagrams have the same bytes as in release 22ef933. See
-//! `protocol::compat_tests`.
+//! `protocol::golden_tests`.
 
 use bytes::Bytes;
 use foca::{Codec as _, PostcardCodec};
@@ -11,7 +11,7 @@ use super::wire::messages::{
     ControlMessage, Descriptor, Digests, Founded, Hello, Mark, MemberState, NodeView, PeerRecord,
     Promise, Push, Said, Sight, Trackers, ViewVersion,
 };
-use crate::protocol::compat_tests::assert_same_bytes;
+use crate::protocol::golden_tests::assert_same_bytes;
 use crate::protocol::message::PlacementTag;
 use crate::types::{Boot, ClusterId, CommitNumber, Generation, NodeId, NodeName, Wall};
 

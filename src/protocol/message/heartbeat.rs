@@ -1,4 +1,4 @@
-//! The messages with which nodes measure each other's response time. They are sent from feature level 4.
+//! The messages with which nodes measure each other's response time.
 
 use super::fields::{decode_nodes, encode_nodes, list};
 use crate::protocol::codec::{DecodeError, Reader, Write};
@@ -27,7 +27,7 @@ pub struct Pong {
     pub(crate) gossip: Option<Box<Gossip>>,
 }
 
-/// What every monitor must learn, although it pings only a few peers. It is sent from feature level 5.
+/// What every monitor must learn, although it pings only a few peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
     /// A counter that rises while any member has clients.

@@ -250,7 +250,7 @@ pub enum PassAnswer {
     NotBegun,
     /// The session is dead; open another. It certainly was not begun.
     NoSession,
-    /// It was acknowledged, but missed its majority check. Sent from feature level 1.
+    /// It was acknowledged, but missed its majority check.
     Unchecked(Receipt),
 }
 

@@ -11,11 +11,9 @@ use crate::protocol::scan::Direction;
 
 const GET: u8 = 0;
 const PROGRAM: u8 = 6;
-/// These are sent from feature level 6.
 const STEPS: u8 = 7;
 const PROGRAM_ON_KEYS: u8 = 8;
 const QUERY: u8 = 9;
-/// These are sent from feature level 7.
 const QUERY_OF_FORM: u8 = 10;
 const STEPS_WITH_RANGES: u8 = 11;
 const FILL: u8 = 12;

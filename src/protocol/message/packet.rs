@@ -53,7 +53,7 @@ impl Packet {
         self.encode_body(out);
     }
 
-    /// Appends the message alone. From feature level 2, a worker's message may follow another with
+    /// Appends the message alone. A worker's message may follow another with
     /// the same header in this way.
     pub(crate) fn encode_body(&self, out: &mut impl Write) {
         match &self.body {

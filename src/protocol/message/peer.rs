@@ -23,35 +23,34 @@ use crate::types::{RoundNumber, Wall};
 pub enum PeerMessage {
     // Replication.
     Read(ReadRequest),
-    /// A read for a write that will supersede the record. Sent from feature level 2.
+    /// A read for a write that will supersede the record.
     ReadDigest(ReadRequest),
-    /// Carries the GC round in which the record was read. From feature level 5, the answer to a
+    /// Carries the GC round in which the record was read. The answer to a
     /// `ReadDigest` also carries the sender's cluster time.
     ReadReply(CallId, RoundNumber, ReadAnswer, Option<TimeRange>),
     Write(WriteRequest),
     /// Sent after the commit.
     WriteReply(CallId, WriteAnswer),
 
-    // Offers. Sent from feature level 4.
+    // Offers.
     Offer(Box<Offer>),
     OfferReply(CallId, OfferAnswer),
 
     // Forwarding.
     OpenSession(OpenSession),
     Session(Session),
-    /// Sent from feature level 5.
     OpenSessions(OpenSessions),
     Sessions(Box<Sessions>),
     Pass(Box<Pass>),
     PassReply(CallId, PassAnswer),
 
-    // Zones. Sent from feature level 4.
+    // Zones.
     /// A `Pass` from a node with `replication.min_zones = 2`.
     TwoZonePass(Box<Pass>),
     /// Fails such a call for lack of a second zone.
     ZoneFailure(CallId, ZoneShortage, Failure),
 
-    // Admission. Sent from feature level 4.
+    // Admission.
     /// A `Read` or a `Pass` with its request's allowance.
     Limited(Allowance, Box<Self>),
     /// Refuses such a call, or a bounded page of a scan.
@@ -59,26 +58,20 @@ pub enum PeerMessage {
 
     // Scans.
     Scan(ScanRequest),
-    /// Sent from feature level 2.
     FilteredScan(ScanRequest, ScanFilter),
-    /// Sent from feature level 5.
     Range(Box<RangeRequest>),
     ScanReply(CallId, ScanAnswer),
-    /// Sent from feature level 2.
     Probe(CallId, ProbeRequest),
     ProbeReply(CallId, ProbeAnswer),
 
     // Anti-entropy and tombstone GC.
     Sync(CallId, SyncAsk),
     SyncReply(CallId, SyncAnswer),
-    /// Answers a push: the disk is full, and the partition is durably marked as lost. Sent from
-    /// feature level 6.
+    /// Answers a push: the disk is full, and the partition is durably marked as lost.
     Deferred(CallId),
-    /// Sent from feature level 5.
     Search(CallId, SearchAsk),
     SearchReply(CallId, SearchAnswer),
     Round(RoundMessage),
-    /// Sent from feature level 5.
     GcBatch(GcBatch),
 
     // Slow nodes.
@@ -94,7 +87,7 @@ pub struct Offer {
     pub write: WriteRequest,
     /// The digest of that record.
     pub base: Sealed,
-    /// The time from which the write's TTL counts, if it has one. Sent from feature level 5.
+    /// The time from which the write's TTL counts, if it has one.
     pub ttl_start: Option<Wall>,
 }
 

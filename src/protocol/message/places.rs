@@ -1,4 +1,4 @@
-//! The encodings of claims and places. They are sent from feature level 5.
+//! The encodings of claims and places.
 
 use super::fields::decode_register_key;
 use crate::protocol::codec::{DecodeError, Reader, Write};

@@ -1,4 +1,4 @@
-//! The messages of register partitions. They are sent from feature level 3.
+//! The messages of register partitions.
 //!
 //! ```text
 //!  coordinator            proposer                      every replica
@@ -35,12 +35,10 @@ use crate::types::{Boot, Mono, NodeId, RoundNumber, Stamp};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
-/// These are sent from feature level 4.
 const LIMITED_FORWARD: u8 = 17;
 const OVERSIZED: u8 = 18;
 const CONFIRMING_FORWARD: u8 = 19;
-const IN_USE: u8 = 20;
-/// These are sent from feature level 5.
+// Tag 20 was used by earlier releases.
 const SESSION: u8 = 21;
 const RESERVE: u8 = 22;
 const RESERVED: u8 = 23;
@@ -56,16 +54,12 @@ pub enum RegisterMessage {
     /// Replaces `PeerMessage::Session`, and adds the sender's cluster time.
     Session(Session, TimeRange),
     /// The sender takes no requests in this lane now. The receiver must open a new session.
-    /// From feature level 5, it is also sent in the lanes of ordinary keys.
+    /// It is also sent in the lanes of ordinary keys.
     SessionClosed,
     /// The sender does not know the session of a forward. It has run for this many microseconds.
     UnknownSession(CallId, u64),
     Ask(CallId, Ballot, Question),
     Vote(CallId, Disk, Vote),
-    /// Clients use registers over distant links. An echo tells the sender's other workers.
-    InUse {
-        wants_echo: bool,
-    },
     /// Claims for keys of the worker that receives them.
     Reserve(CallId, Vec<Claim>),
     /// The answers in their order. The sender has this many workers.
@@ -111,7 +105,7 @@ pub enum Question {
     Prepare,
     /// Is the ballot still current?
     Confirm,
-    /// What is the partition's Merkle root? Sent from feature level 4.
+    /// What is the partition's Merkle root?
     Compare,
     /// The sender has the state with the stamp `known`, so only a later or a freed one must travel.
     Read {
@@ -124,7 +118,7 @@ pub enum Question {
         state: Sealed,
         round: RoundNumber,
     },
-    /// Which names does the replica store in this range? Sent from feature level 6.
+    /// Which names does the replica store in this range?
     List(Box<RangeScan>),
 }
 
@@ -152,7 +146,7 @@ pub struct Grant {
     pub(crate) round: RoundNumber,
     /// In a handover, whether the voter could be the proposer itself.
     pub(crate) may_propose: bool,
-    /// The voter's cluster time, for a Prepare or an Accept with a TTL. Sent from feature level 5.
+    /// The voter's cluster time, for a Prepare or an Accept with a TTL.
     pub(crate) time: Option<TimeRange>,
     /// The answer to a List, which has no other field.
     pub(crate) listing: Option<Box<Listing>>,
@@ -170,7 +164,7 @@ pub enum Disk {
 
 // The encodings of enums without fields are their positions in these tables.
 const DISKS: [Disk; 3] = [Disk::Good, Disk::Full, Disk::Faulty];
-/// A forward's `may_relay` and `min_zones`. The last two are sent from feature level 4.
+/// A forward's `may_relay` and `min_zones`.
 const MODES: [(bool, MinZones); 4] =
     [(false, MinZones::One), (true, MinZones::One), (false, MinZones::Two), (true, MinZones::Two)];
 const ERRORS: [RegisterError; 16] = [
@@ -244,10 +238,6 @@ impl RegisterMessage {
                 encode_listed(&DISKS, *disk, out);
                 vote.encode(out);
             }
-            Self::InUse { wants_echo } => {
-                out.put_u8(FIRST_TAG + IN_USE);
-                out.bool(*wants_echo);
-            }
             Self::Session(it, time) => {
                 out.put_u8(FIRST_TAG + SESSION);
                 [it.boot.0, it.nonce, it.now.0].into_iter().for_each(|it| out.put_u64_le(it));
@@ -290,7 +280,6 @@ impl RegisterMessage {
                 Session { boot: Boot(r.u64()?), nonce: r.u64()?, now: Mono(r.u64()?) },
                 decode_time(r)?,
             ),
-            IN_USE => Self::InUse { wants_echo: r.bool()? },
             OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
             RESERVE => Self::Reserve(call(r)?, list(r, 2, decode_claim)?),
             RESERVED => Self::Reserved {
@@ -502,176 +491,4 @@ fn decode_forward(
 fn encode_all<T, W: Write>(items: &[T], encode: impl Fn(&T, &mut W), out: &mut W) {
     out.varint(items.len() as u64);
     items.iter().for_each(|it| encode(it, out));
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::protocol::register::{
-        self, Access, Condition, Operation, Place, Program, Query, RangeAction, Transaction,
-        TransactionBody, TransactionStep,
-    };
-    use crate::protocol::scan::Direction;
-    use crate::types::{Partition, Wall};
-
-    /// The messages of transactions and queries.
-    fn turn_samples() -> Vec<RegisterMessage> {
-        let call = CallId(7);
-        let keys = [b"{t}a", b"{t}b"].map(|name| RegisterKey::new(name).unwrap()).to_vec();
-        let steps = vec![
-            TransactionStep { condition: Some(Condition::Version(3)), write: None },
-            TransactionStep { condition: None, write: Some(register::Write::Delete) },
-        ];
-        let program = Program { code: "code".into(), writes: true };
-        let transactions = [TransactionBody::Steps(steps), TransactionBody::Program(program)]
-            .map(|body| Request::transact(Transaction::new(keys.clone(), body).unwrap()));
-        let query = Query {
-            start: "a".into(),
-            end: Some("b".into()),
-            direction: Direction::Backward,
-            limit: 5,
-            keys_only: true,
-            form: register::Form::Basic,
-        };
-        let scan = Box::new(query.scan(&keys[0]));
-        let queries = register::Form::ALL.map(|form| {
-            Request::new(
-                keys[0].clone(),
-                Operation::Query(Box::new(Query { form, ..query.clone() })),
-            )
-        });
-        let fill = register::Write::Fill { kind: 1, value: "v".into(), ttl_ms: Some(2) };
-        let steps =
-            vec![
-                TransactionStep { condition: Some(Condition::Within(-1, 2)), write: Some(fill) };
-                2
-            ];
-        let range = register::SortRange { start: "a".into(), end: None };
-        let actions = [RangeAction::Require(5), RangeAction::RequireNoOthers, RangeAction::Delete];
-        let on_ranges = actions.map(|action| register::RangeStep { range: range.clone(), action });
-        let ranges = register::Ranges { group: keys[1].clone(), steps: on_ranges.into() };
-        let with_ranges =
-            Request::transact(Transaction::with_ranges(keys.clone(), steps, ranges).unwrap());
-        let forward = |request| {
-            RegisterMessage::Forward(Forward {
-                call,
-                session: 1,
-                sequence: 2,
-                start_by: Mono(3),
-                timeout: 4,
-                may_relay: true,
-                request,
-                confirmation: None,
-            })
-        };
-        let state = Sealed::from_stored(Bytes::from_static(b"state")).unwrap();
-        let commit = Question::Accept { key: RegisterKey::journal(), state, round: RoundNumber(2) };
-        let listing = Some(Box::new(Listing { keys, is_complete: false }));
-        let listed = Vote::Granted(Grant { listing, ..Grant::default() });
-        (transactions.into_iter().chain(queries).chain([with_ranges]).map(forward))
-            .chain(
-                [Question::List(scan), commit].map(|it| RegisterMessage::Ask(call, Ballot(4), it)),
-            )
-            .chain([RegisterMessage::Vote(call, Disk::Good, listed)])
-            .collect()
-    }
-
-    fn samples() -> Vec<RegisterMessage> {
-        let (call, key) = (CallId(7), RegisterKey::new(b"k").unwrap());
-        let state = Sealed::from_stored(Bytes::from_static(b"state")).unwrap();
-        let set =
-            register::Write::Set { kind: 1, value: "v".into(), ttl_ms: Some(300), keep_ttl: true };
-        let add = register::Write::Increment { delta: -2, ttl_ms: None };
-        let operations = [
-            Operation::Get,
-            Operation::Run(Program { code: "code".into(), writes: true }),
-            Operation::Watch { version: 5, micros: 6 },
-            Operation::Write(set, Some(Condition::Exists(false))),
-            Operation::Write(add, Some(Condition::Version(9))),
-            Operation::Write(register::Write::Delete, Some(Condition::Value("w".into()))),
-            Operation::Write(register::Write::Expire { ttl_ms: Some(1) }, None),
-        ];
-        let placement = PlacementTag { number: 2, hash: 3 };
-        let place = Place { proposer: NodeId(1), partition: Partition(2), id: PlaceId(3) };
-        let forward = |operation: Operation| {
-            let confirmation = (operation == Operation::Get)
-                .then(|| Box::new(Confirmation { promise: Ballot(4), placement }));
-            let place = matches!(operation, Operation::Run(_)).then(|| Box::new(place));
-            let (start_by, request) =
-                (Mono(3), Request { place, ..Request::new(key.clone(), operation) });
-            let (session, sequence, timeout, may_relay) = (1, 2, 4, true);
-            Forward { call, session, sequence, start_by, timeout, may_relay, request, confirmation }
-        };
-        let questions = [
-            Question::Handover { disk: Disk::Full, reaches: vec![NodeId(3)] },
-            Question::Prepare,
-            Question::Confirm,
-            Question::Compare,
-            Question::Read { key: key.clone(), known: Stamp(8) },
-            Question::Accept { key: key.clone(), state: state.clone(), round: RoundNumber(2) },
-        ];
-        let votes = [
-            Vote::Granted(Grant {
-                time: Some(TimeRange { earliest: Wall(7), latest: Wall(9) }),
-                stamp: Stamp(8),
-                state: Some(state),
-                round: RoundNumber(2),
-                may_propose: true,
-                listing: None,
-            }),
-            Vote::Rejected(Ballot(4)),
-            Vote::Refused,
-            Vote::Abstained,
-            Vote::Deferred(NodeId(3)),
-            Vote::Root(6),
-        ];
-        let answer = |status| {
-            let extras = Box::new(Extras { receivers: vec![0, 300], ..Extras::default() });
-            let extras = (status == Status::Changed).then_some(extras);
-            Ok(Answer { status, version: 5, value: "v".into(), ttl_ms: Some(1), extras })
-        };
-        let claims = [Access::Read, Access::Write, Access::Replace]
-            .map(|access| Claim { key: key.clone(), access });
-        let answers = vec![
-            Reservation::Granted(place),
-            Reservation::Busy,
-            Reservation::TakingOver,
-            Reservation::NoProposer,
-        ];
-        let results = Status::ALL.map(answer).into_iter().chain(ERRORS.map(Err));
-        (operations.map(forward).map(RegisterMessage::Forward).into_iter())
-            .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
-            .chain(votes.map(|it| RegisterMessage::Vote(call, Disk::Faulty, it)))
-            .chain(results.map(|it| RegisterMessage::Reply(call, it)))
-            .chain([RegisterMessage::Session(
-                Session { boot: Boot(1), nonce: 2, now: Mono(3) },
-                TimeRange { earliest: Wall(4), latest: Wall(4) },
-            )])
-            .chain([
-                RegisterMessage::Reserve(call, claims.into()),
-                RegisterMessage::Release(place.id),
-            ])
-            .chain([RegisterMessage::Reserved { call, workers: 2, answers }])
-            .chain([RegisterMessage::InUse { wants_echo: true }])
-            .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])
-            .collect()
-    }
-
-    fn decode(bytes: &[u8]) -> Result<RegisterMessage, DecodeError> {
-        let mut r = Reader::new(Bytes::copy_from_slice(bytes));
-        let message = RegisterMessage::decode(r.u8()?, &mut r)?;
-        r.end().map(|()| message)
-    }
-
-    #[test]
-    fn every_message_comes_back_and_no_part_of_one_is_accepted() {
-        for message in samples().into_iter().chain(turn_samples()) {
-            let mut bytes = Vec::new();
-            message.encode(&mut bytes);
-            assert_eq!(decode(&bytes), Ok(message));
-            assert!((0..bytes.len()).all(|end| decode(&bytes[..end]).is_err()));
-        }
-    }
 }

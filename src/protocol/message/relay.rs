@@ -1,5 +1,5 @@
 //! The steps of GC rounds for members that do not replicate the partition. They travel in batches,
-//! through a relay. Sent from feature level 5.
+//! through a relay.
 //!
 //! ```text
 //!   driver ── Ask{members} ─────────▶ relay ── Request ──▶ each member

@@ -1,4 +1,4 @@
-//! The messages of prefix scans, which are sent from feature level 2, and of queries.
+//! The messages of prefix scans and of queries.
 
 use bytes::Bytes;
 

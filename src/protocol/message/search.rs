@@ -1,5 +1,5 @@
 //! The messages with which two replicas look for their differences among recently changed keys.
-//! They are sent from feature level 5, and a `SyncReply` refuses them.
+//! A `SyncReply` refuses them.
 //!
 //! ```text
 //!  leader                                     peer

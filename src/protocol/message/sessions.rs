@@ -1,4 +1,4 @@
-//! The messages that open the forwarding sessions of many lanes at once. They are sent from feature level 5.
+//! The messages that open the forwarding sessions of many lanes at once.
 
 use super::Session;
 use super::fields::{decode_time, encode_time, list};

@@ -42,7 +42,7 @@ pub enum SyncAsk {
 
 impl SyncAsk {
     /// Says that the sender has lost data of the partition. It is a push of no records, which no
-    /// exchange sends and which older builds answer without any effect.
+    /// exchange sends.
     pub(crate) fn loss_notice() -> Self {
         Self::Push(RoundNumber::MAX, vec![])
     }

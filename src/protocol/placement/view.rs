@@ -214,8 +214,7 @@ impl View {
             reads: 0,
             removed: Arc::default(),
             names: SmallMap::new(),
-            // A driver that knows only the released effects cannot carry register messages.
-            feature_level: FeatureLevel::WITHOUT_REGISTERS,
+            feature_level: FeatureLevel::OLDEST,
             fingerprint: None,
             expiry_clock: ExpiryClock::Local,
             gc_pause: Range::default(),
@@ -444,16 +443,14 @@ impl View {
         self.newest().placement.partitions
     }
 
-    /// Whether a partition exists. Register partitions do from feature level 3.
+    /// Whether a partition exists.
     pub(crate) fn has_partition(&self, partition: Partition) -> bool {
         partition.ordinary().0 < self.partitions()
-            && (!partition.holds_registers() || self.supports(Capability::Registers))
     }
 
     /// The partitions of both key spaces, in order.
     pub(crate) fn all_partitions(&self) -> impl Iterator<Item = Partition> {
         let ordinary = (0..self.partitions()).map(Partition);
-        let all = ordinary.clone().chain(ordinary.map(Partition::registers));
-        all.filter(|&partition| self.has_partition(partition))
+        ordinary.clone().chain(ordinary.map(Partition::registers))
     }
 }

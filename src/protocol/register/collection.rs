@@ -16,7 +16,6 @@ pub(crate) enum Kind {
     Hash = 1,
     Set = 2,
     List = 3,
-    /// Needs feature level 4.
     SortedSet = 4,
 }
 

@@ -11,7 +11,7 @@ use crate::types::{KEY_BYTES_MAX, Key, Partition};
 /// The whole key of a partition's promise. As a record, the promise is copied by every repair,
 /// rebuild and transfer.
 const PROMISE: &[u8] = &[0xff];
-/// The whole key of a partition's journal. Stored from feature level 6.
+/// The whole key of a partition's journal.
 const JOURNAL: &[u8] = &[0xfe];
 static SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 

@@ -24,9 +24,9 @@ pub struct Request {
     pub(crate) key: RegisterKey,
     pub(crate) operation: Operation,
     pub(crate) allowance: Allowance,
-    /// Set by the first router, for writes only and from feature level 4.
+    /// Set by the first router, for writes only.
     pub(crate) min_zones: MinZones,
-    /// The place that it fills. Sent from feature level 5.
+    /// The place that it fills.
     pub(crate) place: Option<Box<Place>>,
 }
 
@@ -40,11 +40,11 @@ pub enum Operation {
     },
     Write(Write, Option<Condition>),
     Run(Program),
-    /// Changes nothing, but runs only under a higher ballot than this. Sent from feature level 4.
+    /// Changes nothing, but runs only under a higher ballot than this.
     Fence(Ballot),
-    /// The request's key is the transaction's first. Sent from feature level 6.
+    /// The request's key is the transaction's first.
     Transact(Box<Transaction>),
-    /// The request's key is the prefix of the range. Sent from feature level 6.
+    /// The request's key is the prefix of the range.
     Query(Box<Query>),
 }
 

@@ -33,7 +33,7 @@ pub struct Query {
     pub(crate) form: Form,
 }
 
-/// How much a page holds. All but the first are sent from feature level 7.
+/// How much a page holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// Up to 256 records, without a [`PageInstant`].
@@ -296,6 +296,19 @@ mod tests {
             form: Form::Basic,
         };
         query.scan(&RegisterKey::new(b"{g}").unwrap())
+    }
+
+    #[test]
+    fn pages_are_encoded_as_in_bd75b339() {
+        let item =
+            QueryItem { sort: "a".into(), version: 1, kind: 2, value: "v".into(), ttl_ms: Some(300) };
+        let instant = Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: true });
+        crate::protocol::golden_tests::assert_same_bytes(
+            include_str!("../../../tests/fixtures/bd75b339/wire/query-pages.hex"),
+            &[QueryPage::default(), QueryPage { items: vec![item], last: Some("b".into()), instant }],
+            QueryPage::encode,
+            |bytes| QueryPage::decode(bytes).unwrap(),
+        );
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub enum Refusal {
     /// The receiver is not the proposer, and cannot become it now.
     NotProposer,
     NoQuorum,
-    /// The proposer cannot set or judge a TTL. Below feature level 4, peers are told `NoQuorum`.
+    /// The proposer cannot set or judge a TTL.
     UncertainClock,
     Overloaded,
     DiskFull,
@@ -70,8 +70,6 @@ pub enum Refusal {
     /// The rest are the coordinator's own.
     NotBootstrapped,
     UpgradeRequired,
-    /// One zone has a majority, and an older proposer would not wait for another.
-    ZonesNeedUpgrade,
     ShuttingDown,
 }
 

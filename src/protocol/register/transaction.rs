@@ -21,7 +21,7 @@ use crate::types::Stamp;
 pub struct Transaction {
     keys: Vec<RegisterKey>,
     body: TransactionBody,
-    /// Set for every transaction that needs feature level 7, even if it has no step on a range.
+    /// Also set without a step on a range, if it has bounds on counters or many keys.
     ranges: Option<Box<Ranges>>,
 }
 
@@ -298,6 +298,22 @@ mod tests {
             extras: None,
         };
         StepResults::Answers(expected.iter().map(answer).collect())
+    }
+
+    #[test]
+    fn results_are_encoded_as_in_bd75b339() {
+        let answer = |status| Answer { ttl_ms: Some(300), ..Answer::with_output(status, 5, "v".into()) };
+        crate::protocol::golden_tests::assert_same_bytes(
+            include_str!("../../../tests/fixtures/bd75b339/wire/step-results.hex"),
+            &[
+                StepResults::Answers(Status::ALL.map(answer).into()),
+                StepResults::Rejected(1, RegisterError::NotAnInteger),
+                StepResults::Rejected(2, RegisterError::Overflow),
+                StepResults::Rejected(3, RegisterError::WrongType),
+            ],
+            StepResults::encode,
+            |bytes| StepResults::decode(bytes).unwrap(),
+        );
     }
 
     #[test]

@@ -87,7 +87,7 @@ pub enum WorkerInput {
     Release(Place),
     /// A request for a page of a partition, merged from R replicas.
     ScanPage { ticket: Ticket, query: ScanQuery, deadline: Mono },
-    /// The same for a page of a range. Below feature level 5, a backward one is refused.
+    /// The same for a page of a range.
     RangePage { ticket: Ticket, query: Box<RangeQuery>, deadline: Mono },
     /// A scan asks which of this worker's partitions it can skip.
     PrefixProbe { ticket: Ticket, query: ProbeQuery, deadline: Mono },

@@ -11,7 +11,6 @@ use super::interface::WorkerEffect;
 use super::services::{Context, Route, write_message};
 use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::late::{LateOutcome, LateWrite};
 use crate::protocol::message::{PeerMessage, ReadAnswer, ReadRequest, Refusal, WriteAnswer};
 use crate::protocol::quorum::majority;
@@ -49,9 +48,7 @@ enum Replica {
 impl LateDelivery {
     pub fn start(&mut self, ticket: Ticket, write: LateWrite, cx: &mut Context) {
         let partition = write.partition;
-        let can_offer = cx.env.supports(Capability::LateDelivery)
-            && cx.env.view().is_some_and(|view| view.has_partition(partition));
-        let Some(route) = can_offer.then(|| cx.env.route(partition)).flatten() else {
+        let Some(route) = cx.env.route(partition) else {
             return cx.env.emit(WorkerEffect::LateReply(ticket, LateOutcome::Retry));
         };
         let is_relabelled = cx.env.has(SeededDefect::RelabelLateWrites);

@@ -93,7 +93,6 @@ struct Cluster {
     /// newest that all have acknowledged.
     live: (Vec<Arc<Placement>>, usize, usize),
     defect: Option<SeededDefect>,
-    level: FeatureLevel,
     /// Nodes whose disk took the place of another.
     replaced: BTreeSet<usize>,
     /// Nodes whose disk held something under another id.
@@ -134,7 +133,6 @@ impl Cluster {
             live: (vec![placement.clone()], 0, 0),
             placement,
             defect,
-            level: FeatureLevel(2),
             now: Now { mono: Mono(SECOND), wall: Wall(1_000_000) },
             messages: VecDeque::new(),
             sent: vec![],
@@ -210,7 +208,8 @@ impl Cluster {
         let view = View::new(id(node), name(node), boot, ClusterId(1), live[0].clone(), ids);
         let view = view.with_live(live, live[*reads].tag, Some(live[*acked].tag));
         let view = view.replacing(self.replaced.contains(&node));
-        let view = view.with_past(self.with_past.contains(&node)).at_feature_level(self.level);
+        let view =
+            view.with_past(self.with_past.contains(&node)).at_feature_level(FeatureLevel::NEWEST);
         self.input(node, WorkerInput::View(Arc::new(view)));
     }
 

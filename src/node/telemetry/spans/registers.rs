@@ -99,7 +99,6 @@ fn part(message: &RegisterMessage) -> Part {
         | RegisterMessage::SessionClosed
         | RegisterMessage::Reserve(..)
         | RegisterMessage::Reserved { .. }
-        | RegisterMessage::Release(_)
-        | RegisterMessage::InUse { .. } => Part::Other,
+        | RegisterMessage::Release(_) => Part::Other,
     }
 }

@@ -14,7 +14,6 @@ use super::referrals::Referrals;
 use super::schedule::Schedule;
 use super::trees::MerkleTrees;
 use crate::collections::{SmallMap, SmallSet};
-use crate::protocol::feature::Capability;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Goal, Timer};
 use crate::protocol::worker::services::{Context, Env};
@@ -105,9 +104,9 @@ impl CatchUp {
         self.arm(env);
     }
 
-    /// The store has refused a record. A coordinator of an older build would not report a lost hint.
+    /// The store has refused a record. Its coordinator may fail before it reports that.
     pub fn on_refused(&mut self, partition: Partition, env: &mut Env) {
-        if !partition.holds_registers() && verifies_ordinary_keys(env) {
+        if !partition.holds_registers() {
             self.on_lost_write(partition, env);
         }
     }
@@ -115,10 +114,8 @@ impl CatchUp {
     /// A hint has changed a local record. The hints of that write for other replicas may be lost.
     pub fn on_hint_merged(&mut self, partition: Partition, env: &mut Env) {
         self.replay_ends = env.now.mono.after_millis(REPLAY_GAP_MS);
-        if verifies_ordinary_keys(env) {
-            self.mark_all(partition, env);
-            self.arm(env);
-        }
+        self.mark_all(partition, env);
+        self.arm(env);
     }
 
     /// From a node that is not a replica, a loss notice is a [referral](Referrals).
@@ -163,13 +160,11 @@ impl CatchUp {
         trees: &MerkleTrees,
         env: &mut Env,
     ) {
-        if space == KeySpace::Registers || verifies_ordinary_keys(env) {
-            for &partition in trees.partitions().iter().filter(|it| KeySpace::of(**it) == space) {
-                if self.scope.includes(partition, trees, env)
-                    && node.is_none_or(|node| other_replicas(partition, env).any(|it| it == node))
-                {
-                    self.mark_all(partition, env);
-                }
+        for &partition in trees.partitions().iter().filter(|it| KeySpace::of(**it) == space) {
+            if self.scope.includes(partition, trees, env)
+                && node.is_none_or(|node| other_replicas(partition, env).any(|it| it == node))
+            {
+                self.mark_all(partition, env);
             }
         }
         self.arm(env);
@@ -334,10 +329,8 @@ impl Mark {
 
 impl Scope {
     fn includes(&self, partition: Partition, trees: &MerkleTrees, env: &Env) -> bool {
-        let must_lead = match KeySpace::of(partition) {
-            KeySpace::Registers => !env.supports(Capability::SettledPartitions),
-            KeySpace::Ordinary => self.has_had_fault || env.config.is_restart,
-        };
+        let must_lead =
+            !partition.holds_registers() && (self.has_had_fault || env.config.is_restart);
         must_lead || trees.may_have_records(partition)
     }
 
@@ -352,11 +345,6 @@ impl Scope {
 fn lane_of(partition: Partition) -> u16 {
     let first = Partition(partition.lane());
     if partition.holds_registers() { first.registers().0 } else { first.0 }
-}
-
-/// Without the change log, a restarted node would first have to read all of its data.
-fn verifies_ordinary_keys(env: &Env) -> bool {
-    env.supports(Capability::ChangeLog)
 }
 
 /// The peers that serve reads of a partition together with this node. Transfers fill any others, which

@@ -105,10 +105,6 @@ impl ChangeLog {
         self.stream
     }
 
-    pub fn has_old_streams(&self) -> bool {
-        !self.old_streams.is_empty()
-    }
-
     pub fn issued(&self) -> u64 {
         self.issued
     }

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use super::page::LocalPage;
 use super::rate_limit::duration;
 use super::saved_tree::Summary;
-use crate::protocol::feature::Capability;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::tree::Tree;
 use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
@@ -132,7 +131,6 @@ impl Rescans {
     pub fn read_page(&mut self, has_commits: bool, cx: &mut Context) {
         self.is_held = self.is_committing;
         let Some(scan) = self.active.as_mut().filter(|_| !self.is_held) else { return };
-        scan.is_indexed &= cx.env.supports(Capability::DueIndex);
         scan.written.clear();
         if has_commits {
             for (key, before) in cx.store.pending_bases(scan.partition) {
@@ -164,8 +162,7 @@ impl Rescans {
         let bytes: usize = page.entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         let page = LocalPage::verify(partition, page, cx);
         let scan = self.active.as_mut()?;
-        self.is_committing =
-            cx.env.supports(Capability::DueIndex) && scan.index(&page, &mut self.skipped, cx);
+        self.is_committing = scan.index(&page, &mut self.skipped, cx);
         let rate = match scan.reason {
             // Catch-up waits for this tree.
             RescanReason::Unknown if partition.holds_registers() => {

@@ -1,6 +1,5 @@
 //! What a new replica does with the records of a partition when its disk is short of space.
 
-use crate::protocol::feature::Capability;
 use crate::protocol::worker::services::Context;
 use crate::types::Partition;
 
@@ -27,10 +26,7 @@ pub fn intake(partition: Partition, cx: &Context) -> Intake {
     };
     // If a later version has taken the partition back, the copy would only be deleted again.
     let is_useless = !acked.is_home(partition);
-    if (cx.store.is_full || is_useless)
-        && cx.env.supports(Capability::DeferredCopies)
-        && !cx.gc.is_late(partition)
-    {
+    if (cx.store.is_full || is_useless) && !cx.gc.is_late(partition) {
         Intake::Defer
     } else {
         Intake::Store

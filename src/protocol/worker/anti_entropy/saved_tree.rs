@@ -1,8 +1,8 @@
 //! The stored form of a Merkle tree, and the dirty marker that invalidates it.
 //!
 //! ```text
-//!   format 1    1 ‖ scrub time (8) ‖ tree ‖ CRC32
-//!   format 2    2 ‖ scrub time (8) ‖ tree ‖ position (16) ‖ is indexed (1) ‖ CRC32     from level 5
+//!   format 1    1 ‖ scrub time (8) ‖ tree ‖ CRC32                                      only read
+//!   format 2    2 ‖ scrub time (8) ‖ tree ‖ position (16) ‖ is indexed (1) ‖ CRC32
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -24,22 +24,20 @@ pub struct Summary {
     pub tree: Tree,
     /// When every record was last verified. Zero means never.
     pub scrubbed: Wall,
-    /// Whether the due index covers all records, including those from before feature level 5.
+    /// Whether the due index covers all records, including those that were stored before it existed.
     pub is_indexed: bool,
 }
 
 impl Summary {
-    /// The change that saves it. Below feature level 5, there is no position in the change log.
-    pub fn save(&self, partition: Partition, position: Option<Position>) -> Change {
+    /// The change that saves it, with the last position of the change log that it counts.
+    pub fn save(&self, partition: Partition, position: Position) -> Change {
         let mut out = BytesMut::new();
-        out.put_u8(if position.is_some() { 2 } else { 1 });
+        out.put_u8(2);
         out.put_u64_le(self.scrubbed.0);
         self.tree.encode(&mut out);
-        if let Some(Position { generation, sequence }) = position {
-            out.put_u64_le(generation);
-            out.put_u64_le(sequence);
-            out.bool(self.is_indexed);
-        }
+        out.put_u64_le(position.generation);
+        out.put_u64_le(position.sequence);
+        out.bool(self.is_indexed);
         out.put_crc();
         Change { value: Some(out.freeze()), ..delete_saved(partition) }
     }

@@ -27,7 +27,6 @@ use super::trees::MerkleTrees;
 use super::walk::{Walk, bytes_of};
 use crate::collections::InsertAll as _;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     Cursor, SearchAnswer, SearchAsk, SyncAnswer, SyncAsk, SyncDifference,
 };
@@ -395,9 +394,7 @@ impl Session {
         let Some(walk) = &mut self.walk else {
             let Some(partition) = self.todo.pop() else { return Step::End(End::Repaired) };
             self.stage = Stage::Leaves(partition);
-            if cx.env.supports(Capability::RecentKeySearch)
-                && cx.env.config.recent_keys_bytes_max > 0
-            {
+            if cx.env.config.recent_keys_bytes_max > 0 {
                 return Step::Search(partition, SearchAsk::Snapshot);
             }
             return Step::Ask(partition, SyncAsk::Leaves);

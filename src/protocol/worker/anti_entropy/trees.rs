@@ -6,8 +6,7 @@
 //!   start ──▶ load the trees that have no marker, replay the log, and rescan the other partitions
 //! ```
 //!
-//! A change that is not logged carries a *dirty marker* instead. Below feature level 5 every change
-//! does, and only idle partitions are saved.
+//! A change that is not logged carries a *dirty marker* instead.
 //!
 //! Invariants:
 //!
@@ -31,7 +30,6 @@ use super::saved_tree::{DIRTY_PREFIX, Summary, delete_saved, dirty_marker};
 use crate::collections::ColdSort as _;
 use crate::protocol::change_log::Position;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{Cursor, PeerMessage, SyncAsk};
 use crate::protocol::step::{Change, Page, ReadFailed};
 use crate::protocol::tree::{Tree, delta};
@@ -70,8 +68,6 @@ struct Entry {
     /// The last sequence number whose log entry may be missing or wrong. No save precedes its report.
     unlogged: u64,
     has_dirty_marker: bool,
-    /// Whether it had an unlogged write since the last checkpoint.
-    is_active: bool,
 }
 
 impl MerkleTrees {
@@ -203,12 +199,12 @@ impl MerkleTrees {
         }
         entry.outstanding += 1;
         // Without either hash, a damaged record is deleted. The hash that the tree counts is unknown.
-        let is_logged = cx.env.supports(Capability::ChangeLog) && (before, after) != (None, None);
+        let is_logged = (before, after) != (None, None);
         let marks = !is_logged && !entry.has_dirty_marker;
         if is_logged {
             changes.push(self.log.append(id, delta(&id.key, before, after), cx));
         } else {
-            (entry.unlogged, entry.is_active) = (sequence, true);
+            entry.unlogged = sequence;
             changes.extend(marks.then(|| dirty_marker(id.partition, true)));
         }
         self.rescans.on_write(id.partition, &id.key, before);
@@ -310,8 +306,7 @@ impl MerkleTrees {
                 || cx.losses.is_lost(partition)
                 || cx.gc.is_late(partition);
             if !may_have_data {
-                let is_indexed = cx.env.supports(Capability::DueIndex);
-                self.install(partition, Summary { is_indexed, ..Summary::default() }, cx);
+                self.install(partition, Summary { is_indexed: true, ..Summary::default() }, cx);
             }
         }
         self.rescan_incomplete(cx);
@@ -371,10 +366,9 @@ impl MerkleTrees {
     }
 
     fn advance_checkpoint(&mut self, cx: &mut Context) {
-        let has_log = cx.env.supports(Capability::ChangeLog) || self.log.has_old_streams();
         let reported = self.log.reported();
         let save = |partition| match self.entries.get_mut(&partition).filter(|it| it.is_known) {
-            Some(entry) => entry.save(partition, reported, has_log),
+            Some(entry) => entry.save(partition, reported),
             None => Save::Now { changes: vec![dirty_marker(partition, true)], has_pending: false },
         };
         self.log.advance(save, cx);
@@ -433,10 +427,7 @@ impl MerkleTrees {
     }
 
     /// Reads the known partitions that the due index does not cover. The others are read anyway.
-    pub fn complete_index(&mut self, cx: &mut Context) {
-        if !cx.env.supports(Capability::DueIndex) {
-            return;
-        }
+    fn complete_index(&mut self, cx: &mut Context) {
         for &partition in &self.partitions {
             let is_empty = self.is_empty(partition);
             let entry = self.entries.get_mut(&partition);
@@ -507,7 +498,7 @@ impl MerkleTrees {
             summary.scrubbed = entry.summary.scrubbed;
         }
         summary.is_indexed |= entry.summary.is_indexed;
-        let lacks_index = !summary.is_indexed && cx.env.supports(Capability::DueIndex);
+        let lacks_index = !summary.is_indexed;
         (entry.summary, entry.is_known) = (summary, true);
         if lacks_index {
             self.rescans.retry_index(&mut cx.env);
@@ -530,14 +521,12 @@ impl MerkleTrees {
 }
 
 impl Entry {
-    fn save(&mut self, partition: Partition, reported: Position, has_log: bool) -> Save {
-        // Without the log, the next write would invalidate the tree.
-        let is_busy = std::mem::take(&mut self.is_active) && !has_log;
-        if is_busy || self.unlogged > reported.sequence {
+    fn save(&mut self, partition: Partition, reported: Position) -> Save {
+        if self.unlogged > reported.sequence {
             return Save::Later;
         }
         self.has_dirty_marker = false;
-        let saved = self.summary.save(partition, has_log.then_some(reported));
+        let saved = self.summary.save(partition, reported);
         let changes = vec![saved, dirty_marker(partition, false)];
         Save::Now { changes, has_pending: self.outstanding > 0 }
     }
@@ -547,8 +536,9 @@ impl Entry {
 /// a proposer also compares again after a reconnect.
 fn report_correction(partition: Partition, cx: &mut Context) {
     cx.env.signal(Signal::TreeCorrected(partition));
-    let settles = partition.holds_registers() && cx.env.supports(Capability::SettledPartitions);
-    let Some(route) = cx.env.route(partition).filter(|_| settles) else { return };
+    let Some(route) = cx.env.route(partition).filter(|_| partition.holds_registers()) else {
+        return;
+    };
     for node in route.others().flatten() {
         let notice = PeerMessage::Sync(cx.rpc.next_call(&cx.env), SyncAsk::loss_notice());
         cx.env.send(node, partition, None, notice);

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::protocol::message::RoundMessage;
 use crate::protocol::rounds::Rounds;
-use crate::protocol::step::Space;
 use crate::types::{Key, NodeId, Partition, RoundNumber, Wall};
 
 /// Identifies a running check of a cut against the local records.
@@ -79,8 +78,8 @@ pub struct SweepRead {
 
 #[derive(Debug)]
 pub enum SweepStage {
-    /// All records or hints, in order.
-    Scan(Space),
+    /// All hints for one target, in order.
+    Hints,
     /// The due index, whose entries count up to this time.
     Index(Wall),
     /// The records that those entries list.

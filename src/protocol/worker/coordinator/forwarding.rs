@@ -17,13 +17,12 @@
 
 use rustc_hash::FxHashMap;
 
-use super::origin::{Origin, has_write_history};
+use super::origin::Origin;
 use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     CallId, OpenSession, Pass, PassAnswer, PeerMessage, RegisterMessage, Session,
 };
@@ -127,11 +126,9 @@ impl Forwarder {
             if let Origin::Peer { from, call, .. } = origin {
                 let answer = PeerMessage::PassReply(call, PassAnswer::NotBegun);
                 cx.env.send(from, partition, write.trace, answer);
-            } else if can_forward(&write, &cx.env) {
+            } else {
                 let candidates = other_replicas(partition, cx);
                 self.start(origin, write, partition, candidates, coordinator, cx);
-            } else {
-                origin.reject(Reason::Overloaded, &mut cx.env);
             }
         }
     }
@@ -347,7 +344,7 @@ impl Forwarder {
             let (now, deadline, peers) = (cx.env.now.mono, forwarded.write.deadline, &cx.rpc.peers);
             let can_take_over = now >= forwarded.moves_on_at
                 && peers.should_replace(to, &forwarded.candidates)
-                && forwarded.survives_late_attempt(&cx.env);
+                && forwarded.survives_late_attempt();
             if !can_take_over && now < deadline {
                 cx.rpc.peers.check_alive(to, &mut cx.env);
                 let next = now.after_micros(cx.env.config.tuning.replica_timeout);
@@ -368,7 +365,7 @@ impl Forwarder {
         }
         let all_gone = forwarded.silent.iter().all(|&node| !cx.rpc.peers.should_send(node));
         let may_retry = !forwarded.silent.is_empty()
-            && (all_gone || forwarded.survives_late_attempt(&cx.env))
+            && (all_gone || forwarded.survives_late_attempt())
             && cx.env.now.mono < forwarded.write.deadline;
         if may_retry && let Some(request) = forwarded.write.put.request {
             forwarded.write.again = true;
@@ -400,19 +397,12 @@ impl Forwarder {
         let Some(to) = cx.rpc.peers.best(&forwarded.candidates) else {
             return self.coordinate_here(op, coordinator, cx);
         };
-        if !can_forward(&forwarded.write, &cx.env) {
-            let Some(reason) = sickness(cx) else {
-                return self.coordinate_here(op, coordinator, cx);
-            };
-            let Some(it) = self.remove(op, &mut cx.env) else { return };
-            return it.origin.reject(reason, &mut cx.env);
-        }
         let (partition, now) = (forwarded.partition, cx.env.now.mono);
         let deadline = forwarded_deadline(forwarded.write.deadline, now);
         let silence = now.micros_since(cx.rpc.peers.last_heard(to));
         let is_answering =
             forwarded.answered == Some(to) || is_busy && silence < cx.env.config.tuning.hedge_min;
-        if !is_answering && !forwarded.survives_late_attempt(&cx.env) {
+        if !is_answering && !forwarded.survives_late_attempt() {
             self.outbound.expire_link((to, partition.lane()));
         }
         match self.outbound.acquire((to, partition.lane()), op, deadline, now) {
@@ -424,7 +414,6 @@ impl Forwarder {
                 // A refusal would hide that an earlier attempt may have run.
                 let allowance =
                     if again { Allowance::UNLIMITED } else { forwarded.origin.allowance() };
-                let allowance = cx.env.peer_allowance(allowance);
                 let kind = match forwarded.write.min_zones {
                     MinZones::One => PeerMessage::Pass,
                     MinZones::Two => PeerMessage::TwoZonePass,
@@ -511,10 +500,8 @@ impl Forwarder {
 
 impl ForwardedWrite {
     /// Whether write history recognises an attempt of this write that runs after its acknowledgement.
-    fn survives_late_attempt(&self, env: &Env) -> bool {
-        self.write.put.request.is_some()
-            && self.write.consistency != Consistency::One
-            && has_write_history(env)
+    fn survives_late_attempt(&self) -> bool {
+        self.write.put.request.is_some() && self.write.consistency != Consistency::One
     }
 
     /// Relays the coordinator's outcome to the client.
@@ -523,8 +510,7 @@ impl ForwardedWrite {
             failure.maybe_applied |= !self.silent.is_empty();
         }
         let Outcome::Written(receipt) = outcome else { return self.origin.reply(outcome, env) };
-        // At the base feature level the coordinator cannot report an unchecked write, but a sloppy
-        // quorum shows in the receipt.
+        // The receipt also shows a sloppy quorum.
         let replicas = env.route(self.partition).map_or(0, |route| route.slots.len());
         let is_sloppy = receipt.homes.len() < majority(replicas);
         if unchecked || (is_sloppy && self.write.needs_majority_check()) {
@@ -547,18 +533,11 @@ impl ForwardedWrite {
     }
 }
 
-/// Older nodes cannot be told to wait for a second zone. A sick node then refuses the write instead.
-fn can_forward(write: &ClientWrite, env: &Env) -> bool {
-    write.min_zones == MinZones::One || env.supports(Capability::MinZones)
-}
-
-/// Why this node should leave all writes to others, if so.
-fn sickness(cx: &Context) -> Option<Reason> {
-    if cx.env.conditions.clock_suspect {
-        return Some(Reason::NotConfirmed);
-    }
-    let is_slow = cx.store.is_stalled(&cx.env) || cx.rpc.peers.should_avoid(cx.env.view()?.me);
-    is_slow.then_some(Reason::Overloaded)
+/// Whether this node should leave all writes to others.
+fn is_sick(cx: &Context) -> bool {
+    cx.env.conditions.clock_suspect
+        || cx.store.is_stalled(&cx.env)
+        || cx.env.view().is_some_and(|view| cx.rpc.peers.should_avoid(view.me))
 }
 
 /// Whether the write would fail now, but may succeed once this node has connected after its start.
@@ -574,9 +553,9 @@ fn is_connecting(partition: Partition, write: &ClientWrite, cx: &mut Context) ->
     })
 }
 
-/// Older builds ignore `SessionClosed` for ordinary keys, and would wait for their session.
+/// Whether this node has served, and is shutting down.
 fn closes_sessions(env: &Env) -> bool {
-    env.conditions.draining && env.supports(Capability::SessionClosing)
+    env.conditions.draining && env.view().is_some()
 }
 
 /// The nodes that should coordinate a write instead of this one, best first.
@@ -589,7 +568,7 @@ fn better_coordinators(
     let Some(route) = cx.env.route(partition) else { return vec![] };
     let in_sync =
         route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.lacks_gc_state(partition);
-    if in_sync && sickness(cx).is_none() && !coordinator.is_backlogged(cx) {
+    if in_sync && !is_sick(cx) && !coordinator.is_backlogged(cx) {
         return vec![];
     }
     let mut live = other_replicas(partition, cx);

@@ -53,7 +53,7 @@ impl GetRequest {
         let needed = consistency.needed(route.slots.len(), strict);
         cx.rpc.peers.on_read();
         let mut read = QuorumRead::new(op, route, key, needed, strict, trace, cx);
-        read.limit(origin.allowance(), cx);
+        read.limit(origin.allowance());
         read.ask_enough(cx);
         let timer = RequestTimer::start(op, read.hedge_delay(cx), deadline, &mut cx.env);
         let local_due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);

@@ -18,7 +18,6 @@ use super::majority_check::MajorityCheck;
 use super::time_check;
 use super::write::{Applied, ClientWrite, DotKind};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Offer, PeerMessage, WriteRequest};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
@@ -64,7 +63,6 @@ pub fn offer_due(write: &ClientWrite, route: &Route, cx: &Context) -> Option<Mon
         && put.context.is_none()
         && put.value.as_ref().is_none_or(|it| it.len() <= VALUE_BYTES_MAX);
     let may_offer = is_plain
-        && route.view.supports(Capability::Offers)
         && route.view.live().len() == 1
         && route.targets.len() == REPLICAS
         && route.own.is_some()
@@ -92,7 +90,7 @@ impl OpenOffer {
         let (partition, key) = (route.partition, &write.key);
         let (sealed, digest) = (applied.record.seal(partition, key), base.seal(partition, key));
         cx.epochs.offers.open(partition, key.clone(), applied.dot);
-        let needs_match = time_check::is_needed(write, route, &cx.env);
+        let needs_match = time_check::is_needed(write, route);
         let ttl_start = needs_match.then(|| cx.env.ttl_start());
         let message = |call| {
             let (key, record) = (key.clone(), sealed.clone());

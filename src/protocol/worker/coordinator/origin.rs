@@ -1,7 +1,6 @@
 //! Replying to whoever sent a request.
 
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, PassAnswer, PeerMessage};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::step::Ticket;
@@ -75,23 +74,16 @@ impl Origin {
         }
     }
 
-    /// Acknowledges a write that missed its majority check, and says so if the receiver can
-    /// understand it.
+    /// Acknowledges a write that missed its majority check, and says so.
     pub fn reply_unchecked(self, receipt: Receipt, env: &mut Env) {
         let effect = match self {
             Self::Client(ticket, _) => WorkerEffect::UncheckedReply(ticket, receipt),
-            Self::Peer { from, call, partition, .. } if has_write_history(env) => {
+            Self::Peer { from, call, partition, .. } => {
                 let message = PeerMessage::PassReply(call, PassAnswer::Unchecked(receipt));
                 WorkerEffect::Send { to: from, trace: None, partition, message }
             }
-            Self::Peer { .. } => return self.reply(Outcome::Written(receipt), env),
         };
         env.stats.puts += 1;
         env.emit(effect);
     }
-}
-
-/// Whether every node of the cluster understands write history and unchecked writes.
-pub fn has_write_history(env: &Env) -> bool {
-    env.supports(Capability::WriteHistory)
 }

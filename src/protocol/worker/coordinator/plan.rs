@@ -11,7 +11,6 @@
 use super::majority_check::majority_read_due;
 use super::offer::offer_due;
 use super::write::ClientWrite;
-use crate::protocol::feature::Capability;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, VersionVector};
 use crate::protocol::worker::services::{Context, Route};
@@ -55,7 +54,7 @@ impl Plan {
         let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
         let required = write.strict || write.again || context.is_some_and(is_far);
         let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, key);
-        // A write to two zones is not forwarded during an upgrade, but still needs the key's history.
+        // A write to two zones needs the key's history, even if no replica in sync coordinates it.
         let majority_due =
             if write.needs_majority_check() || write.min_zones == MinZones::Two && !in_sync {
                 majority_read_due(route, key, write.deadline, cx)
@@ -64,9 +63,7 @@ impl Plan {
             } else {
                 return Self::Apply;
             };
-        let as_digest = attempt != Attempt::WithValues
-            && context.is_none()
-            && cx.env.supports(Capability::DigestReads);
+        let as_digest = attempt != Attempt::WithValues && context.is_none();
         Self::Read(ReadPolicy { required, majority_due, as_digest })
     }
 }

@@ -12,7 +12,6 @@ use bytes::Bytes;
 
 use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
@@ -69,8 +68,7 @@ struct Tally {
 impl Probes {
     /// Probes this worker's share of the query's partitions.
     pub fn start(&mut self, ticket: Ticket, query: ProbeQuery, deadline: Mono, cx: &mut Context) {
-        let view = cx.env.view().filter(|view| view.supports(Capability::ScanFilters));
-        let Some(view) = view.cloned() else {
+        let Some(view) = cx.env.view().cloned() else {
             return cx.env.emit(WorkerEffect::ProbeReply(ticket, vec![]));
         };
         let ProbeQuery { partitions, prefix, consistency } = query;

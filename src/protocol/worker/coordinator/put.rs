@@ -490,7 +490,7 @@ impl PutRequest {
                 None => &mut Findings::default(),
             },
         };
-        if !findings.is_time_checked && time_check::is_needed(&self.write, &self.route, &cx.env) {
+        if !findings.is_time_checked && time_check::is_needed(&self.write, &self.route) {
             self.stage = Stage::CheckingTime(mem::take(findings));
             return self.check_time(false, cx);
         }

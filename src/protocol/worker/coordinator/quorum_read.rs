@@ -18,7 +18,6 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::protocol::allowance::{Allowance, Oversized};
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{Known, PeerMessage, ReadAnswer, ReadRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::quorum::{Tally, majority};
@@ -144,8 +143,8 @@ impl QuorumRead {
     }
 
     /// Makes peers refuse to send a larger record. Call it before anyone is asked.
-    pub fn limit(&mut self, allowance: Allowance, cx: &Context) {
-        self.allowance = cx.env.supports(Capability::Allowances).then_some(allowance);
+    pub fn limit(&mut self, allowance: Allowance) {
+        self.allowance = Some(allowance);
     }
 
     /// Leaves out the peers that are away. Call it before anyone is asked.

@@ -18,7 +18,6 @@ use super::write::ClientWrite;
 use crate::collections::ColdSort as _;
 use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     OfferAnswer, PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer,
 };
@@ -159,7 +158,7 @@ impl Coordinator {
         cx.env.emit(WorkerEffect::ScanReply(ticket, Err(Failure::before(reason))));
     }
 
-    /// Starts the page of a query. Below feature level 5 it is a scan, which only goes forward.
+    /// Starts the page of a query.
     pub fn scan_range(
         &mut self,
         ticket: Ticket,
@@ -168,12 +167,11 @@ impl Coordinator {
         forwarded: usize,
         cx: &mut Context,
     ) {
-        let has_ranges = cx.env.supports(Capability::RangeQueries);
-        if !has_ranges && query.scan.direction == Direction::Backward {
+        if cx.env.view().is_none() && query.scan.direction == Direction::Backward {
             let refusal = Failure::before(Reason::NotFounded);
             return cx.env.emit(WorkerEffect::ScanReply(ticket, Err(refusal)));
         }
-        self.scan(ticket, query.as_scan(), has_ranges.then_some(query), deadline, forwarded, cx);
+        self.scan(ticket, query.as_scan(), Some(query), deadline, forwarded, cx);
     }
 
     /// Reads keys on which a query's replicas differed from all replicas, which then repairs them.

@@ -13,7 +13,6 @@ use super::timing::{RequestTimer, Status};
 use crate::collections::ColdSort as _;
 use crate::protocol::allowance::Oversized;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, RangeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::query::RangeQuery;
@@ -68,14 +67,11 @@ impl PageScan {
         op: OpId,
         ticket: Ticket,
         route: Arc<Route>,
-        mut query: ScanQuery,
+        query: ScanQuery,
         range: Option<RangeQuery>,
         deadline: Mono,
         cx: &mut Context,
     ) -> Self {
-        if !route.view.supports(Capability::ScanFilters) {
-            query.filter = ScanFilter::default();
-        }
         if range.is_some() {
             cx.rpc.peers.on_read();
         }

@@ -4,18 +4,15 @@
 //! the right time. Most writes get that answer from their majority read. The others ask here.
 
 use super::write::ClientWrite;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, ReadRequest};
 use crate::protocol::op::Failure;
 use crate::protocol::worker::continuation::{OpId, Purpose};
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::worker::services::{Context, Route};
 use crate::types::NodeId;
 
 /// A write that needs no peer's acknowledgement must not wait for a peer's time either.
-pub fn is_needed(write: &ClientWrite, route: &Route, env: &Env) -> bool {
-    write.put.ttl_ms.is_some()
-        && env.supports(Capability::TimeChecks)
-        && route.needed(write.consistency, write.strict).most() > 1
+pub fn is_needed(write: &ClientWrite, route: &Route) -> bool {
+    write.put.ttl_ms.is_some() && route.needed(write.consistency, write.strict).most() > 1
 }
 
 /// Asks the other replicas for a digest. If they are down or late, it also asks as many other members,

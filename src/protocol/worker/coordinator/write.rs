@@ -6,7 +6,6 @@
 use super::majority_check::MajorityCheck;
 use crate::protocol::context::ContextError;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::op::{Failure, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
@@ -129,17 +128,13 @@ impl ClientWrite {
         let dot = self.new_dot(seen, context, kind, route, cx);
         let content = self.put.value.clone().map_or(Content::Tombstone, Content::Value);
         let sibling = Sibling { dot, content, expiry, request: self.put.request };
-        // History in a record proves that the level has risen, even before this node hears of it.
-        let keeps_history = route.view.supports(Capability::WriteHistory) || base.has_history();
         let checked = check == MajorityCheck::Passed;
         let mut record = if cx.env.has(SeededDefect::LoseContext) {
             base.write(&VersionVector::default(), sibling)
         } else if let Some(digest) = digest {
             digest.overwrite(checked, sibling)
-        } else if keeps_history {
-            base.write_with_history(self.put.context.as_ref(), checked, sibling)
         } else {
-            base.write(context, sibling)
+            base.write_with_history(self.put.context.as_ref(), checked, sibling)
         };
         if let DotKind::After(offer) = kind {
             let mut covered = VersionVector::default();

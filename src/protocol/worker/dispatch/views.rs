@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use super::Worker;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::placement::{Version, View};
 use crate::protocol::step::Reach;
 use crate::protocol::worker::rebalance::{InFlight, Movers, Rebalance};
-use crate::types::{NodeId, NodeName, Partition};
+use crate::types::{NodeId, NodeName};
 
 impl Worker {
     pub(super) fn on_view(&mut self, view: Arc<View>) {
@@ -21,8 +20,6 @@ impl Worker {
         let tags = |view: &View| view.live().iter().map(Version::tag).collect::<Vec<_>>();
         // A version that names this node can arrive before the node knows that the name is its own.
         let moved = tags(&before) != tags(&view) || before.has_my_name() != view.has_my_name();
-        let registers = Partition(0).registers();
-        let moved = moved || before.has_partition(registers) != view.has_partition(registers);
         self.cx.env.set_view(view.clone());
         let is_gone = |(name, id): &(&NodeName, &NodeId)| view.ids.get(*name) != Some(id);
         let gone: Vec<_> = before.ids.iter().filter(is_gone).collect();
@@ -41,13 +38,6 @@ impl Worker {
         self.update_rebalance();
         let cx = &mut self.cx;
         self.coordinator.on_view_applied(cx);
-        let gains = |capability| view.supports(capability) && !before.supports(capability);
-        if gains(Capability::DueIndex) && !moved {
-            self.trees.complete_index(cx);
-        }
-        if gains(Capability::SpreadGc) && !moved {
-            self.gc.on_members_changed(&view, cx);
-        }
         if moved {
             self.gc.on_members_changed(&view, cx);
             self.hints.schedule_all(cx);

@@ -19,7 +19,6 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::protocol::feature::Capability;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
 use crate::protocol::worker::continuation::{Reading, Timer, Waiter};
@@ -118,7 +117,7 @@ impl Cleanup {
         let Some(cursor) = &mut self.cursor else { return };
         let (mut bytes, records, space) = (0, page.entries.len(), cursor.space);
         cursor.after = page.entries.last().map(|(key, _)| key.clone()).unwrap_or_default();
-        if records == 0 && space == Space::Records && cx.env.supports(Capability::DueIndex) {
+        if records == 0 && space == Space::Records {
             cursor.space = Space::Meta;
             return cursor.read(cx);
         }

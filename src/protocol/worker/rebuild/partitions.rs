@@ -15,7 +15,6 @@ use std::mem;
 
 use super::notice::LossNotice;
 use crate::collections::SmallMap;
-use crate::protocol::feature::Capability;
 use crate::protocol::lost::{Mark, unmark};
 use crate::protocol::step::{Change, Page};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
@@ -77,7 +76,7 @@ impl PartitionRebuild {
         for partition in cx.losses.partitions() {
             self.start(partition, sync, trees, cx);
         }
-        if lost_arc_count(cx) > 0 {
+        if cx.losses.count() > 0 {
             self.retry_later(cx);
         }
     }
@@ -197,7 +196,9 @@ impl PartitionRebuild {
             }
             // Operators see one partition for both key spaces.
             let arc = partition.ordinary();
-            if ![arc, arc.registers()].into_iter().any(|it| is_due(it, cx) || self.is_unmarking(it))
+            if ![arc, arc.registers()]
+                .into_iter()
+                .any(|it| cx.losses.is_lost(it) || self.is_unmarking(it))
             {
                 cx.env.stats.partitions_rebuilt += 1;
                 let remaining = self.remaining(cx);
@@ -220,10 +221,11 @@ impl PartitionRebuild {
 
     /// The number of partitions that are lost or still marked as lost, in either key space.
     pub fn remaining(&self, cx: &Context) -> usize {
-        let is_lost = |arc: &Partition| is_due(*arc, cx) || is_due(arc.registers(), cx);
+        let is_lost =
+            |arc: &Partition| cx.losses.is_lost(*arc) || cx.losses.is_lost(arc.registers());
         let unmarking = self.unmarking.iter().map(|it| it.ordinary());
         let unmarking: BTreeSet<_> = unmarking.filter(|arc| !is_lost(arc)).collect();
-        lost_arc_count(cx) + unmarking.len()
+        cx.losses.count() + unmarking.len()
     }
 
     /// Sends queued notices while there is room.
@@ -343,18 +345,7 @@ pub fn partitions_rebuilding(rebuild: &PartitionRebuild, cx: &Context) -> u64 {
 
 /// The ordinary partitions that wait for a rebuild, or whose register partitions do.
 pub fn lost_arcs(cx: &Context) -> BTreeSet<Partition> {
-    let lost = cx.losses.partitions().into_iter().filter(|&partition| is_due(partition, cx));
-    lost.map(Partition::ordinary).collect()
-}
-
-fn lost_arc_count(cx: &Context) -> usize {
-    cx.losses.count(cx.env.supports(Capability::Registers))
-}
-
-/// A lost register partition can be rebuilt only from feature level 3, and nothing needs it before.
-fn is_due(partition: Partition, cx: &Context) -> bool {
-    cx.losses.is_lost(partition)
-        && (!partition.holds_registers() || cx.env.supports(Capability::Registers))
+    cx.losses.partitions().into_iter().map(Partition::ordinary).collect()
 }
 
 fn request_sessions(partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) {

@@ -4,11 +4,8 @@
 //! each other replica was seen to hold the same data. Hints are not covered, because that requires
 //! asking all nodes. Agreement with other replicas is kept in memory, and resets at each start.
 
-use std::iter;
-
 use super::partitions::{PartitionRebuild, lost_arcs};
 use crate::collections::SmallSet;
-use crate::protocol::feature::Capability;
 use crate::protocol::step::RepairReport;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
 use crate::protocol::worker::services::Context;
@@ -23,8 +20,7 @@ pub fn repair_report(
     let mut report =
         RepairReport { rebuilding: rebuild.remaining(cx) as u64, ..RepairReport::default() };
     // Operators see one partition for both key spaces.
-    let has_registers = cx.env.supports(Capability::Registers);
-    let spaces = |arc: Partition| iter::once(arc).chain(has_registers.then(|| arc.registers()));
+    let spaces = |arc: Partition| [arc, arc.registers()].into_iter();
     for arc in lost_arcs(cx) {
         let awaited: SmallSet<_> = spaces(arc).flat_map(|it| awaited_replicas(it, cx)).collect();
         for replica in awaited {

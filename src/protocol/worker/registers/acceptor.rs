@@ -14,7 +14,6 @@ use rustc_hash::FxHashMap;
 
 use super::disks::Disks;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::record::Record;
 use crate::protocol::register::{Ballot, Listing, Operation, RegisterKey};
@@ -156,8 +155,7 @@ impl Acceptor {
         }
         let (promise, view) = (self.promises.get(&partition)?.highest, cx.env.view()?);
         let is_stable = !view.is_changing() || cx.env.has(SeededDefect::ConfirmDuringRingChange);
-        let is_understood = cx.env.supports(Capability::ReadConfirmations);
-        (is_stable && is_understood && may_vote(partition, None, cx))
+        (is_stable && may_vote(partition, None, cx))
             .then(|| Confirmation { promise, placement: view.newest().tag() })
     }
 

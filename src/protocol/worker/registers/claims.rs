@@ -6,7 +6,6 @@
 use rustc_hash::FxHashMap;
 
 use crate::collections::SmallMap;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, RegisterMessage};
 use crate::protocol::register::{Claim, Place, Reservation};
 use crate::protocol::step::Ticket;
@@ -48,7 +47,7 @@ impl Claims {
     pub fn on_request(&mut self, ticket: Ticket, claims: Vec<Claim>, cx: &mut Context) {
         let answers = vec![Reservation::NoProposer; claims.len()];
         // A slow coordinator would hold its places for long.
-        let may_claim = cx.env.supports(Capability::Reservations) && !cx.env.conditions.draining;
+        let may_claim = !cx.env.conditions.draining;
         let view = cx.env.view().filter(|it| may_claim && !cx.rpc.peers.should_avoid(it.me));
         let mut groups = SmallMap::<(NodeId, usize), (Vec<_>, Vec<_>)>::new();
         if let Some(partitions) = view.map(|it| it.partitions()) {

@@ -135,13 +135,6 @@ impl Registers {
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
             }
-            RegisterMessage::InUse { wants_echo } => {
-                self.on_in_use(cx);
-                if wants_echo {
-                    let echo = RegisterMessage::InUse { wants_echo: false };
-                    cx.env.send_register(sender.from, partition, None, echo);
-                }
-            }
             RegisterMessage::Reserve(call, claims) => {
                 let answers =
                     claims.into_iter().map(|it| proposer.reserve(sender.from, it, cx)).collect();
@@ -301,7 +294,7 @@ impl Registers {
         } else {
             self.proposer.disks.on_refusal(&cx.env);
             acceptor::vote(&asked, Vote::Refused, &self.proposer.disks, cx);
-            // A proposer of an older build does not keep track of this.
+            // The proposer may fail before it learns of the refusal.
             if let Some(me) = cx.env.view().map(|view| view.me) {
                 cx.env.signal(Signal::AcceptMissed(id.partition, me));
             }

@@ -3,9 +3,8 @@
 use smallvec::SmallVec;
 
 use super::round::is_majority;
-use crate::protocol::feature::Capability;
-use crate::protocol::message::{CallId, Confirmation, PlacementTag};
-use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterResult, Request};
+use crate::protocol::message::{CallId, Confirmation};
+use crate::protocol::register::{Ballot, Refusal, Request};
 use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
@@ -37,8 +36,6 @@ pub struct Routed {
     pub refusal: Refusal,
     /// Whether this pass tries every replica, and all that have answered lack a quorum of votes or clocks.
     pub all_lack_quorum: bool,
-    /// If the proposer cannot be told `min_zones`: the placement version in which any majority meets it.
-    pub zones_checked: Option<PlacementTag>,
     pub attempt: Attempt,
     pub timer: Option<TimerKey>,
 }
@@ -148,30 +145,7 @@ impl Routed {
         if !zones::span_two(&route, |_| true) {
             return Err(Refusal::Zones(ZoneShortage::Layout));
         }
-        if env.supports(Capability::MinZones) {
-            (self.request.min_zones, self.zones_checked) = (MinZones::Two, None);
-        } else if zones::one_has_majority(&route) {
-            return Err(Refusal::ZonesNeedUpgrade);
-        } else {
-            self.zones_checked = Some(route.view.newest().tag());
-        }
+        self.request.min_zones = MinZones::Two;
         Ok(())
-    }
-
-    /// Withholds an acknowledgement unless any majority spans two zones, in every placement version
-    /// since the attempt began. `theirs` is the newest version of the peer that has answered.
-    pub fn check_zones(
-        &self,
-        result: RegisterResult,
-        theirs: Option<PlacementTag>,
-        env: &mut Env,
-    ) -> RegisterResult {
-        let Some(checked) = self.zones_checked.filter(|_| result.is_ok()) else { return result };
-        let holds = env.route(self.partition).is_some_and(|route| {
-            route.view.live().iter().any(|version| version.tag() == checked)
-                && theirs.is_none_or(|tag| !route.view.newest().tag().lacks(tag))
-                && !zones::one_has_majority(&route)
-        });
-        if holds { result } else { Err(RegisterError::Unknown) }
     }
 }

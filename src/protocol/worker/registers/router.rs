@@ -23,7 +23,6 @@ use super::routed::{Attempt, Origin, PASSES_MIN, Routed, Sent, Votes};
 use super::takeover::rank;
 use crate::clock_rate::most_elapsed;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Forward, RegisterMessage, Session};
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::{Reach, Ticket};
@@ -92,12 +91,6 @@ impl Router {
         let partition = match cx.env.view() {
             _ if cx.env.conditions.draining => Err(Refusal::ShuttingDown),
             None => Err(Refusal::NotBootstrapped),
-            Some(_) if !cx.env.supports(Capability::Registers) => Err(Refusal::UpgradeRequired),
-            Some(_)
-                if request.operation.turn_capability().is_some_and(|it| !cx.env.supports(it)) =>
-            {
-                Err(Refusal::UpgradeRequired)
-            }
             Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
             Some(view) => Ok(request.key.partition(view.partitions())),
         };
@@ -206,13 +199,12 @@ impl Router {
             it.candidates.retain(|other| *other != node);
             it.candidates.push(node);
         }
-        let result = it.check_zones(result, None, &mut cx.env);
         self.on_result(op, result, proposer, cx);
     }
 
     pub fn on_reply(
         &mut self,
-        Sender { from, placement, .. }: Sender,
+        Sender { from, .. }: Sender,
         call: CallId,
         result: RegisterResult,
         proposer: &mut Proposer,
@@ -232,7 +224,6 @@ impl Router {
                 self.outbound.expire_link((from, it.partition.lane()));
             }
         }
-        let result = it.check_zones(result, Some(placement), &mut cx.env);
         self.on_result(op, result, proposer, cx);
     }
 
@@ -378,7 +369,6 @@ impl Router {
             candidates: SmallVec::new(),
             passes: 0,
             all_lack_quorum: false,
-            zones_checked: None,
             attempt: Attempt::Paused,
             timer: None,
         };
@@ -502,7 +492,6 @@ impl Router {
                 let call = cx.rpc.next_call(&cx.env);
                 self.calls.insert(call, op);
                 it.attempt = Attempt::Sent(Sent { to, call, at: now, start_by, is_cut_off: false });
-                let allowance = cx.env.peer_allowance(it.request.allowance);
                 let forward = Forward {
                     call,
                     session,
@@ -510,7 +499,7 @@ impl Router {
                     start_by: deadline,
                     timeout: it.deadline.micros_since(now),
                     may_relay: matches!(it.origin, Origin::Client(_)),
-                    request: Request { allowance, ..it.request.clone() },
+                    request: it.request.clone(),
                     confirmation: it.votes.own.map(Box::new),
                 };
                 cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
@@ -561,7 +550,7 @@ impl Router {
         }
     }
 
-    fn finish(&mut self, op: OpId, mut result: RegisterResult, env: &mut Env) {
+    fn finish(&mut self, op: OpId, result: RegisterResult, env: &mut Env) {
         let Some(it) = self.requests.remove(&op) else { return };
         self.watches -= usize::from(it.request.operation.is_watch());
         it.timer.into_iter().for_each(|timer| env.timers.cancel(timer));
@@ -574,11 +563,6 @@ impl Router {
                 env.emit(WorkerEffect::RegisterReply(ticket, result));
             }
             Origin::Peer { from, call, .. } => {
-                if result == Err(RegisterError::NotStarted(Refusal::UncertainClock))
-                    && !env.supports(Capability::ClusterTime)
-                {
-                    result = Err(RegisterError::NotStarted(Refusal::NoQuorum));
-                }
                 env.send_register(
                     from,
                     it.partition,
@@ -594,50 +578,4 @@ impl Router {
 fn is_quorum_with(peer: NodeId, partition: Partition, env: &mut Env) -> bool {
     let Some(route) = env.route(partition) else { return false };
     is_quorum(&route, |node| node == peer || node == route.view.me, env)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::protocol::placement::{Change, Member, Placement};
-    use crate::protocol::register::{Answer, RegisterKey, Status, Write};
-    use crate::protocol::worker::services::testing::node_name;
-
-    fn set_live(live: &[Arc<Placement>], env: &mut Env) {
-        let view = env.view().unwrap().with_live(live, live[0].tag, Some(live[0].tag));
-        env.set_view(view.at_feature_level(Capability::Registers.level()).into());
-    }
-
-    #[test]
-    fn below_level_4_a_write_is_not_acknowledged_once_one_zone_has_a_majority() {
-        for (zone, expected) in [("z9", None), ("z0", Some(RegisterError::Unknown))] {
-            let member = |at| Member { name: node_name(at), zone: format!("z{at}"), weight: 1 };
-            let first = Arc::new(Placement::found((0..3).map(member).collect(), 3, 64));
-            let change = Change { rezoned: vec![(node_name(1), zone.into())], ..Change::default() };
-            let live = [first.clone(), Arc::new(first.next(&change).unwrap())];
-            let (cx, proposer) = (&mut Context::for_test(3), &mut Proposer::default());
-            let (mut router, acceptor) = (Router::default(), Acceptor::default());
-            cx.env.min_zones = MinZones::Two;
-            set_live(&live[..1], &mut cx.env);
-            let delete = Operation::Write(Write::Delete, None);
-            let request = Request::new(RegisterKey::new(b"r").unwrap(), delete);
-            router.on_request(Ticket(1), request, Mono(9_000_000), None, &acceptor, proposer, cx);
-            set_live(&live, &mut cx.env);
-            let answer = Answer {
-                status: Status::Changed,
-                version: 0,
-                value: Bytes::new(),
-                ttl_ms: None,
-                extras: None,
-            };
-            router.on_done((OpId(1), Ok(answer)), proposer, cx);
-            let last = cx.env.take_effects().pop();
-            let Some(WorkerEffect::RegisterReply(_, result)) = last else { panic!("{last:?}") };
-            assert_eq!(result.err(), expected, "{zone}");
-        }
-    }
 }

@@ -9,7 +9,6 @@
 
 use super::round::is_quorum;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{CallId, Question, RegisterMessage};
 use crate::protocol::register::Ballot;
 use crate::protocol::worker::services::{Context, Env, Route};
@@ -84,7 +83,6 @@ impl Settlement {
 
 /// Whether the ring is at rest, and every replica is reachable.
 pub fn can_settle(route: &Route, cx: &Context) -> bool {
-    cx.env.supports(Capability::SettledPartitions)
-        && !route.view.is_changing()
+    !route.view.is_changing()
         && cx.rpc.peers.should_ask_all(route.targets.iter().map(|target| target.node))
 }

@@ -6,12 +6,10 @@
 //! stops in an idle cluster. Safety does not depend on it.
 
 use super::proposer::Proposer;
-use crate::protocol::feature::Capability;
-use crate::protocol::message::RegisterMessage;
 use crate::protocol::worker::continuation::{RegisterTimer, Timer};
 use crate::protocol::worker::interface::{Activity, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{LANES, Mono, Partition};
+use crate::types::{Mono, Partition};
 
 /// For how long a request or an announcement counts.
 const ACTIVE_MS: u64 = 30_000;
@@ -56,7 +54,9 @@ impl Warming {
         let was_distant = std::mem::replace(&mut self.is_distant, cx.rpc.peers.should_warm());
         let is_due = (self.quiet_until..self.requested_until).contains(&now);
         if is_due && was_distant && self.is_distant {
-            announce(cx);
+            // The monitors spread the announcement by gossip.
+            let activity = Activity { announces_registers: true, ..Activity::default() };
+            cx.env.emit(WorkerEffect::Activity(activity));
             self.on_announcement(&mut cx.env);
         }
         self.is_armed = false;
@@ -85,27 +85,9 @@ impl Warming {
     }
 
     fn arm(&mut self, millis: u64, env: &mut Env) {
-        if !self.is_armed && env.supports(Capability::SessionWarming) {
+        if !self.is_armed && env.view().is_some() {
             self.is_armed = true;
             env.arm(env.now.mono.after_millis(millis), Timer::Register(RegisterTimer::Warming));
         }
-    }
-}
-
-/// The monitors spread the announcement by gossip. Below feature level 5 it goes to every lane of every
-/// peer, because peers may have any number of workers.
-fn announce(cx: &mut Context) {
-    if cx.env.supports(Capability::HeartbeatGossip) {
-        let activity = Activity { announces_registers: true, ..Activity::default() };
-        return cx.env.emit(WorkerEffect::Activity(activity));
-    }
-    let Some(view) = cx.env.view().cloned() else { return };
-    let mut wants_echo = true;
-    for node in cx.rpc.peers.to_ask(view.ids.values().copied()) {
-        for lane in 0..LANES.min(view.partitions()) {
-            let message = RegisterMessage::InUse { wants_echo };
-            cx.env.send_register(node, Partition(lane).registers(), None, message);
-        }
-        wants_echo = false;
     }
 }

@@ -17,7 +17,6 @@ use super::services::{Context, Env, RecordId, Sender};
 use crate::protocol::allowance::Allowance;
 use crate::protocol::defect::SeededDefect;
 use crate::protocol::demand::Demand;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     Known, Offer, OfferAnswer, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest,
     Refusal, WriteAnswer, WriteRequest,
@@ -210,8 +209,7 @@ impl Replica {
         let view = cx.env.view().ok_or(Refusal::NotMine)?;
         let is_member = |name: &NodeName| !view.versions_of(name).is_empty();
         // No GC round waits for a non-member, so it sends only late writes, which may be refused.
-        let is_late =
-            write.from_hint && hint_for.is_none() && view.supports(Capability::LateDelivery);
+        let is_late = write.from_hint && hint_for.is_none();
         let name = view.name_of(from).ok_or(Refusal::NotMine)?;
         let is_from_member = is_member(name);
         if !is_from_member && !is_late {

@@ -1,5 +1,5 @@
 //! The *due index*: lists the records that GC or the freeing of expired values may have work for, by
-//! the time of that work. It exists from feature level 5.
+//! the time of that work.
 //!
 //! ```text
 //!   key in Space::Meta    "due/" ‖ partition (2) ‖ time (8) ‖ key       big-endian

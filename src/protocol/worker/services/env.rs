@@ -10,11 +10,9 @@ use rustc_hash::FxHashMap;
 
 use super::hashing::Seeded;
 use super::route::Route;
-use crate::protocol::allowance::Allowance;
 use crate::protocol::clock::Clock;
 use crate::protocol::defect::{Defects, SeededDefect};
 use crate::protocol::expiry::{ClockFault, ExpiryClock, PeerTime, TimeRange};
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, RegisterMessage};
 use crate::protocol::meta::partition_of;
 use crate::protocol::placement::View;
@@ -127,16 +125,6 @@ impl Env {
         self.view.as_ref()
     }
 
-    /// Whether every node of the cluster supports `capability`.
-    pub(crate) fn supports(&self, capability: Capability) -> bool {
-        self.view().is_some_and(|view| view.supports(capability))
-    }
-
-    /// The allowance to send with a request. Older nodes understand none.
-    pub fn peer_allowance(&self, allowance: Allowance) -> Allowance {
-        if self.supports(Capability::Allowances) { allowance } else { Allowance::UNLIMITED }
-    }
-
     /// The number of views taken so far. Routes and calls carry it, so that rebalancing can wait
     /// for the work that began under an older view.
     pub fn view_epoch(&self) -> u64 {
@@ -203,9 +191,9 @@ impl Env {
         clock.latest(self.now).max(stored).max(self.peer_latest.read(self.now))
     }
 
-    /// The time for an answer to a coordinator. Older nodes understand none.
+    /// The time for an answer to a coordinator, or `None` until startup has finished.
     pub fn time_for_peer(&self) -> Option<TimeRange> {
-        self.supports(Capability::TimeChecks).then(|| self.expiry_clock().range(self.now))
+        self.view().map(|_| self.expiry_clock().range(self.now))
     }
 
     /// Notes the time in a replica's answer.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::context::Context;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{PeerMessage, RoundMessage};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::{Rounds, Stay};
@@ -125,14 +124,10 @@ impl Context {
         sender.confirmed || !teaches
     }
 
-    /// The node that drives a partition's rounds: its first replica. Below feature level 5, it is the
-    /// one with the lowest name, as older builds expect.
+    /// The node that drives a partition's rounds: its first replica.
     pub fn gc_driver(&self, partition: Partition) -> Option<NodeId> {
         let newest = self.env.view()?.newest();
-        // Members are sorted by name.
-        let mut replicas = newest.homes(partition).iter();
-        let is_spread = self.env.supports(Capability::SpreadGc);
-        newest.id(*if is_spread { replicas.next() } else { replicas.min() }?)
+        newest.id(*newest.homes(partition).first()?)
     }
 
     /// Sends a GC message to a member, which may be this node.

@@ -17,8 +17,7 @@ pub const LOST_RECORD_PREFIX: &[u8] = b"rebuilding/";
 #[derive(Debug, Default)]
 pub struct Losses {
     partitions: BTreeMap<Partition, LostPartition>,
-    /// How many of those are ordinary partitions, and how many of these have lost their registers too.
-    ordinary: usize,
+    /// How many ordinary partitions among them have lost their registers too.
     pairs: usize,
     /// Partitions whose GC state was lost, and that were not rebuilt because this node was not a
     /// replica of them.
@@ -54,7 +53,6 @@ impl Losses {
     pub fn note_lost(&mut self, partition: Partition) {
         if !self.is_lost(partition) {
             self.partitions.insert(partition, LostPartition::default());
-            self.ordinary += usize::from(!partition.holds_registers());
             self.pairs += usize::from(self.is_lost(twin(partition)));
         }
     }
@@ -63,15 +61,14 @@ impl Losses {
     pub fn clear_partition(&mut self, partition: Partition) -> bool {
         let was_lost = self.partitions.remove(&partition).is_some();
         if was_lost {
-            self.ordinary -= usize::from(!partition.holds_registers());
             self.pairs -= usize::from(self.is_lost(twin(partition)));
         }
         was_lost
     }
 
     /// The number of lost partitions. One that has lost both key spaces counts once.
-    pub fn count(&self, with_registers: bool) -> usize {
-        if with_registers { self.partitions.len() - self.pairs } else { self.ordinary }
+    pub fn count(&self) -> usize {
+        self.partitions.len() - self.pairs
     }
 
     /// The replicas that have been merged into a partition, if it is lost.
@@ -182,10 +179,12 @@ mod tests {
         for partition in [first, first, first.registers(), second.registers()] {
             losses.note_lost(partition);
         }
-        assert_eq!((losses.count(true), losses.count(false)), (2, 1));
+        assert_eq!(losses.count(), 2);
         for partition in [first, second] {
             losses.clear_partition(partition);
         }
-        assert_eq!((losses.count(true), losses.count(false)), (2, 0));
+        assert_eq!(losses.count(), 2);
+        losses.clear_partition(first.registers());
+        assert_eq!(losses.count(), 1);
     }
 }

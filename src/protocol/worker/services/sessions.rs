@@ -22,7 +22,6 @@ use super::peers::{DISTANT_WITNESSES, ping};
 use crate::clock_rate::{least_elapsed, most_elapsed};
 use crate::collections::SmallMap;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     Lanes, OpenSession, OpenSessions, PeerMessage, RegisterMessage, Session,
 };
@@ -43,8 +42,6 @@ const REGISTER_RENEWAL_MAX: u64 = 15_000_000;
 /// The least time between two renewals for register writes, for each member. However short the deadlines are,
 /// a worker sends at most twenty a second.
 const REFRESH_PER_MEMBER: u64 = 50_000;
-/// Without batches, a register write renews only its own lane's session, once the reading is this old.
-const LANE_REFRESH: u64 = 2_000_000;
 /// How long sessions are kept warm after a request, in milliseconds.
 const WARM_MS: u64 = 30_000;
 
@@ -138,8 +135,6 @@ enum Outbound {
 struct Reading {
     issued: Mono,
     received: Mono,
-    /// When a newer reading was requested for this lane alone.
-    refreshed: Option<Mono>,
 }
 
 /// Whether a write can be forwarded now.
@@ -190,17 +185,15 @@ impl OutboundSessions {
     pub fn request(&mut self, node: NodeId, partition: Partition, env: &mut Env) {
         let open = OpenSession { boot: env.config.boot };
         env.send(node, partition, None, PeerMessage::OpenSession(open));
-        if env.supports(Capability::BatchedSessions) {
-            self.renew_if_due(node, env);
-        }
+        self.renew_if_due(node, env);
     }
 
-    /// Requests the sessions of some lanes. Older builds need a message for each.
+    /// Requests the sessions of some lanes. A worker that is still starting asks for each one alone.
     pub fn renew_lanes(&mut self, node: NodeId, lanes: Lanes, env: &mut Env) {
         let mut partitions =
             lanes.iter().map(|lane| lane_in(lane, self.is_for_registers)).peekable();
         let (Some(&first), boot) = (partitions.peek(), env.config.boot) else { return };
-        if env.supports(Capability::BatchedSessions) {
+        if env.view().is_some() {
             let open = OpenSessions { boot, lanes, sent: env.now.mono };
             env.send(node, first, None, PeerMessage::OpenSessions(open));
         } else {
@@ -216,22 +209,12 @@ impl OutboundSessions {
         let Some(view) = env.view() else { return };
         let members = view.ids.len() as u64;
         let left = deadline.micros_since(env.now.mono);
-        if view.supports(Capability::BatchedSessions) {
-            let interval = if self.is_for_registers {
-                left.clamp(members * REFRESH_PER_MEMBER, members * RENEWAL_PER_MEMBER / 2)
-            } else {
-                left.max(members * RENEWAL_PER_MEMBER)
-            };
-            self.renew_after(interval, link.0, env);
-        } else if let Some(Outbound::Open { reading, .. }) = self.links.get_mut(&link)
-            && self.is_for_registers
-            && env.now.mono.micros_since(reading.refreshed.unwrap_or(reading.received))
-                >= LANE_REFRESH
-        {
-            reading.refreshed = Some(env.now.mono);
-            let open = PeerMessage::OpenSession(OpenSession { boot: env.config.boot });
-            env.send(link.0, lane_in(link.1, true), None, open);
-        }
+        let interval = if self.is_for_registers {
+            left.clamp(members * REFRESH_PER_MEMBER, members * RENEWAL_PER_MEMBER / 2)
+        } else {
+            left.max(members * RENEWAL_PER_MEMBER)
+        };
+        self.renew_after(interval, link.0, env);
     }
 
     /// Allocates a sequence number for a request, or queues the request until a session is open. The deadline
@@ -308,28 +291,22 @@ impl OutboundSessions {
             return vec![];
         }
         let renewed = self.renewals.get(&link.0).copied();
-        let refreshed = match self.links.get(&link) {
-            Some(Outbound::Open { reading, .. }) => reading.refreshed,
-            Some(Outbound::Requested { .. }) | None => None,
-        };
-        // From level 5, batches measure the distance. In the lane of pings, this may answer an earlier request.
-        if let Some(sent) = self.requested_at(link).into_iter().chain(renewed).min()
-            && !cx.env.supports(Capability::BatchedSessions)
-            && refreshed.is_none()
+        // Once the worker serves, batches measure the distance.
+        if let Some(sent) = renewed.filter(|_| cx.env.view().is_none())
             && (self.is_for_registers || usize::from(link.1) != config.index)
         {
             cx.rpc.peers.on_round_trip(link.0, sent, now);
         }
         // A late reading of the peer's clock would shorten every deadline by its delay.
         let is_timely = |sent| now.micros_since(sent) < config.tuning.replica_timeout;
-        if self.requested_at(link).is_none() && !renewed.max(refreshed).is_some_and(is_timely) {
+        if self.requested_at(link).is_none() && !renewed.is_some_and(is_timely) {
             return vec![];
         }
         // Each sequence number is used by one call, so none exceeds the number of calls.
         let last_sequence = cx.rpc.calls_made();
         let Session { nonce, now: issued, .. } = session;
         let waiting = self.close(link);
-        let reading = Reading { issued, received: now, refreshed: None };
+        let reading = Reading { issued, received: now };
         self.links.insert(link, Outbound::Open { nonce, reading, last_sequence });
         waiting
     }

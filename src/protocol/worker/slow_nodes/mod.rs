@@ -24,7 +24,6 @@ use self::monitor::{INTERVAL_MS, Monitor};
 use super::continuation::Timer;
 use super::interface::{Activity, WorkerEffect};
 use super::services::Context;
-use crate::protocol::feature::Capability;
 
 /// One worker's part in the measurement.
 #[derive(Debug, Default)]
@@ -41,7 +40,7 @@ impl SlowNodes {
         self.has_clients |= was_request;
         if !self.is_report_due
             && (self.has_clients || cx.store.is_waiting())
-            && cx.env.supports(Capability::SlowNodeDetection)
+            && cx.env.view().is_some()
         {
             self.is_report_due = true;
             cx.env.arm(cx.env.now.mono.after_millis(INTERVAL_MS), Timer::Activity);

@@ -7,7 +7,6 @@ use super::reports::Reports;
 use super::verdict::slow_nodes;
 use super::watch_list::WatchList;
 use crate::collections::{ColdSort as _, SmallMap};
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{Gossip, Heartbeat, PeerMessage, Pong};
 use crate::protocol::placement::View;
 use crate::protocol::worker::continuation::{Timer, Waiter};
@@ -86,14 +85,14 @@ impl Monitor {
     pub fn on_message(&mut self, from: NodeId, message: Heartbeat, cx: &mut Context) {
         let env = &mut cx.env;
         match message {
-            _ if !env.supports(Capability::SlowNodeDetection) => {}
+            _ if env.view().is_none() => {}
             Heartbeat::Ping { sent, is_busy, gossip } => {
                 if is_busy {
                     self.wake(env);
                 }
                 gossip.into_iter().for_each(|gossip| self.on_gossip(*gossip, env));
                 let (boot, suspects, gossip) =
-                    (env.config.boot, self.suspects.clone(), self.gossip(env));
+                    (env.config.boot, self.suspects.clone(), Some(self.gossip(env)));
                 let pong =
                     Pong { echo: sent, boot, disk_micros: self.disk_micros, suspects, gossip };
                 send(from, Heartbeat::Pong(pong), env);
@@ -103,10 +102,7 @@ impl Monitor {
                 if pong.echo <= env.now.mono {
                     cx.rpc.peers.on_round_trip(from, pong.echo, env.now.mono);
                 }
-                match pong.gossip.take() {
-                    Some(gossip) => self.on_gossip(*gossip, env),
-                    None => self.reports.set(from, &pong.suspects, env.now),
-                }
+                pong.gossip.take().into_iter().for_each(|gossip| self.on_gossip(*gossip, env));
                 if let Some(member) = self.members.get_mut(&from) {
                     member.on_pong(from, &pong, &mut cx.rpc.peers, env);
                 }
@@ -128,7 +124,7 @@ impl Monitor {
         self.measure_self(view.me, cx);
         self.judge(view.me, &cx.rpc.peers, &cx.env);
         self.choose_watched(&view, &cx.rpc.peers, &cx.env);
-        let ping = Heartbeat::Ping { sent: now, is_busy, gossip: self.gossip(&mut cx.env) };
+        let ping = Heartbeat::Ping { sent: now, is_busy, gossip: Some(self.gossip(&mut cx.env)) };
         for &node in self.watched.nodes() {
             self.members.entry(node).or_default().ping(node, &ping, cx);
         }
@@ -143,12 +139,10 @@ impl Monitor {
         }
     }
 
-    fn gossip(&self, env: &mut Env) -> Option<Box<Gossip>> {
-        env.supports(Capability::HeartbeatGossip).then(|| {
-            let reports = self.reports.to_spread(env.now.mono, || env.random());
-            let (activity, announcements) = (self.activity_count, self.announcements);
-            Box::new(Gossip { activity, announcements, reports })
-        })
+    fn gossip(&self, env: &mut Env) -> Box<Gossip> {
+        let reports = self.reports.to_spread(env.now.mono, || env.random());
+        let (activity, announcements) = (self.activity_count, self.announcements);
+        Box::new(Gossip { activity, announcements, reports })
     }
 
     fn on_gossip(&mut self, gossip: Gossip, env: &mut Env) {
@@ -172,20 +166,16 @@ impl Monitor {
     /// A visit lasts while this node may become or remain a witness. The next goes to any peer that
     /// suspects this node, because a single bad link needs the word of both ends.
     fn choose_watched(&mut self, view: &View, peers: &Peers, env: &Env) {
-        if env.supports(Capability::HeartbeatGossip) {
-            let is_open = |node: &NodeId| {
-                let is_awaited = |it: &Member| it.pinged.is_some() || it.is_late;
-                let may_be_slow = self.members.get(node).is_some_and(is_awaited)
-                    && peers.should_ask(*node)
-                    && !self.slow.contains(node);
-                may_be_slow || self.suspects.contains(node)
-            };
-            let accusers = self.reports.suspicions(env.now.mono).filter(|it| it.of == view.me);
-            let wanted = self.watched.visited().filter(is_open).chain(accusers.map(|it| it.by));
-            self.watched.advance(wanted.collect(), view, peers);
-        } else {
-            self.watched.watch_all(view);
-        }
+        let is_open = |node: &NodeId| {
+            let is_awaited = |it: &Member| it.pinged.is_some() || it.is_late;
+            let may_be_slow = self.members.get(node).is_some_and(is_awaited)
+                && peers.should_ask(*node)
+                && !self.slow.contains(node);
+            may_be_slow || self.suspects.contains(node)
+        };
+        let accusers = self.reports.suspicions(env.now.mono).filter(|it| it.of == view.me);
+        let wanted = self.watched.visited().filter(is_open).chain(accusers.map(|it| it.by));
+        self.watched.advance(wanted.collect(), view, peers);
         self.members.retain(|id, member| {
             member.pinged.take_if(|_| !self.watched.nodes().contains(id));
             view.name_of(*id).is_some()

@@ -31,11 +31,6 @@ impl WatchList {
         self.nodes.iter().skip(SUCCESSORS).copied()
     }
 
-    /// Watches every peer, as builds below feature level 5 expect.
-    pub fn watch_all(&mut self, view: &View) {
-        self.nodes = view.ids.values().copied().filter(|&node| node != view.me).collect();
-    }
-
     /// Visits the first of `wanted` that are no successors, and the peer whose turn it is if there is room.
     pub fn advance(&mut self, wanted: Vec<NodeId>, view: &View, peers: &Peers) {
         let offset = |node: &NodeId| node.0.wrapping_sub(view.me.0);

@@ -1,17 +1,12 @@
 //! Requests for a record that exceeds their allowance.
 
 use super::*;
-use crate::protocol::feature::FeatureLevel;
 
 #[test]
 fn an_oversized_request_moves_and_changes_nothing_through_any_node() {
     // The size of the second is remembered.
     for bytes in [5_000, 50_000] {
         let (mut cluster, key) = (Cluster::new(4, 3), Key::new("k").unwrap());
-        for node in 0..4 {
-            let view = View::clone(cluster.workers[node].cx.env.view().unwrap());
-            cluster.input(node, WorkerInput::View(view.at_feature_level(FeatureLevel(4)).into()));
-        }
         cluster.set(0, &key, "v".repeat(bytes).leak());
         cluster.sent.clear();
         cluster.allowance = Allowance(4096);
@@ -34,15 +29,4 @@ fn an_oversized_request_moves_and_changes_nothing_through_any_node() {
             assert_eq!(cluster.get(node, &key, Consistency::All)[0].len(), bytes);
         }
     }
-}
-
-#[test]
-fn no_allowance_is_sent_below_its_feature_level() {
-    let (mut cluster, key) = (Cluster::new(4, 3), Key::new("k").unwrap());
-    cluster.allowance = Allowance(4096);
-    for node in 0..4 {
-        cluster.set(node, &key, "v");
-        cluster.get(node, &key, Consistency::All);
-    }
-    assert!(!cluster.sent.iter().any(|sent| matches!(sent.2, PeerMessage::Limited(..))));
 }

@@ -1,11 +1,13 @@
-//! From feature level 5, restarts, repairs and GC read what has changed, and not the other records.
+//! Restarts, repairs and GC read what has changed, and not the other records.
 
 use proptest::prelude::*;
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
 use crate::protocol::change_log::LOG_PREFIX;
+use crate::protocol::codec::Checked as _;
 use crate::protocol::lost::Mark;
+use crate::protocol::meta::partition_key;
 
 /// The size of the records that stay as they are. Reading one of them exceeds every bound below.
 const LARGE_BYTES: usize = 20_000;
@@ -13,7 +15,7 @@ const LARGE_RECORDS: usize = 200;
 const SKEW_MS: u64 = 1_000;
 
 impl Cluster {
-    /// Nodes with large records from before feature level 5, which have indexed and saved everything.
+    /// Nodes with large records from before the due index, which have indexed and saved everything.
     fn with_old_data(count: u8, defect: Option<SeededDefect>) -> Self {
         let nodes = usize::from(count);
         let mut cluster = Self::of(nodes, Placement::found(members(0..nodes), count, 64), defect);
@@ -21,7 +23,6 @@ impl Cluster {
         for node in 0..nodes {
             (0..LARGE_RECORDS).for_each(|number| cluster.plant(node, &name_of(number), &value));
         }
-        cluster.level = FeatureLevel(5);
         (0..nodes).for_each(|node| cluster.crash(node));
         cluster.pass(2 * ROUND);
         cluster.take_bytes_read();
@@ -55,6 +56,20 @@ impl Cluster {
     fn meta_keys(&self, node: usize, prefix: &[u8]) -> Vec<(Space, Bytes)> {
         let keys = self.nodes[node].disk.keys();
         keys.filter(|key| key.0 == Space::Meta && key.1.starts_with(prefix)).cloned().collect()
+    }
+
+    /// Leaves a stopped node's disk as a release without the change log and the due index did.
+    fn downgrade_disk(&mut self, node: usize) {
+        let newer = [LOG_PREFIX, b"due/", TREE_PREFIX].map(|it| self.meta_keys(node, it)).concat();
+        self.nodes[node].disk.retain(|key, _| !newer.contains(key));
+        for partition in (0..64).map(Partition) {
+            // Format 1, never scrubbed.
+            let mut saved = bytes::BytesMut::from(&[1, 0, 0, 0, 0, 0, 0, 0, 0][..]);
+            self.tree_of_disk(node, partition).encode(&mut saved);
+            saved.put_crc();
+            let key = (Space::Meta, partition_key(TREE_PREFIX, partition));
+            self.nodes[node].disk.insert(key, saved.into());
+        }
     }
 
     fn write_expiring(&mut self, key: &Key, value: Option<&'static str>, ttl_ms: Option<u64>) {
@@ -153,7 +168,6 @@ proptest! {
         steps in prop::collection::vec((0..12u8, 0..3usize), 0..120),
     ) {
         let mut cluster = Cluster::new(1, 1);
-        cluster.level = FeatureLevel(5);
         cluster.crash(0);
         cluster.pass(ROUND / 5);
         for (at, (step, number)) in steps.into_iter().chain([(11, 0)]).enumerate() {
@@ -292,12 +306,10 @@ fn the_scrub_leads_to_the_deletion_of_stale_entries() {
 #[test]
 fn a_full_disk_indexes_old_records_only_once_they_are_due_and_does_not_read_them_meanwhile() {
     let mut cluster = Cluster::new(1, 1);
-    cluster.level = FeatureLevel(4);
-    cluster.crash(0);
     cluster.write_expiring(&small(0), Some("value"), Some(60_000));
+    cluster.downgrade_disk(0);
+    cluster.crash(0);
     cluster.input(0, WorkerInput::DiskFull(true));
-    cluster.level = FeatureLevel(5);
-    cluster.show(0);
     cluster.pass(ROUND);
     cluster.take_bytes_read();
     cluster.pass(10 * ROUND);
@@ -319,16 +331,13 @@ fn a_rebuild_that_ends_before_the_trees_are_loaded_does_not_revive_the_tree_from
 }
 
 #[test]
-fn records_from_before_the_index_are_collected_once_the_level_rises() {
+fn records_from_before_the_index_are_collected() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.level = FeatureLevel(4);
-    (0..3).for_each(|node| cluster.crash(node));
     let keys: Vec<Key> = (0..30).map(small).collect();
     keys.iter().for_each(|key| cluster.write_expiring(key, Some("value"), Some(2_000)));
     cluster.pass(SECOND);
-    assert_eq!([LOG_PREFIX, b"due/"].map(|prefix| cluster.meta_keys(0, prefix)), [[], []]);
-    cluster.level = FeatureLevel(5);
-    (0..3).for_each(|node| cluster.show(node));
+    (0..3).for_each(|node| cluster.downgrade_disk(node));
+    (0..3).for_each(|node| cluster.crash(node));
     cluster.pass(2 * ROUND);
     assert_eq!([0, 1, 2].map(|node| cluster.held(node, &keys)), [0; 3]);
 }

@@ -1,7 +1,6 @@
 //! What a request costs: messages, bytes and reads of the store.
 
 use super::*;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{ReadAnswer, ReadRequest};
 
 impl Cluster {
@@ -60,18 +59,14 @@ fn a_set_of_an_uncached_key_takes_six_messages_and_one_read_on_each_replica() {
 
 #[test]
 fn a_set_supersedes_and_lists_a_value_that_its_coordinator_never_receives() {
-    for level in [FeatureLevel(1), FeatureLevel(2)] {
-        let (mut cluster, key) = (Cluster::new(3, 3), key("k"));
-        let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
-        cluster.input(0, WorkerInput::View(Arc::new(view.at_feature_level(level))));
-        cluster.run(1, put(&key, "old", None, Some(1)));
-        cluster.erase(0, &key);
-        cluster.cost(put(&key, "new", None, Some(2)));
-        assert_eq!(cluster.sent_a_value_in_an_answer(), level < FeatureLevel(2));
-        assert_eq!(cluster.stored(1, &key).unwrap().siblings().len(), 1);
-        cluster.run(2, put(&key, "old", None, Some(1)));
-        assert_eq!(cluster.get(1, &key, Consistency::All), ["new"], "the retry was written");
-    }
+    let (mut cluster, key) = (Cluster::new(3, 3), key("k"));
+    cluster.run(1, put(&key, "old", None, Some(1)));
+    cluster.erase(0, &key);
+    cluster.cost(put(&key, "new", None, Some(2)));
+    assert!(!cluster.sent_a_value_in_an_answer());
+    assert_eq!(cluster.stored(1, &key).unwrap().siblings().len(), 1);
+    cluster.run(2, put(&key, "old", None, Some(1)));
+    assert_eq!(cluster.get(1, &key, Consistency::All), ["new"], "the retry was written");
 }
 
 #[test]

@@ -57,14 +57,16 @@ impl Lone {
 
     fn start_with(disk: Disk, view: View) -> Self {
         let tuning = Tuning { collect_interval: 0, ..Tuning::default() };
-        let worker = Worker::new(WorkerConfig {
+        let worker = Worker::with_options(WorkerOptions {
             index: 0,
             workers: 1,
             tuning,
             boot: Boot(1),
             clock: Stamp::default(),
+            recent_keys_bytes_max: 1 << 20,
+            is_restart: false,
             seed: 1,
-            defect: None,
+            defects: None.into(),
         });
         let mut lone = Self { worker, disk, sent: vec![], now: NOW };
         lone.input(WorkerInput::View(Arc::new(view)));
@@ -396,7 +398,7 @@ fn a_relayed_request_opens_a_round_only_on_a_non_replica_with_the_drivers_ring_v
         let entries = vec![GcEntry { hop: Hop::Request, request, members: vec![] }];
         let batch = PeerMessage::GcBatch(GcBatch { workers: 1, entries });
         let sender = Sender { from: NodeId(2), placement, confirmed: true, trace: None };
-        let mut lone = Lone::start_with(Disk::new(), view.at_feature_level(FeatureLevel(5)));
+        let mut lone = Lone::start_with(Disk::new(), view);
         lone.input(WorkerInput::Message(sender, partition, batch));
         let mut effects = vec![];
         let later = Now { mono: NOW.mono.after_millis(100), ..NOW };

@@ -1,17 +1,12 @@
 //! Gets of a large value through a node that is no replica.
 
 use super::*;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::ReadAnswer;
 
 const LARGE: usize = 50_000;
 
 fn with_value(bytes: usize) -> (Cluster, Key, Vec<usize>, usize) {
     let (mut cluster, key, replicas, stranger) = Cluster::new(4, 3).with_roles();
-    for node in 0..4 {
-        let view = View::clone(cluster.workers[node].cx.env.view().unwrap());
-        cluster.input(node, WorkerInput::View(view.at_feature_level(FeatureLevel(4)).into()));
-    }
     cluster.set(replicas[0], &key, "v".repeat(bytes).leak());
     cluster.sent.clear();
     (cluster, key, replicas, stranger)

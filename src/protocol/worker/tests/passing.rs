@@ -38,6 +38,14 @@ fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
 }
 
 #[test]
+fn a_forwarded_sloppy_write_is_reported_as_unchecked() {
+    let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
+    cluster.kill_all([replicas[1], replicas[2]]);
+    cluster.set(via, &key, "v");
+    assert_eq!(cluster.unchecked, [via]);
+}
+
+#[test]
 fn a_session_for_an_earlier_process_is_ignored() {
     let mut cluster = Cluster::new(5, 3);
     let session = Session { boot: Boot(77), nonce: 1, now: Mono(0) };

@@ -1,7 +1,6 @@
 //! Prefix probes, and pages that replicas filter.
 
 use super::*;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::ScanAnswer;
 use crate::protocol::scan::ProbeQuery;
 
@@ -124,17 +123,4 @@ fn replicas_send_neither_other_keys_nor_large_values() {
     });
     let small: Vec<bool> = sent.map(|(_, sealed)| sealed.stored().len() < 100).collect();
     assert_eq!(small, [true; 4]);
-}
-
-#[test]
-fn below_feature_level_2_scans_use_only_the_released_messages() {
-    let (mut cluster, key) = Cluster::new(3, 3).with_value("value");
-    let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
-    cluster.input(0, WorkerInput::View(Arc::new(view.at_feature_level(FeatureLevel(1)))));
-    cluster.sent.clear();
-    assert_eq!(probe(&mut cluster, "k", Consistency::Quorum).len(), 64);
-    assert_eq!(page_of_keys(&mut cluster, &key, "k").entries.len(), 1);
-    let is_new =
-        |it: &PeerMessage| matches!(it, PeerMessage::Probe(..) | PeerMessage::FilteredScan(..));
-    assert!(!cluster.sent.iter().any(|sent| is_new(&sent.2)));
 }

@@ -21,8 +21,6 @@ fn with_items(sorts: &[&str]) -> Cluster {
 
 fn with_items_and_defect(sorts: &[&str], defect: Option<SeededDefect>) -> Cluster {
     let mut cluster = Cluster::of(3, Placement::found(members(0..3), 3, 64), defect);
-    cluster.level = FeatureLevel(5);
-    (0..3).for_each(|node| cluster.show(node));
     sorts.iter().for_each(|sort| _ = cluster.set(0, &item_key(sort), "value"));
     cluster
 }
@@ -110,14 +108,4 @@ fn a_record_above_the_allowance_refuses_the_page_with_its_size() {
         cluster.allowance = cluster.oversized.pop().unwrap().next_allowance();
         assert_eq!(page(&mut cluster, Direction::Forward, 9).unwrap(), "a");
     }
-}
-
-#[test]
-fn below_feature_level_5_a_page_is_read_forward_with_released_messages() {
-    let mut cluster = with_items(&["a", "b"]);
-    let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
-    cluster.input(0, WorkerInput::View(Arc::new(view.at_feature_level(FeatureLevel(4)))));
-    assert_eq!(page(&mut cluster, Direction::Forward, 9).unwrap(), "ab");
-    assert_eq!(page(&mut cluster, Direction::Backward, 9), None);
-    assert!(!cluster.sent.iter().any(|it| matches!(it.2, PeerMessage::Range(_))));
 }

@@ -1,7 +1,6 @@
 //! What the optimisations and rules for zones must not break.
 
 use super::*;
-use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{Ballot, RegisterKey};
 use crate::protocol::scan::BOUNDED;
 use crate::protocol::zones::MinZones;
@@ -23,24 +22,21 @@ fn a_bounded_page_fails_if_any_replica_that_it_asks_has_a_larger_record() {
 }
 
 #[test]
-fn a_sick_node_refuses_a_write_that_it_cannot_forward() {
+fn a_sick_node_forwards_a_write_with_its_need_for_two_zones() {
     let zoned = members(0..3).into_iter().map(|it| Member { zone: it.name.to_string(), ..it });
     let mut cluster = Cluster::of(3, Placement::found(zoned.collect(), 3, 64), None);
     cluster.workers[0].cx.env.min_zones = MinZones::Two;
     cluster.set(0, &key("k"), "healthy");
     let cx = &mut cluster.workers[0].cx;
     cx.rpc.peers.set_slow(vec![id(0)], &cx.env);
-    let failure = failed(cluster.run(0, put(&key("k"), "sick", None, None)));
-    assert_eq!((failure.reason, failure.maybe_applied), (Reason::Overloaded, false));
+    cluster.sent.clear();
+    cluster.set(0, &key("k"), "sick");
+    assert!(cluster.sent.iter().any(|it| matches!(it, (0, _, PeerMessage::TwoZonePass(_)))));
 }
 
 #[test]
 fn a_corrected_register_tree_is_reported_to_the_other_replicas() {
     let mut cluster = Cluster::new(2, 2).comparing();
-    for node in 0..2 {
-        let view = View::clone(cluster.workers[node].cx.env.view().unwrap());
-        cluster.input(node, WorkerInput::View(view.at_feature_level(FeatureLevel::NEWEST).into()));
-    }
     cluster.pass(SECOND);
     let record = RecordId::own(Partition(3).registers(), &RegisterKey::promise());
     let sealed = Ballot(1).promise().seal(record.partition, &record.key);

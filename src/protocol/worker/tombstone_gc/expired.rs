@@ -13,10 +13,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::members::all_reachable;
-use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times, uses_index};
+use super::source::{self, Found, Item, PAGE_BYTES, Range, indexed_times};
 use super::sweep::{DEAD_CREDIT, rest_after};
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::protocol::record::Record;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{RecordId, Sweeper, Task, Timer, Waiter};
@@ -96,7 +95,7 @@ impl ExpirySweep {
 
     /// Notes a record that is stored, or is about to be. `due` are its times in the due index.
     pub fn note(&mut self, id: &RecordId, record: &Record, due: &[Wall], env: &mut Env) {
-        let first = if uses_index(id.hint_for.as_ref(), env) {
+        let first = if id.hint_for.is_none() {
             due.iter().copied().filter(|time| *time >= FIRST_EXPIRY).min()
         } else {
             record.first_freeable()
@@ -247,8 +246,7 @@ impl ExpirySweep {
                 self.note(id, &record, &indexed_times(id, cx), &mut cx.env);
             }
         }
-        let cursor =
-            uses_index(range.1.as_ref(), &cx.env).then(|| due_index::position(range.0, first));
+        let cursor = range.1.is_none().then(|| due_index::position(range.0, first));
         self.current = Some((range, cursor.unwrap_or_default()));
     }
 
@@ -275,8 +273,7 @@ impl ExpirySweep {
 fn cutoff(grace_ms: u64, env: &Env) -> Option<Wall> {
     let is_local = env.has(SeededDefect::FreeByLocalClock);
     let now = if is_local { env.now.wall } else { env.expiry_clock().earliest(env.now) };
-    let cutoff = now.0.checked_sub(env.config.tuning.skew_ms_max.saturating_add(grace_ms))?;
-    env.supports(Capability::FreedValues).then_some(Wall(cutoff))
+    now.0.checked_sub(env.config.tuning.skew_ms_max.saturating_add(grace_ms)).map(Wall)
 }
 
 #[cfg(test)]

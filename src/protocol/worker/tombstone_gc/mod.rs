@@ -52,7 +52,6 @@ use super::continuation::{
     Sweeper, Waiter,
 };
 use super::services::{Context, Env};
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{GcBatch, GcEntry, GcRequest, GcStep, Hop, Reached, RoundMessage};
 use crate::protocol::placement::View;
 use crate::protocol::record::Record;
@@ -232,9 +231,7 @@ impl TombstoneGc {
 
     /// A partition has been scrubbed. The expiry sweep then checks even the entries of its tombstones.
     pub fn on_scrubbed(&mut self, partition: Partition, env: &mut Env) {
-        if env.supports(Capability::DueIndex) {
-            self.expired.note_expiry((partition, None), Wall(0), env);
-        }
+        self.expired.note_expiry((partition, None), Wall(0), env);
     }
 
     pub fn on_drain_page(

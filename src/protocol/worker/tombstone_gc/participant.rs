@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::drain::{Drained, Drains};
 use super::local_data::LocalData;
 use super::look::{Look, Looks};
-use super::relay;
 use super::shared_commit::SharedCommit;
 use super::stored::{self, past_change, past_key, state_changes};
 use crate::protocol::message::{Reached, RoundMessage};
@@ -442,7 +441,7 @@ impl Participant {
         // A newcomer that skips its catch-up uses the new state at once, so that one must not wait.
         let may_wait = !matches!(then, AfterCommit::Nothing);
         let step = Durable::State(state, then);
-        if may_wait && relay::is_used(&cx.env) && !cx.env.is_replica(partition) {
+        if may_wait && !cx.env.is_replica(partition) {
             self.shared.add(partition, changes, step, &mut cx.env);
         } else {
             stored::commit(partition, changes, step, cx);

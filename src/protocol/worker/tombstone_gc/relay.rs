@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 
 use super::members::round_members;
 use crate::collections::SmallMap;
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{
     GcBatch, GcEntry, GcRequest, GcStep, Hop, PeerMessage, RoundMessage,
 };
@@ -41,11 +40,6 @@ pub struct Relay {
 
 /// Entries by destination, partition, driver and hop. A timer is armed unless it is empty.
 type Queue = BTreeMap<(NodeId, Partition, NodeId, Hop), GcEntry>;
-
-/// Whether members that do not replicate a partition are reached through a relay.
-pub fn is_used(env: &Env) -> bool {
-    env.supports(Capability::GcRelay)
-}
 
 /// How long a driver waits for confirmations before it asks again, in microseconds. It is twice what
 /// the four hops take, without the member's commit.

@@ -211,7 +211,7 @@ impl Round {
         cx.env.event(WorkerEvent::RoundOver(self.partition, self.cut.entries().len() as u64));
         let Some(view) = cx.env.view().cloned() else { return };
         for (name, &to) in &view.ids {
-            if self.is_direct(name, &view, cx) {
+            if self.is_direct(name, &view) {
                 cx.send_gc(to, self.partition, RoundMessage::Over(self.number));
             }
         }
@@ -244,7 +244,7 @@ impl Round {
         let asked = self.waiting.iter().filter(|name| !only_self || **name == view.name);
         let mut relayed = Vec::new();
         for (name, &to) in asked.filter_map(|name| view.ids.get_key_value(name)) {
-            if self.is_direct(name, &view, cx) {
+            if self.is_direct(name, &view) {
                 cx.send_gc(to, self.partition, message.clone());
             } else {
                 relayed.push(to);
@@ -271,9 +271,9 @@ impl Round {
     }
 
     /// Whether a member gets this round's messages one by one, and with the cut.
-    fn is_direct(&self, name: &NodeName, view: &View, cx: &Context) -> bool {
+    fn is_direct(&self, name: &NodeName, view: &View) -> bool {
         let mut replicas = view.live().iter().flat_map(|it| it.home_names(self.partition));
-        !relay::is_used(&cx.env) || *name == view.name || replicas.any(|it| it == name)
+        *name == view.name || replicas.any(|it| it == name)
     }
 }
 

@@ -1,21 +1,19 @@
-//! Where the two sweeps find their records: in the due index or, for hints and below feature level 5,
-//! by reading all of them.
+//! Where the two sweeps find their records: in the due index or, for hints, by reading all of them.
 //!
 //! ```text
 //!   read ──▶ a page of the index ──▶ the records of its due entries ──▶ Found
-//!     └────▶ a page of records ───────────────────────────────────────▶ Found
+//!     └────▶ a page of hints ─────────────────────────────────────────▶ Found
 //! ```
 
 use bytes::Bytes;
 
 use super::stored::data_prefix;
-use crate::protocol::feature::Capability;
 use crate::protocol::step::{Page, Space};
 use crate::protocol::worker::continuation::{
     DuePage, Reading, RecordId, SweepRead, SweepStage, Sweeper,
 };
+use crate::protocol::worker::services::Context;
 use crate::protocol::worker::services::due_index::{self, DueTimes};
-use crate::protocol::worker::services::{Context, Env};
 use crate::types::{NodeName, Partition, Wall};
 
 /// Bytes of records read at a time.
@@ -47,23 +45,16 @@ pub struct Item {
     pub cursor: Bytes,
 }
 
-pub fn uses_index(hint_for: Option<&NodeName>, env: &Env) -> bool {
-    hint_for.is_none() && env.supports(Capability::DueIndex)
-}
-
 /// Reads the page after a cursor. Entries of the index are due up to the time `cutoff`.
 pub fn read(sweeper: Sweeper, range: &Range, after: &Bytes, cutoff: Wall, cx: &mut Context) {
     let (partition, target) = (range.0, range.1.as_ref());
-    let (space, prefix, bytes, stage) = if uses_index(target, &cx.env) {
-        (Space::Meta, due_index::prefix(partition), INDEX_PAGE_BYTES, SweepStage::Index(cutoff))
+    let (space, prefix, bytes, stage) = if target.is_some() {
+        (Space::Hints, data_prefix(partition, target), PAGE_BYTES as usize, SweepStage::Hints)
     } else {
-        let space = if target.is_some() { Space::Hints } else { Space::Records };
-        (space, data_prefix(partition, target), PAGE_BYTES as usize, SweepStage::Scan(space))
+        (Space::Meta, due_index::prefix(partition), INDEX_PAGE_BYTES, SweepStage::Index(cutoff))
     };
-    // The feature level may have risen since the last page.
-    let after = if after.starts_with(&prefix) { after.clone() } else { Bytes::new() };
     let reading = Reading::Sweep(SweepRead { sweeper, partition, stage });
-    cx.store.scan(space, prefix, after, bytes, reading, &mut cx.env);
+    cx.store.scan(space, prefix, after.clone(), bytes, reading, &mut cx.env);
 }
 
 /// Returns the sweep's page, unless its records have yet to be read.
@@ -71,12 +62,9 @@ pub fn on_page(read: SweepRead, page: Page, cx: &mut Context) -> Option<Found> {
     let SweepRead { sweeper, partition, stage } = read;
     let next = page.entries.last().filter(|_| !page.done).map(|(key, _)| key.clone());
     match stage {
-        SweepStage::Scan(space) => {
+        SweepStage::Hints => {
             let item = |(cursor, stored): (Bytes, Bytes)| {
-                let id = match space {
-                    Space::Hints => RecordId::from_hint_key(&cursor)?,
-                    _ => RecordId::from_record_key(&cursor)?,
-                };
+                let id = RecordId::from_hint_key(&cursor)?;
                 Some(Item { id, stored, listed: None, cursor })
             };
             let items = page.entries.into_iter().filter_map(item).collect();
@@ -114,8 +102,7 @@ pub fn on_page(read: SweepRead, page: Page, cx: &mut Context) -> Option<Found> {
 
 /// The times under which the due index must list a loaded record.
 pub fn indexed_times(id: &RecordId, cx: &Context) -> DueTimes {
-    let is_indexed = uses_index(id.hint_for.as_ref(), &cx.env);
-    let record = is_indexed.then(|| cx.store.record(id)).flatten();
+    let record = id.hint_for.is_none().then(|| cx.store.record(id)).flatten();
     record.map(|record| due_index::due_times(&record, &cx.env)).unwrap_or_default()
 }
 
