@@ -3,8 +3,6 @@
 //! Debug builds and builds with the feature `seeded-defects` can enable them. The simulator must catch
 //! each one (see `sim::defects`). In other builds, the compiler removes them.
 
-pub use super::compat::Defect;
-
 macro_rules! seeded_defects {
     ($($(#[$doc:meta])* $name:ident,)+) => {
         /// A deliberate bug.

@@ -10,7 +10,6 @@
 //!                 scan       requests for pages and prefix probes
 //!                 late       the unsent writes of a node that returns after its removal
 //!                 message    what nodes say to each other
-//!                 compat     released inputs, effects and messages, and their conversions
 //!   arithmetic    clock · expiry · record · quorum · zones · tree · rounds · placement · capacity · demand · progress · context · timers
 //!   bytes         codec · change_log · lost (marks of lost partitions) · meta (names of what is no record)
 //! ```
@@ -23,7 +22,6 @@ pub(crate) mod capacity;
 pub(crate) mod change_log;
 pub mod clock;
 pub mod codec;
-pub(crate) mod compat;
 pub mod context;
 pub mod control;
 pub mod defect;

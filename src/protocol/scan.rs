@@ -22,7 +22,6 @@ pub(crate) const BOUNDED: u32 = 0xb000_0000;
 
 /// What replicas may leave out of a page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScanFilter {
     /// Only keys that start with this are wanted.
     pub prefix: Bytes,
@@ -33,7 +32,6 @@ pub struct ScanFilter {
 
 /// A request for one page of a partition.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ScanQuery {
     /// The partition.
     pub partition: Partition,
@@ -51,7 +49,6 @@ pub struct ScanQuery {
 
 /// A request for the partitions in which R replicas hold no record with a prefix.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ProbeQuery {
     /// The partitions to probe.
     pub partitions: Range<u16>,
@@ -79,7 +76,6 @@ impl Agreement {
 
 /// The order in which keys are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Direction {
     /// Ascending.
     Forward,
@@ -89,7 +85,6 @@ pub enum Direction {
 
 /// One page of a range of keys. It has at least one entry, if the range has any.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RangeScan {
     /// The range.
     pub keys: Range<Bytes>,

@@ -5,7 +5,6 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use super::compat::{Effect, Event, Input};
 use super::record::Record;
 use crate::types::{Key, NodeName, Wall};
 

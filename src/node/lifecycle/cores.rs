@@ -21,7 +21,7 @@ pub(crate) fn worker(
     identity: &Identity,
     clock: Stamp,
 ) -> Worker {
-    Worker::with_options(WorkerOptions {
+    Worker::new(WorkerOptions {
         index,
         workers,
         tuning: settings.tuning(workers),

@@ -11,7 +11,7 @@ use crate::collections::SmallMap;
 use crate::protocol::placement::View;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::inspect::{
-    Inspection, StoredCopy, inspect_in, is_newer_entry, read_hint,
+    Inspection, StoredCopy, inspect, is_newer_entry, read_hint,
 };
 use crate::store::{Space, Store, StoreError};
 use crate::types::{Key, NodeName, Partition};
@@ -38,7 +38,7 @@ pub(crate) async fn key_in(
 ) -> Result<Inspection, ReadFailed> {
     let look = move || {
         let mut is_newer = false;
-        let found = inspect_in(&view, partition, &key, |space, key| {
+        let found = inspect(&view, partition, &key, |space, key| {
             let stored = store.get(space, key)?;
             is_newer |= stored.as_ref().is_some_and(|stored| is_newer_entry(space, key, stored));
             Ok(stored)

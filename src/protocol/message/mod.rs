@@ -57,7 +57,6 @@ pub(crate) use self::search::{Cursor, KeyList, SearchAnswer, SearchAsk};
 pub(crate) use self::sessions::{Lanes, OpenSessions, Sessions};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;
-pub use super::compat::{DataMessage, Envelope, Message};
 use super::op::{Outcome, Put, Receipt};
 use super::quorum::Consistency;
 use super::record::{Content, Record, Sealed, Sibling, VersionVector};

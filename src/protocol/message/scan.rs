@@ -11,7 +11,6 @@ use crate::types::{KEY_BYTES_MAX, Partition};
 
 /// Asks a replica which partitions hold a record with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeRequest {
     /// The prefix of the keys.
     pub prefix: Bytes,
@@ -21,7 +20,6 @@ pub struct ProbeRequest {
 
 /// What a replica found. A partition is in neither list if the replica cannot answer for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProbeAnswer {
     /// Partitions without any record that has the prefix, not even a tombstone. Sorted.
     pub empty: Vec<Partition>,

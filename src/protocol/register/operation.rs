@@ -6,12 +6,11 @@ use super::change::{Condition, Write};
 use super::key::RegisterKey;
 use super::place::Place;
 use super::program::{Effort, Interpreter, Output, Program, Step, Time};
-use super::query::{Form, Query};
+use super::query::Query;
 use super::result::{Answer, RegisterError, Status};
 use super::state::{Ballot, State};
 use super::transaction::Transaction;
 use crate::protocol::allowance::Allowance;
-use crate::protocol::feature::Capability;
 use crate::protocol::zones::MinZones;
 use crate::types::Wall;
 
@@ -82,15 +81,6 @@ impl Operation {
     /// Whether it concerns several registers, and so runs in a turn.
     pub(crate) fn needs_turn(&self) -> bool {
         matches!(self, Self::Transact(_) | Self::Query(_))
-    }
-
-    /// What a proposer must support to run it in a turn.
-    pub(crate) fn turn_capability(&self) -> Option<Capability> {
-        match self {
-            Self::Transact(it) if it.ranges().is_some() => Some(Capability::GroupSnapshots),
-            Self::Query(it) if it.form != Form::Basic => Some(Capability::GroupSnapshots),
-            _ => self.needs_turn().then_some(Capability::Transactions),
-        }
     }
 
     /// The bytes of the values that it carries.

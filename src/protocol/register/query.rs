@@ -300,12 +300,20 @@ mod tests {
 
     #[test]
     fn pages_are_encoded_as_in_bd75b339() {
-        let item =
-            QueryItem { sort: "a".into(), version: 1, kind: 2, value: "v".into(), ttl_ms: Some(300) };
+        let item = QueryItem {
+            sort: "a".into(),
+            version: 1,
+            kind: 2,
+            value: "v".into(),
+            ttl_ms: Some(300),
+        };
         let instant = Some(PageInstant { group_version: 4, time: Wall(5), is_hurried: true });
         crate::protocol::golden_tests::assert_same_bytes(
             include_str!("../../../tests/fixtures/bd75b339/wire/query-pages.hex"),
-            &[QueryPage::default(), QueryPage { items: vec![item], last: Some("b".into()), instant }],
+            &[
+                QueryPage::default(),
+                QueryPage { items: vec![item], last: Some("b".into()), instant },
+            ],
             QueryPage::encode,
             |bytes| QueryPage::decode(bytes).unwrap(),
         );

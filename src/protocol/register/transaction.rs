@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn results_are_encoded_as_in_bd75b339() {
-        let answer = |status| Answer { ttl_ms: Some(300), ..Answer::with_output(status, 5, "v".into()) };
+        let answer =
+            |status| Answer { ttl_ms: Some(300), ..Answer::with_output(status, 5, "v".into()) };
         crate::protocol::golden_tests::assert_same_bytes(
             include_str!("../../../tests/fixtures/bd75b339/wire/step-results.hex"),
             &[

@@ -16,7 +16,7 @@ use crate::types::{Key, NodeName, Partition};
 
 /// What is stored in one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "it is released, and built only for an operator")]
+#[allow(clippy::large_enum_variant, reason = "it is built only for an operator")]
 pub enum StoredCopy {
     /// Nothing.
     Absent,
@@ -51,19 +51,7 @@ pub struct StoredHint {
 }
 
 /// Looks up everything that a node's store holds of a key. `get` reads the store.
-///
-/// # Errors
-/// Those of `get`.
-pub fn inspect<E>(
-    view: &View,
-    key: &Key,
-    get: impl FnMut(Space, &[u8]) -> Result<Option<Bytes>, E>,
-) -> Result<Inspection, E> {
-    inspect_in(view, key.partition(view.partitions()), key, get)
-}
-
-/// Like [`inspect`], for a stored key of any partition.
-pub(crate) fn inspect_in<E>(
+pub(crate) fn inspect<E>(
     view: &View,
     partition: Partition,
     key: &Key,
@@ -154,7 +142,7 @@ mod tests {
             let get = |space, key: &[u8]| {
                 Ok::<_, Infallible>(store.get(&(space, Bytes::copy_from_slice(key))).cloned())
             };
-            inspect(&view, &key, get).unwrap()
+            inspect(&view, partition, &key, get).unwrap()
         };
         let nothing = look(&store);
         assert!(nothing.home && !nothing.rebuilding && nothing.hints.is_empty());

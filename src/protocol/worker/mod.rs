@@ -49,4 +49,3 @@ pub(crate) use self::services::{
     GcState, LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender, WorkerOptions,
 };
 pub(crate) use self::tombstone_gc::{CUTS_PREFIX, QUARANTINE_PREFIX};
-pub use super::compat::WorkerConfig;

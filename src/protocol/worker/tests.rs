@@ -166,7 +166,7 @@ impl Cluster {
 
     fn worker_with(&self, node: usize, tuning: Tuning) -> Worker {
         let boot = Boot((node as u64 + 1) * 1000 + self.nodes[node].boots);
-        Worker::with_options(WorkerOptions {
+        Worker::new(WorkerOptions {
             index: 0,
             workers: 1,
             tuning,

@@ -61,7 +61,7 @@ impl World {
         self.trace.set_lane(at, Lane::Runs);
         let workers = (0..self.config.workers).map(|index| {
             let seed = seed.wrapping_add(index as u64);
-            Worker::with_options(self.worker_config(at, index, Boot(boot), seed))
+            Worker::new(self.worker_config(at, index, Boot(boot), seed))
                 .with_interpreter(program::INTERPRETER)
                 .with_min_zones(self.min_zones.get(at).copied().unwrap_or_default())
         });

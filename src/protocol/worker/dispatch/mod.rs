@@ -57,7 +57,7 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker. It serves once it has been given a view and has read its metadata.
-    pub(crate) fn with_options(config: WorkerOptions) -> Self {
+    pub(crate) fn new(config: WorkerOptions) -> Self {
         let cx = Context::new(config);
         Self {
             coordinator: Coordinator::new(&cx.env),

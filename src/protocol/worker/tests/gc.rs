@@ -57,7 +57,7 @@ impl Lone {
 
     fn start_with(disk: Disk, view: View) -> Self {
         let tuning = Tuning { collect_interval: 0, ..Tuning::default() };
-        let worker = Worker::with_options(WorkerOptions {
+        let worker = Worker::new(WorkerOptions {
             index: 0,
             workers: 1,
             tuning,
