@@ -32,8 +32,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 pub use self::budget::Memory;
-pub use self::error::{ConfigError, Origin, Problem};
-pub use self::layers::DEFAULTS;
+pub use self::error::ConfigError;
 use self::layers::Layers;
 pub(crate) use self::layers::{SECURITY_DIR, ZONE_FILE};
 use self::names::{Address, Names};
@@ -51,7 +50,7 @@ use self::values::{
     duration_text, size_text,
 };
 pub(crate) use self::values::{HEALING_TIME_MAX, is_heal_after};
-pub use self::values::{HostPort, LogFormat, Seed};
+pub use self::values::{LogFormat, Seed};
 use crate::collections::ColdSort as _;
 use crate::protocol::control::Consent;
 use crate::protocol::zones::MinZones;

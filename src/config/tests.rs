@@ -2,6 +2,8 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
+use super::error::Origin;
+use super::layers::DEFAULTS;
 use super::values::{Raw, quoted};
 use super::*;
 use crate::protocol::step::Tuning;

@@ -136,11 +136,6 @@ pub trait Store: Send + Sync + 'static {
     /// Looks after what would else pile up. To be called about once a second, on a thread that may wait for the disk.
     fn tidy(&self) {}
 
-    /// Whether a commit may have to wait for something other than its own write.
-    fn is_busy(&self) -> bool {
-        false
-    }
-
     /// What it takes of its disk; none if it has none. Never waits for a write.
     fn space(&self) -> Option<DiskSpace> {
         None

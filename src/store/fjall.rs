@@ -35,7 +35,7 @@ use super::background::Background;
 use super::block_cache::CacheSize;
 use super::blocks::Reach;
 use super::checkpoint::Checkpoints;
-use super::compaction::{self, Backlog, Pace};
+use super::compaction;
 use super::engine::{
     Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys,
     scan_each,
@@ -64,8 +64,6 @@ const ENGINE_THREADS: usize = 1;
 /// Were it much less, whoever waits for a lock of theirs would wait long.
 #[cfg(target_os = "linux")]
 const BACKGROUND_NICE: i32 = 8;
-/// Memtables that wait to be flushed with which a commit may have to wait: half of what makes the engine stop writers.
-const SEALED_MEMTABLES_MAX: usize = 2;
 /// Journals that there are under load: two that are full, one that waits for its tables, and the one that is written. The
 /// engine lets go of a journal once each keyspace has a *table* that is newer. One whose entries have all been deleted
 /// has no table any more, and nothing that would make one: no journal would ever go again.
@@ -491,14 +489,6 @@ impl Store for FjallStore {
             || self.trees.keyspaces.iter().any(|it| it.tree.sealed_memtable_count() > 0);
         self.trees.disk.retest_quota(self.trees.usage(), is_flushing);
         self.reclaimer.wake();
-    }
-
-    fn is_busy(&self) -> bool {
-        let reserve = self.trees.disk.read(self.trees.usage()).reserve;
-        self.trees.keyspaces.iter().any(|keyspace| {
-            keyspace.tree.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
-                || Backlog::of(keyspace, reserve).pace() != Pace::Full
-        })
     }
 
     fn space(&self) -> Option<DiskSpace> {

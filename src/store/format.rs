@@ -66,10 +66,6 @@ impl Store for FormatGuard {
         self.store.tidy();
     }
 
-    fn is_busy(&self) -> bool {
-        self.store.is_busy()
-    }
-
     fn space(&self) -> Option<DiskSpace> {
         self.store.space()
     }

@@ -73,22 +73,20 @@ pub(crate) mod window;
 
 pub use self::committer::{Beat, Committer};
 pub use self::engine::{
-    Change, DiskReserve, DiskSpace, Durability, Page, STORE_KEY_BYTES_MAX, Space, Store, StoreError,
+    Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError,
 };
 pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
 pub(crate) use self::flag::Flag;
-pub use self::folder::{DataFolder, FolderError};
+pub use self::folder::DataFolder;
 pub(crate) use self::folder::{IF_NOT_RESTORED, replace as replace_file};
 pub(crate) use self::format::FormatGuard;
-pub use self::journal::JournalError;
 pub use self::loss::Loss;
-pub use self::mark::{Mark, MarkError};
 #[cfg(test)]
 pub(crate) use self::memory::MemoryStore;
-pub use self::open::{Amnesia, Begin, OpenError, Opened, open, scan_meta, set_aside};
+pub use self::open::{Opened, open, scan_meta, set_aside};
 pub(crate) use self::open::{forget_corrupt_block, open_anew, open_for_recovery};
 pub use self::point::{COMMIT_KEY, CommitPoint};
 pub(crate) use self::quarantine::quarantined_engines;
-pub use self::queue::{Completion, Meters, NOTES, Submission};
+pub use self::queue::{Completion, NOTES, Submission};
 pub(crate) use self::recover::Recovery;

@@ -133,10 +133,6 @@ impl<S: Store> Store for WatchedStore<S> {
         self.store.tidy();
     }
 
-    fn is_busy(&self) -> bool {
-        self.store.is_busy()
-    }
-
     fn space(&self) -> Option<DiskSpace> {
         self.store.space()
     }
