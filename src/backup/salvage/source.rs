@@ -79,10 +79,7 @@ pub(super) struct StoredJournal {
 
 impl Source {
     pub(super) fn new(store: OfflineStore) -> Self {
-        let mut entries = store.scan(Space::Meta, META_PREFIX);
-        let control: Vec<_> = entries.by_ref().collect();
-        let is_damaged = entries.is_damaged();
-        drop(entries);
+        let control: Vec<_> = store.scan(Space::Meta, META_PREFIX).collect();
         let cluster = StoredCluster::read(&control, store.node.as_ref());
         let mut hints = store.scan(Space::Hints, b"");
         let targets: SmallSet<_> =
