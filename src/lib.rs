@@ -137,25 +137,6 @@ pub mod proto {
     /// The key, in an error's `ErrorInfo`, of the index of a transaction's step that cannot run.
     pub(crate) const FAILED_STEP: &str = "step";
 
-    /// The response metadata of `Health` and `CanRestart` with the counts of partitions.
-    pub(crate) const UNDER_REPLICATED: &str = "coterie-under-replicated-partitions";
-    pub(crate) const UNAVAILABLE: &str = "coterie-unavailable-partitions";
-    /// The response metadata of `Health` with the number of partitions whose registers may lag.
-    pub(crate) const LAGGING: &str = "coterie-lagging-register-partitions";
-    /// Request metadata of `Status` that asks for the node's vitals, and the response metadata with them.
-    pub(crate) const VITALS: &str = "coterie-vitals-bin";
-    /// The response metadata of `Health` with the commit of each node.
-    pub(crate) const COMMITS: &str = "coterie-commits";
-    /// Request metadata of `Health` that asks about zones, and the response metadata with the answer.
-    pub(crate) const ZONES: &str = "coterie-zones-bin";
-    /// Request metadata of `Health` that asks for Redis refusals, and the response metadata with them.
-    pub(crate) const REFUSALS: &str = "coterie-redis-refusals-bin";
-    /// Request metadata of `Top` that asks for more about slow requests, and the response metadata with it.
-    pub(crate) const SLOW_DETAILS: &str = "coterie-slow-details-bin";
-    /// The request metadata of `CanRestart` that names a zone, and the response metadata for one.
-    pub(crate) const ZONE: &str = "coterie-zone-bin";
-    pub(crate) const KEEPS_MAJORITY: &str = "coterie-keeps-majority";
-
     /// The request metadata that asks for a partial scan. A node that supports those echoes it.
     pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";
     /// The request metadata that asks a register scan to name the groups that have changed. A node echoes it.
@@ -175,9 +156,6 @@ pub mod proto {
         pub(crate) const FINGERPRINT: &str = "coterie-cluster";
         /// Request metadata: the caller of `Status` needs only the nodes and their addresses.
         pub(crate) const DISCOVERY: &str = "coterie-discovery";
-        /// Metadata of `Status`. In a request, it asks for the node IDs of all current and former
-        /// members. In the response, it lists them, separated by commas.
-        pub(crate) const ALL_NODE_IDS: &str = "coterie-all-node-ids";
         /// The error reason for a call that expected another node.
         pub(crate) const WRONG_NODE: &str = "WRONG_NODE";
         /// The error reason for a call that expected another cluster.

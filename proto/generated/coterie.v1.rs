@@ -865,6 +865,17 @@ pub struct StatusResponse {
     /// Progress of a ring change. Has one live version if there is none.
     #[prost(message, optional, tag = "19")]
     pub change: ::core::option::Option<Change>,
+    #[prost(enumeration = "NotReadyCause", tag = "20")]
+    pub not_ready_cause: i32,
+    /// The average size of its partitions, or 0 if it stores too little to tell.
+    #[prost(uint64, tag = "21")]
+    pub partition_bytes: u64,
+    /// The anti_entropy.bytes_per_second setting.
+    #[prost(uint64, tag = "22")]
+    pub sync_bytes_per_second: u64,
+    /// The node IDs of all current and former members. Only Status sets it, after bootstrap.
+    #[prost(string, repeated, tag = "23")]
+    pub all_node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The progress of a ring change, as one node sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -973,6 +984,9 @@ pub struct Repair {
     /// Partitions that are not known to be in sync.
     #[prost(uint64, tag = "6")]
     pub unverified: u64,
+    /// For each of waits_for, how many partitions wait for it.
+    #[prost(uint64, repeated, tag = "7")]
+    pub waiting_partitions: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberStatus {
@@ -1343,6 +1357,9 @@ pub struct InspectResponse {
     /// Sorted by target.
     #[prost(message, repeated, tag = "7")]
     pub hints: ::prost::alloc::vec::Vec<HintCopy>,
+    /// Positions in own.siblings of live values that reads skip.
+    #[prost(uint64, repeated, tag = "8")]
+    pub hidden: ::prost::alloc::vec::Vec<u64>,
 }
 /// One stored copy of a key: a replica's own, or a hint.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1523,6 +1540,53 @@ pub struct TargetHints {
     /// The hint itself was stored later than that.
     #[prost(uint64, tag = "5")]
     pub oldest_write_ms: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NotReadyCause {
+    /// The node is ready, or runs release 0.1.5.
+    Unspecified = 0,
+    /// It has refused a write, and still serves reads.
+    DiskFull = 1,
+    /// It is joining or leaving.
+    RingChange = 2,
+    /// It waits to be admitted in place of a member.
+    Replacing = 3,
+    /// The same, and it advises recovery.accept_rollback.
+    NeedsRollbackConsent = 4,
+    /// The same, and it advises recovery.accept_loss.
+    NeedsLossConsent = 5,
+    Other = 6,
+}
+impl NotReadyCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "NOT_READY_CAUSE_UNSPECIFIED",
+            Self::DiskFull => "NOT_READY_CAUSE_DISK_FULL",
+            Self::RingChange => "NOT_READY_CAUSE_RING_CHANGE",
+            Self::Replacing => "NOT_READY_CAUSE_REPLACING",
+            Self::NeedsRollbackConsent => "NOT_READY_CAUSE_NEEDS_ROLLBACK_CONSENT",
+            Self::NeedsLossConsent => "NOT_READY_CAUSE_NEEDS_LOSS_CONSENT",
+            Self::Other => "NOT_READY_CAUSE_OTHER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NOT_READY_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "NOT_READY_CAUSE_DISK_FULL" => Some(Self::DiskFull),
+            "NOT_READY_CAUSE_RING_CHANGE" => Some(Self::RingChange),
+            "NOT_READY_CAUSE_REPLACING" => Some(Self::Replacing),
+            "NOT_READY_CAUSE_NEEDS_ROLLBACK_CONSENT" => Some(Self::NeedsRollbackConsent),
+            "NOT_READY_CAUSE_NEEDS_LOSS_CONSENT" => Some(Self::NeedsLossConsent),
+            "NOT_READY_CAUSE_OTHER" => Some(Self::Other),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod admin_client {
@@ -2379,6 +2443,652 @@ pub mod upgrade_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The file system of the data directory, in bytes.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskUsage {
+    #[prost(uint64, tag = "1")]
+    pub used: u64,
+    #[prost(uint64, tag = "2")]
+    pub free: u64,
+    /// The storage engine's tables, without its journals.
+    #[prost(uint64, tag = "3")]
+    pub tables: u64,
+    /// The tables and the memtables.
+    #[prost(uint64, tag = "4")]
+    pub data: u64,
+    /// The node refuses values below this much free space.
+    #[prost(uint64, tag = "5")]
+    pub min_free: u64,
+    /// Nodes that report the same number share their free space.
+    #[prost(uint64, optional, tag = "6")]
+    pub file_system: ::core::option::Option<u64>,
+}
+/// What decides whether a node's replicas count toward a quorum.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaState {
+    /// The partitions in which its copy of some key may be incomplete. Register partitions have
+    /// numbers of their own.
+    #[prost(uint32, repeated, tag = "1")]
+    pub rebuilding: ::prost::alloc::vec::Vec<u32>,
+    /// Whether a majority has confirmed, since the node started, that its disk was not rolled back.
+    #[prost(bool, tag = "2")]
+    pub is_confirmed: bool,
+    /// It refuses values for lack of space.
+    #[prost(bool, tag = "3")]
+    pub is_disk_full: bool,
+    /// A read has failed recently.
+    #[prost(bool, tag = "4")]
+    pub is_disk_unreadable: bool,
+    #[prost(enumeration = "ClockProblem", tag = "5")]
+    pub clock: i32,
+    /// Whether its replication.min_zones is 2.
+    #[prost(bool, tag = "6")]
+    pub needs_two_zones: bool,
+    /// The newest placement version, if the replicas in that version have this node's data.
+    #[prost(message, optional, tag = "7")]
+    pub copied: ::core::option::Option<PlacementVersion>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlacementVersion {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(fixed64, tag = "2")]
+    pub hash: u64,
+}
+/// What a node has observed about other nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerObservations {
+    /// From its counters, so only `hints` and `bytes` are set.
+    #[prost(message, repeated, tag = "1")]
+    pub hints: ::prost::alloc::vec::Vec<TargetHints>,
+    #[prost(message, repeated, tag = "2")]
+    pub lag: ::prost::alloc::vec::Vec<PeerLag>,
+    /// The IDs of the nodes that it finds slow, possibly including its own.
+    #[prost(string, repeated, tag = "3")]
+    pub slow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The peers whose gossip arrives although they are not connected.
+    #[prost(string, repeated, tag = "4")]
+    pub hears: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The ring members that it cannot reach.
+    #[prost(message, repeated, tag = "5")]
+    pub silent: ::prost::alloc::vec::Vec<SilentMember>,
+    /// The internal address of a node of another cluster with the same name, if it met one recently.
+    #[prost(string, tag = "6")]
+    pub namesake: ::prost::alloc::string::String,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "7")]
+    pub events: ::prost::alloc::vec::Vec<MembershipEvent>,
+}
+/// The partitions that are not known to be in sync with one peer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerLag {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    /// The peer has missed a write of a key.
+    #[prost(uint32, repeated, tag = "2")]
+    pub missed_keys: ::prost::alloc::vec::Vec<u32>,
+    /// Either node may have missed one.
+    #[prost(uint32, repeated, tag = "3")]
+    pub unverified_keys: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub missed_registers: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "5")]
+    pub unverified_registers: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SilentMember {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub silent_ms: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MembershipEvent {
+    /// In Unix milliseconds, by the clock of the node that saw it.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    #[prost(string, tag = "2")]
+    pub member: ::prost::alloc::string::String,
+    /// "started", "joined", "left", "replaced", "down" or "back".
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+}
+/// A node's work since it started, beyond Counters.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Workload {
+    #[prost(message, optional, tag = "1")]
+    pub reads: ::core::option::Option<RequestCounts>,
+    #[prost(message, optional, tag = "2")]
+    pub writes: ::core::option::Option<RequestCounts>,
+    /// Of anti-entropy.
+    #[prost(uint64, tag = "3")]
+    pub sync_sessions: u64,
+    #[prost(uint64, tag = "4")]
+    pub sync_records: u64,
+    /// Of tombstone GC.
+    #[prost(uint64, tag = "5")]
+    pub gc_rounds_open: u64,
+    #[prost(uint64, tag = "6")]
+    pub gc_round_age_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub gc_records: u64,
+}
+/// Client calls that have ended.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestCounts {
+    /// Successful calls in each bucket of the latency metrics, and then those beyond the last bucket.
+    #[prost(uint64, repeated, tag = "1")]
+    pub buckets: ::prost::alloc::vec::Vec<u64>,
+    /// Calls and keys of batches that failed through no fault of the caller.
+    #[prost(uint64, tag = "2")]
+    pub failed: u64,
+}
+/// The ports for clients.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PortState {
+    /// Empty unless listen.redis is set.
+    #[prost(string, tag = "1")]
+    pub redis_host: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub redis_port: u32,
+    /// Of the last hour.
+    #[prost(message, repeated, tag = "3")]
+    pub redis_refusals: ::prost::alloc::vec::Vec<RedisRefusal>,
+    #[prost(message, repeated, tag = "4")]
+    pub full: ::prost::alloc::vec::Vec<FullPort>,
+    /// Whether the node has announced that it is closing its Redis ports.
+    #[prost(bool, tag = "5")]
+    pub is_redis_closed: bool,
+}
+/// The refusals of one Redis command for one reason. The other fields describe the latest.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedisRefusal {
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    /// Empty if the request was not parsed, or its name may be data.
+    #[prost(string, tag = "2")]
+    pub command: ::prost::alloc::string::String,
+    /// Each node restarts its count after an hour without such a refusal.
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+    #[prost(uint64, tag = "4")]
+    pub age_ms: u64,
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// The setting that would let the command run.
+    #[prost(string, optional, tag = "6")]
+    pub setting: ::core::option::Option<::prost::alloc::string::String>,
+    /// The client's address.
+    #[prost(string, tag = "7")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub library: ::prost::alloc::string::String,
+    #[prost(string, tag = "10")]
+    pub user: ::prost::alloc::string::String,
+    /// Whether libraries provoke it routinely.
+    #[prost(bool, tag = "11")]
+    pub is_probe: bool,
+}
+/// A port that refuses new connections.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FullPort {
+    /// "client" or "redis", as in its setting under `listen`.
+    #[prost(string, tag = "1")]
+    pub port: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub connections_max: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SecurityState {
+    /// Those that the node depends on.
+    #[prost(message, repeated, tag = "1")]
+    pub certificates: ::prost::alloc::vec::Vec<CertificateExpiry>,
+    /// Why the files on disk are not in effect.
+    #[prost(string, optional, tag = "2")]
+    pub rejected: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub is_permissive: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateExpiry {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// In Unix seconds.
+    #[prost(int64, tag = "2")]
+    pub expires_seconds: i64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HealingProgress {
+    /// How long a member must be down. 0 if healing is off.
+    #[prost(uint64, tag = "1")]
+    pub after_ms: u64,
+    /// What is left of a hold.
+    #[prost(uint64, tag = "2")]
+    pub hold_ms: u64,
+    /// Only from the membership coordinator, while a member is down or out.
+    #[prost(message, optional, tag = "3")]
+    pub activity: ::core::option::Option<HealingActivity>,
+    /// Why nodes wait to join. Only from the membership coordinator.
+    #[prost(string, repeated, tag = "4")]
+    pub waiting_joins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Until they return, or an operator accepts their removal.
+    #[prost(message, repeated, tag = "5")]
+    pub removed: ::prost::alloc::vec::Vec<RemovedMember>,
+    /// How much longer tombstone GC waits for removed members.
+    #[prost(uint64, tag = "6")]
+    pub gc_pause_ms: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealingActivity {
+    /// As in HealingReport.
+    #[prost(string, tag = "1")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub guard: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedMember {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub ago_ms: u64,
+}
+/// A node's view of the membership log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MembershipState {
+    #[prost(uint32, tag = "1")]
+    pub voters: u32,
+    /// Whether this node reaches most voters.
+    #[prost(bool, tag = "2")]
+    pub has_majority: bool,
+    /// The most members since an operator last removed one or accepted the ring.
+    #[prost(uint32, tag = "3")]
+    pub baseline: u32,
+    /// The members that healing has taken out, and not removed yet.
+    #[prost(string, repeated, tag = "4")]
+    pub out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If this node waits to join, whether it needs no command.
+    #[prost(bool, optional, tag = "5")]
+    pub joins_by_itself: ::core::option::Option<bool>,
+    /// The member whose undecided removal blocks this node's proposals.
+    #[prost(string, tag = "6")]
+    pub blocking_removal: ::prost::alloc::string::String,
+    /// Whether that removal cannot be decided without that member.
+    #[prost(bool, tag = "7")]
+    pub removal_needs_its_vote: bool,
+}
+/// What is left on a node's disk from before it was removed or lost data.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReturnedData {
+    /// Whether it is still offering the writes of its old engine.
+    #[prost(bool, tag = "1")]
+    pub is_delivering: bool,
+    /// Whether its join must wait. A delivery that stalls goes on without this.
+    #[prost(bool, tag = "2")]
+    pub holds_join: bool,
+    #[prost(uint64, tag = "3")]
+    pub delivered: u64,
+    #[prost(uint64, tag = "4")]
+    pub refused: u64,
+    /// The backup of the refused writes, while it exists.
+    #[prost(string, optional, tag = "5")]
+    pub refused_path: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6")]
+    pub quarantined: ::prost::alloc::vec::Vec<QuarantinedDirectory>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuarantinedDirectory {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Whether its delivery is over and complete.
+    #[prost(bool, tag = "3")]
+    pub is_deletable: bool,
+}
+/// Why a node refuses requests that depend on a TTL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ClockProblem {
+    None = 0,
+    /// No majority has confirmed the time since the node started.
+    Unconfirmed = 1,
+    /// The clock of the only member has just jumped forward.
+    Stepped = 2,
+    /// No majority of the clocks agrees.
+    Disputed = 3,
+}
+impl ClockProblem {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "CLOCK_PROBLEM_NONE",
+            Self::Unconfirmed => "CLOCK_PROBLEM_UNCONFIRMED",
+            Self::Stepped => "CLOCK_PROBLEM_STEPPED",
+            Self::Disputed => "CLOCK_PROBLEM_DISPUTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CLOCK_PROBLEM_NONE" => Some(Self::None),
+            "CLOCK_PROBLEM_UNCONFIRMED" => Some(Self::Unconfirmed),
+            "CLOCK_PROBLEM_STEPPED" => Some(Self::Stepped),
+            "CLOCK_PROBLEM_DISPUTED" => Some(Self::Disputed),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionCounts {
+    /// They have a quorum, but lack an in-sync replica.
+    #[prost(uint32, tag = "1")]
+    pub under_replicated: u32,
+    /// These do not count as under-replicated.
+    #[prost(uint32, tag = "2")]
+    pub unavailable: u32,
+    /// Their registers are not known to be on all replicas.
+    #[prost(uint32, tag = "3")]
+    pub lagging_registers: u32,
+}
+/// Whether the cluster can lose a zone.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ZoneTolerance {
+    /// Whether keys, registers and membership would keep their quorums.
+    #[prost(bool, tag = "1")]
+    pub can_lose_zone: bool,
+    /// Explains can_lose_zone.
+    #[prost(string, tag = "2")]
+    pub availability: ::prost::alloc::string::String,
+    /// Whether every node makes its writes reach two zones.
+    #[prost(bool, tag = "3")]
+    pub min_zones_enforced: bool,
+    /// Explains min_zones_enforced.
+    #[prost(string, tag = "4")]
+    pub durability: ::prost::alloc::string::String,
+    /// The nodes that are known to have replication.min_zones = 1.
+    #[prost(string, repeated, tag = "5")]
+    pub not_enforcing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6")]
+    pub if_lost: ::prost::alloc::vec::Vec<ZoneLoss>,
+}
+/// The state of the cluster without one zone.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ZoneLoss {
+    /// Empty for the members without a zone, which placement treats as one.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub unavailable_partitions: u32,
+    #[prost(bool, tag = "3")]
+    pub keeps_majority: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SecurityWarning {
+    #[prost(string, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
+/// Disk space and healing. Each node's disk is in its report.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Capacity {
+    /// Why the others could not absorb the loss of some member.
+    #[prost(string, optional, tag = "1")]
+    pub headroom_warning: ::core::option::Option<::prost::alloc::string::String>,
+    /// Why healing would not replace some member, whatever the disks hold.
+    #[prost(string, optional, tag = "2")]
+    pub healing_note: ::core::option::Option<::prost::alloc::string::String>,
+    /// They stall the current ring change.
+    #[prost(string, repeated, tag = "3")]
+    pub receivers_low_on_space: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If it is stalled, how many more changes may start.
+    #[prost(uint32, optional, tag = "4")]
+    pub further_changes: ::core::option::Option<u32>,
+    #[prost(message, repeated, tag = "5")]
+    pub refused_removals: ::prost::alloc::vec::Vec<RefusedRemoval>,
+    #[prost(message, optional, tag = "6")]
+    pub healing: ::core::option::Option<HealingProgress>,
+    /// Whether a member is down, and healing is expected to replace it.
+    #[prost(bool, tag = "7")]
+    pub is_healing: bool,
+    /// The most urgent first.
+    #[prost(message, repeated, tag = "8")]
+    pub advice: ::prost::alloc::vec::Vec<Advice>,
+}
+/// A dead member whose removal would fill a disk.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefusedRemoval {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// A problem, and the alternative ways out of it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Advice {
+    #[prost(enumeration = "Problem", tag = "1")]
+    pub problem: i32,
+    /// What the ways out achieve, as the start of a sentence.
+    #[prost(string, tag = "2")]
+    pub goal: ::prost::alloc::string::String,
+    /// Those that can lose data come last.
+    #[prost(message, repeated, tag = "3")]
+    pub ways_out: ::prost::alloc::vec::Vec<WayOut>,
+}
+/// One thing that an operator can do.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WayOut {
+    #[prost(enumeration = "Act", tag = "1")]
+    pub act: i32,
+    /// The nodes that it applies to.
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub command: ::prost::alloc::string::String,
+    /// What to add to `coterie serve` on those nodes.
+    #[prost(string, tag = "4")]
+    pub flags: ::prost::alloc::string::String,
+    /// The free space of each new node, or how much more each named node needs.
+    #[prost(uint64, optional, tag = "5")]
+    pub bytes: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "6")]
+    pub new_nodes: ::core::option::Option<NewNodes>,
+    /// All of that as a phrase.
+    #[prost(string, tag = "7")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NewNodes {
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    #[prost(uint32, tag = "2")]
+    pub weight: u32,
+    /// They take these zones in turn. Empty if the ring has none.
+    #[prost(string, repeated, tag = "3")]
+    pub zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Verdict {
+    Unspecified = 0,
+    /// Every node is healthy.
+    Ok = 1,
+    /// Every node is healthy, but one waits to join, or the ring is changing.
+    Changing = 2,
+    /// A node is down or has a warning, but every key is served.
+    Degraded = 3,
+    /// Some live node cannot reach a quorum for some partition.
+    Unavailable = 4,
+    NotBootstrapped = 5,
+}
+impl Verdict {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VERDICT_UNSPECIFIED",
+            Self::Ok => "VERDICT_OK",
+            Self::Changing => "VERDICT_CHANGING",
+            Self::Degraded => "VERDICT_DEGRADED",
+            Self::Unavailable => "VERDICT_UNAVAILABLE",
+            Self::NotBootstrapped => "VERDICT_NOT_BOOTSTRAPPED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VERDICT_UNSPECIFIED" => Some(Self::Unspecified),
+            "VERDICT_OK" => Some(Self::Ok),
+            "VERDICT_CHANGING" => Some(Self::Changing),
+            "VERDICT_DEGRADED" => Some(Self::Degraded),
+            "VERDICT_UNAVAILABLE" => Some(Self::Unavailable),
+            "VERDICT_NOT_BOOTSTRAPPED" => Some(Self::NotBootstrapped),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Problem {
+    Unknown = 0,
+    CutOff = 1,
+    BlockingRemoval = 2,
+    Down = 3,
+    Joining = 4,
+    DiskSpace = 5,
+    /// There are fewer members than the replication factor.
+    FewCopies = 6,
+    Hold = 7,
+    /// Healing has removed a member.
+    Healed = 8,
+    /// Healing could not replace some member, if it failed.
+    Exposed = 9,
+}
+impl Problem {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "PROBLEM_UNKNOWN",
+            Self::CutOff => "PROBLEM_CUT_OFF",
+            Self::BlockingRemoval => "PROBLEM_BLOCKING_REMOVAL",
+            Self::Down => "PROBLEM_DOWN",
+            Self::Joining => "PROBLEM_JOINING",
+            Self::DiskSpace => "PROBLEM_DISK_SPACE",
+            Self::FewCopies => "PROBLEM_FEW_COPIES",
+            Self::Hold => "PROBLEM_HOLD",
+            Self::Healed => "PROBLEM_HEALED",
+            Self::Exposed => "PROBLEM_EXPOSED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROBLEM_UNKNOWN" => Some(Self::Unknown),
+            "PROBLEM_CUT_OFF" => Some(Self::CutOff),
+            "PROBLEM_BLOCKING_REMOVAL" => Some(Self::BlockingRemoval),
+            "PROBLEM_DOWN" => Some(Self::Down),
+            "PROBLEM_JOINING" => Some(Self::Joining),
+            "PROBLEM_DISK_SPACE" => Some(Self::DiskSpace),
+            "PROBLEM_FEW_COPIES" => Some(Self::FewCopies),
+            "PROBLEM_HOLD" => Some(Self::Hold),
+            "PROBLEM_HEALED" => Some(Self::Healed),
+            "PROBLEM_EXPOSED" => Some(Self::Exposed),
+            _ => None,
+        }
+    }
+}
+/// docs/monitoring.md explains each act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Act {
+    Unknown = 0,
+    Start = 1,
+    Reconnect = 2,
+    Replace = 3,
+    Wait = 4,
+    EnableHealing = 5,
+    Resume = 6,
+    Remove = 7,
+    AddNodes = 8,
+    Join = 9,
+    FreeSpace = 10,
+    RemoveAcceptingLoss = 11,
+    AcceptLoss = 12,
+    AcceptRollback = 13,
+    Salvage = 14,
+}
+impl Act {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "ACT_UNKNOWN",
+            Self::Start => "ACT_START",
+            Self::Reconnect => "ACT_RECONNECT",
+            Self::Replace => "ACT_REPLACE",
+            Self::Wait => "ACT_WAIT",
+            Self::EnableHealing => "ACT_ENABLE_HEALING",
+            Self::Resume => "ACT_RESUME",
+            Self::Remove => "ACT_REMOVE",
+            Self::AddNodes => "ACT_ADD_NODES",
+            Self::Join => "ACT_JOIN",
+            Self::FreeSpace => "ACT_FREE_SPACE",
+            Self::RemoveAcceptingLoss => "ACT_REMOVE_ACCEPTING_LOSS",
+            Self::AcceptLoss => "ACT_ACCEPT_LOSS",
+            Self::AcceptRollback => "ACT_ACCEPT_ROLLBACK",
+            Self::Salvage => "ACT_SALVAGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACT_UNKNOWN" => Some(Self::Unknown),
+            "ACT_START" => Some(Self::Start),
+            "ACT_RECONNECT" => Some(Self::Reconnect),
+            "ACT_REPLACE" => Some(Self::Replace),
+            "ACT_WAIT" => Some(Self::Wait),
+            "ACT_ENABLE_HEALING" => Some(Self::EnableHealing),
+            "ACT_RESUME" => Some(Self::Resume),
+            "ACT_REMOVE" => Some(Self::Remove),
+            "ACT_ADD_NODES" => Some(Self::AddNodes),
+            "ACT_JOIN" => Some(Self::Join),
+            "ACT_FREE_SPACE" => Some(Self::FreeSpace),
+            "ACT_REMOVE_ACCEPTING_LOSS" => Some(Self::RemoveAcceptingLoss),
+            "ACT_ACCEPT_LOSS" => Some(Self::AcceptLoss),
+            "ACT_ACCEPT_ROLLBACK" => Some(Self::AcceptRollback),
+            "ACT_SALVAGE" => Some(Self::Salvage),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterHealthRequest {
     /// Accepts a view whose collection started up to this long before the request. Pollers should set
@@ -2394,8 +3104,7 @@ pub struct ClusterHealth {
     /// Whether every key keeps a quorum if one more node fails.
     #[prost(bool, tag = "2")]
     pub can_lose_another: bool,
-    /// Starts with OK, CHANGING, DEGRADED or NOT BOOTSTRAPPED. If any partition is unavailable, it
-    /// starts with DEGRADED and their number.
+    /// The verdict in capitals, a colon, and the cause.
     #[prost(string, tag = "3")]
     pub summary: ::prost::alloc::string::String,
     /// Explains can_lose_another.
@@ -2406,6 +3115,32 @@ pub struct ClusterHealth {
     pub nodes: ::prost::alloc::vec::Vec<NodeHealth>,
     #[prost(message, optional, tag = "6")]
     pub view: ::core::option::Option<ClusterView>,
+    /// Release 0.1.5 sets neither this field nor the later ones.
+    #[prost(enumeration = "Verdict", tag = "7")]
+    pub verdict: i32,
+    #[prost(string, tag = "8")]
+    pub cause: ::prost::alloc::string::String,
+    /// Absent if the node does not know the placement.
+    #[prost(message, optional, tag = "9")]
+    pub partitions: ::core::option::Option<PartitionCounts>,
+    /// The remaining fields do not affect the verdict.
+    ///
+    /// Absent if no member has a zone.
+    #[prost(message, optional, tag = "10")]
+    pub zones: ::core::option::Option<ZoneTolerance>,
+    #[prost(message, optional, tag = "11")]
+    pub capacity: ::core::option::Option<Capacity>,
+    #[prost(message, repeated, tag = "12")]
+    pub security_warnings: ::prost::alloc::vec::Vec<SecurityWarning>,
+    /// The nodes whose security.mode is permissive.
+    #[prost(string, repeated, tag = "13")]
+    pub permissive: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Up to 8 kinds, summed over the nodes.
+    #[prost(message, repeated, tag = "14")]
+    pub redis_refusals: ::prost::alloc::vec::Vec<RedisRefusal>,
+    /// Unlike the cluster ID, it differs between clusters with the same configuration.
+    #[prost(string, tag = "15")]
+    pub cluster_fingerprint: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeHealth {
@@ -2415,7 +3150,7 @@ pub struct NodeHealth {
     pub grade: i32,
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A normal effect of joining, leaving or a ring change. Not a warning.
+    /// A normal effect of a ring change, or a remark on security. Not a warning.
     #[prost(string, tag = "4")]
     pub note: ::prost::alloc::string::String,
     /// How far its clock is ahead of the cluster's median clock.
@@ -2468,10 +3203,14 @@ pub mod node_health {
         }
     }
 }
+/// Set at most one field. Without either, the response only lists `not_counted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanRestartRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Asks about all of its members together. Release 0.1.5 ignores it.
+    #[prost(string, tag = "2")]
+    pub zone: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CanRestartResponse {
@@ -2492,8 +3231,54 @@ pub struct CanRestartResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// If a member cannot restart, view.ring.homes is empty.
     #[prost(message, optional, tag = "6")]
     pub view: ::core::option::Option<ClusterView>,
+    /// Only for a zone: whether most members would remain.
+    #[prost(bool, optional, tag = "7")]
+    pub keeps_majority: ::core::option::Option<bool>,
+}
+/// Set one field.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OutlookRequest {
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<RingChange>,
+    /// The name of a dead member.
+    #[prost(string, tag = "2")]
+    pub removal: ::prost::alloc::string::String,
+}
+/// It is empty if the change is invalid. Plan says why.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OutlookResponse {
+    /// Of each node that has reported, sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub disks: ::prost::alloc::vec::Vec<DiskOutlook>,
+    /// The nodes that would receive data, but have not reported.
+    #[prost(string, repeated, tag = "2")]
+    pub unchecked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What would let a refused ring change pass.
+    #[prost(message, optional, tag = "3")]
+    pub advice: ::core::option::Option<Advice>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskOutlook {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub now: ::core::option::Option<DiskUsage>,
+    #[prost(uint64, tag = "3")]
+    pub gained_bytes: u64,
+    /// Deleted only after the change has ended.
+    #[prost(uint64, tag = "4")]
+    pub freed_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub used_after_bytes: u64,
+    /// The free space that the change needs.
+    #[prost(uint64, tag = "6")]
+    pub needed_bytes: u64,
+    /// Why the change would fill this disk. Absent if it fits.
+    #[prost(string, optional, tag = "7")]
+    pub refusal: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CollectRequest {
@@ -2536,8 +3321,8 @@ pub struct NodeView {
     /// Why the report is absent.
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
-    /// Whether the node was queried at its advertised client address, because it runs an older build
-    /// or has no connection to the responding node.
+    /// Whether the node was queried at its advertised client address, because it has no connection to
+    /// the responding node.
     #[prost(bool, tag = "4")]
     pub direct: bool,
     /// How far its clock is ahead of the responding node's cluster time.
@@ -2557,12 +3342,36 @@ pub struct NodeReport {
     /// If a key was given.
     #[prost(message, optional, tag = "4")]
     pub inspect: ::core::option::Option<InspectResponse>,
-    /// Positions in inspect.own.siblings of live values that reads skip.
+    /// The same as inspect.hidden.
     #[prost(uint64, repeated, tag = "5")]
     pub hidden: ::prost::alloc::vec::Vec<u64>,
     /// Its clock in Unix milliseconds, or 0 if it is unknown.
     #[prost(uint64, tag = "6")]
     pub wall_ms: u64,
+    /// That it was built from. Empty if that is unknown.
+    #[prost(string, tag = "7")]
+    pub commit: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "8")]
+    pub disk: ::core::option::Option<DiskUsage>,
+    #[prost(message, optional, tag = "9")]
+    pub replica: ::core::option::Option<ReplicaState>,
+    #[prost(message, optional, tag = "10")]
+    pub peers: ::core::option::Option<PeerObservations>,
+    #[prost(message, optional, tag = "11")]
+    pub workload: ::core::option::Option<Workload>,
+    #[prost(message, optional, tag = "12")]
+    pub ports: ::core::option::Option<PortState>,
+    /// Absent if security is off.
+    #[prost(message, optional, tag = "13")]
+    pub security: ::core::option::Option<SecurityState>,
+    /// Absent until the node is in a cluster.
+    #[prost(message, optional, tag = "14")]
+    pub healing: ::core::option::Option<HealingProgress>,
+    #[prost(message, optional, tag = "15")]
+    pub membership: ::core::option::Option<MembershipState>,
+    /// Absent if there is none.
+    #[prost(message, optional, tag = "16")]
+    pub returned: ::core::option::Option<ReturnedData>,
 }
 /// Generated client implementations.
 pub mod cluster_client {
@@ -2655,12 +3464,7 @@ pub mod cluster_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reports whether the cluster is healthy, and whether it can tolerate a node failure. After
-        /// bootstrap, the response metadata of this call and of CanRestart has the current counts
-        /// coterie-under-replicated-partitions and coterie-unavailable-partitions. For this call,
-        /// coterie-commits lists the commit of each node in the view, separated by commas. An unknown
-        /// commit is empty. If the request has the metadata coterie-zones-bin, so does the response: the
-        /// `zones` of `coterie status -o json`, or null.
+        /// Returns the verdict on the cluster, and what an operator can do about its problems.
         pub async fn health(
             &mut self,
             request: impl tonic::IntoRequest<super::ClusterHealthRequest>,
@@ -2672,9 +3476,8 @@ pub mod cluster_client {
                 )
                 .await
         }
-        /// Reports whether every partition keeps a quorum without a node. The answer is never cached.
-        /// For a whole zone, leave the name empty and send the zone as the metadata coterie-zone-bin. A node
-        /// that supports this sets coterie-keeps-majority to 1 if most members would remain, or else to 0.
+        /// Reports whether every partition keeps a quorum without a node or a zone. The answer is never
+        /// cached.
         pub async fn can_restart(
             &mut self,
             request: impl tonic::IntoRequest<super::CanRestartRequest>,
@@ -2689,6 +3492,22 @@ pub mod cluster_client {
                 )
                 .await
         }
+        /// Forecasts what a ring change or a removal would do to each disk. Release 0.1.5 answers
+        /// UNIMPLEMENTED.
+        pub async fn outlook(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OutlookRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OutlookResponse>,
+            tonic::Status,
+        > {
+            crate::codec::unary::call(
+                    &mut self.inner,
+                    request.into_request(),
+                    "/coterie.v1.Cluster/Outlook",
+                )
+                .await
+        }
         /// Returns the report of every node. The answer is never cached.
         pub async fn collect(
             &mut self,
@@ -2698,6 +3517,18 @@ pub mod cluster_client {
                     &mut self.inner,
                     request.into_request(),
                     "/coterie.v1.Cluster/Collect",
+                )
+                .await
+        }
+        /// Returns the report of this node alone. Release 0.1.5 answers UNIMPLEMENTED.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CollectRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status> {
+            crate::codec::unary::call(
+                    &mut self.inner,
+                    request.into_request(),
+                    "/coterie.v1.Cluster/Report",
                 )
                 .await
         }
@@ -2716,19 +3547,13 @@ pub mod cluster_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
-        /// Reports whether the cluster is healthy, and whether it can tolerate a node failure. After
-        /// bootstrap, the response metadata of this call and of CanRestart has the current counts
-        /// coterie-under-replicated-partitions and coterie-unavailable-partitions. For this call,
-        /// coterie-commits lists the commit of each node in the view, separated by commas. An unknown
-        /// commit is empty. If the request has the metadata coterie-zones-bin, so does the response: the
-        /// `zones` of `coterie status -o json`, or null.
+        /// Returns the verdict on the cluster, and what an operator can do about its problems.
         async fn health(
             &self,
             request: tonic::Request<super::ClusterHealthRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterHealth>, tonic::Status>;
-        /// Reports whether every partition keeps a quorum without a node. The answer is never cached.
-        /// For a whole zone, leave the name empty and send the zone as the metadata coterie-zone-bin. A node
-        /// that supports this sets coterie-keeps-majority to 1 if most members would remain, or else to 0.
+        /// Reports whether every partition keeps a quorum without a node or a zone. The answer is never
+        /// cached.
         async fn can_restart(
             &self,
             request: tonic::Request<super::CanRestartRequest>,
@@ -2736,11 +3561,22 @@ pub mod cluster_server {
             tonic::Response<super::CanRestartResponse>,
             tonic::Status,
         >;
+        /// Forecasts what a ring change or a removal would do to each disk. Release 0.1.5 answers
+        /// UNIMPLEMENTED.
+        async fn outlook(
+            &self,
+            request: tonic::Request<super::OutlookRequest>,
+        ) -> std::result::Result<tonic::Response<super::OutlookResponse>, tonic::Status>;
         /// Returns the report of every node. The answer is never cached.
         async fn collect(
             &self,
             request: tonic::Request<super::CollectRequest>,
         ) -> std::result::Result<tonic::Response<super::ClusterView>, tonic::Status>;
+        /// Returns the report of this node alone. Release 0.1.5 answers UNIMPLEMENTED.
+        async fn report(
+            &self,
+            request: tonic::Request<super::CollectRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -2846,6 +3682,20 @@ pub mod cluster_server {
                         },
                     )
                 }
+                "/coterie.v1.Cluster/Outlook" => {
+                    let inner = self.inner.clone();
+                    crate::codec::unary::serve(
+                        (
+                            self.accept_compression_encodings,
+                            self.send_compression_encodings,
+                        ),
+                        (self.max_decoding_message_size, self.max_encoding_message_size),
+                        req,
+                        move |request| async move {
+                            <T as Cluster>::outlook(&inner, request).await
+                        },
+                    )
+                }
                 "/coterie.v1.Cluster/Collect" => {
                     let inner = self.inner.clone();
                     crate::codec::unary::serve(
@@ -2857,6 +3707,20 @@ pub mod cluster_server {
                         req,
                         move |request| async move {
                             <T as Cluster>::collect(&inner, request).await
+                        },
+                    )
+                }
+                "/coterie.v1.Cluster/Report" => {
+                    let inner = self.inner.clone();
+                    crate::codec::unary::serve(
+                        (
+                            self.accept_compression_encodings,
+                            self.send_compression_encodings,
+                        ),
+                        (self.max_decoding_message_size, self.max_encoding_message_size),
+                        req,
+                        move |request| async move {
+                            <T as Cluster>::report(&inner, request).await
                         },
                     )
                 }
@@ -4228,8 +5092,7 @@ pub mod fencing_client {
                 )
                 .await
         }
-        /// Gives all later versions a ballot above the request's. It needs the write role on all keys. Below
-        /// feature level 4, the error's reason is UPGRADE_REQUIRED.
+        /// Gives all later versions a ballot above the request's. It needs the write role on all keys.
         pub async fn raise_ballots(
             &mut self,
             request: impl tonic::IntoRequest<super::BallotsRequest>,
@@ -4265,8 +5128,7 @@ pub mod fencing_server {
             &self,
             request: tonic::Request<super::BallotsRequest>,
         ) -> std::result::Result<tonic::Response<super::BallotsResponse>, tonic::Status>;
-        /// Gives all later versions a ballot above the request's. It needs the write role on all keys. Below
-        /// feature level 4, the error's reason is UPGRADE_REQUIRED.
+        /// Gives all later versions a ballot above the request's. It needs the write role on all keys.
         async fn raise_ballots(
             &self,
             request: tonic::Request<super::BallotsRequest>,
@@ -6285,6 +7147,76 @@ pub struct SlowRequest {
     /// Names of nodes. ` (disk)` or ` (script)` follows if the node was waiting for its own.
     #[prost(string, repeated, tag = "8")]
     pub waited_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "9")]
+    pub details: ::core::option::Option<RequestDetails>,
+}
+/// Texts are empty if they are unknown.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestDetails {
+    /// The client's address.
+    #[prost(string, tag = "1")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub client_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub library: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    /// The keys or commands of a batch, and otherwise at most 1.
+    #[prost(uint64, tag = "5")]
+    pub batch_size: u64,
+    #[prost(enumeration = "request_details::Scope", tag = "6")]
+    pub scope: i32,
+}
+/// Nested message and enum types in `RequestDetails`.
+pub mod request_details {
+    /// What the name in SlowRequest.key is.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Scope {
+        Key = 0,
+        Prefix = 1,
+        Pattern = 2,
+        Channel = 3,
+        /// The request names nothing.
+        None = 4,
+    }
+    impl Scope {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Key => "KEY",
+                Self::Prefix => "PREFIX",
+                Self::Pattern => "PATTERN",
+                Self::Channel => "CHANNEL",
+                Self::None => "NONE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KEY" => Some(Self::Key),
+                "PREFIX" => Some(Self::Prefix),
+                "PATTERN" => Some(Self::Pattern),
+                "CHANNEL" => Some(Self::Channel),
+                "NONE" => Some(Self::None),
+                _ => None,
+            }
+        }
+    }
 }
 /// Generated client implementations.
 pub mod diagnostics_client {
@@ -6556,7 +7488,7 @@ pub struct SetPolicyRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealingReport {
-    /// whether the cluster has reached feature level 6
+    /// always true
     #[prost(bool, tag = "1")]
     pub supported: bool,
     /// whether this node reaches most members; if not, the policy may be out of date
@@ -6688,7 +7620,7 @@ pub mod healing_client {
                 .await
         }
         /// Returns once a majority of the members has agreed. It needs the admin role. The error's reason is
-        /// UPGRADE_REQUIRED below feature level 6, and NO_MAJORITY without a majority.
+        /// NO_MAJORITY without a majority.
         pub async fn set_policy(
             &mut self,
             request: impl tonic::IntoRequest<super::SetPolicyRequest>,
@@ -6721,7 +7653,7 @@ pub mod healing_server {
             request: tonic::Request<super::GetPolicyRequest>,
         ) -> std::result::Result<tonic::Response<super::HealingReport>, tonic::Status>;
         /// Returns once a majority of the members has agreed. It needs the admin role. The error's reason is
-        /// UPGRADE_REQUIRED below feature level 6, and NO_MAJORITY without a majority.
+        /// NO_MAJORITY without a majority.
         async fn set_policy(
             &self,
             request: tonic::Request<super::SetPolicyRequest>,

@@ -27,11 +27,11 @@ use tonic::{Code, Status};
 use super::error;
 use super::transport::capacity::ClientPorts;
 use crate::collections::ColdSort as _;
-use crate::health::vitals::Requests;
 use crate::metrics::{
     CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
 };
 use crate::proto;
+use crate::proto::RequestCounts;
 use crate::protocol::op::Outcome;
 use crate::protocol::step::Stats;
 use crate::security::audit;
@@ -176,17 +176,17 @@ impl Calls {
     }
 
     /// The calls that read keys, for the console.
-    pub(crate) fn reads(&self) -> Requests {
+    pub(crate) fn reads(&self) -> RequestCounts {
         self.requests(READS, &self.keys_read, Tally::Read)
     }
 
     /// The calls that write keys, for the console.
-    pub(crate) fn writes(&self) -> Requests {
+    pub(crate) fn writes(&self) -> RequestCounts {
         self.requests(WRITES, &self.keys_written, Tally::Write)
     }
 
     /// Adds queries, register calls and Redis commands to the core's counters, which cover only single keys.
-    pub(super) fn add_uncounted_traffic(&self, stats: &mut Stats) {
+    pub(crate) fn add_uncounted_traffic(&self, stats: &mut Stats) {
         for (names, tally, served) in
             [(READS, Tally::Read, &mut stats.gets), (WRITES, Tally::Write, &mut stats.puts)]
         {
@@ -204,8 +204,9 @@ impl Calls {
         stats.failures += self.commands(Tally::Other).map(|it| it.1.failures()).sum::<u64>();
     }
 
-    fn requests(&self, names: &[&str], keys: &ResultCounts, tally: Tally) -> Requests {
-        let mut sum = Requests { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
+    fn requests(&self, names: &[&str], keys: &ResultCounts, tally: Tally) -> RequestCounts {
+        let mut sum =
+            RequestCounts { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
         let services = [KV, GROUPS, LOOKUPS, REGISTERS, REGISTER_GROUPS];
         let methods = services.into_iter().flat_map(|it| self.named(it, names));
         for (durations, results) in methods.chain(self.commands(tally)) {

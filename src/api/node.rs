@@ -8,14 +8,15 @@ use bytes::Bytes;
 use futures_util::Stream;
 use tokio::sync::{Notify, Semaphore};
 
-use super::backend::{HintsHeld, NodeStatus};
+use super::backend::HintsHeld;
 use super::calls::Calls;
 use crate::health::top::merge::Reports;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
-use crate::health::vitals::Vitals;
 use crate::metrics::Page;
-use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
+use crate::proto::{
+    ClusterView, CollectRequest, InspectRegisterResponse, NodeReport, StatusResponse,
+};
 use crate::protocol::control::PolicyRefused;
 use crate::protocol::control::{Agreed, FeatureReport, Order, PolicyChange, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
@@ -74,10 +75,12 @@ pub trait ClusterState: Clone + Send + Sync + 'static {
     fn cluster_time(&self) -> Wall;
     /// The round trip to the farthest reachable member, or zero if all are near.
     fn distance_micros(&self) -> u64;
-    fn status(&self) -> NodeStatus;
+    fn status(&self) -> StatusResponse;
     fn features(&self) -> FeatureReport;
-    /// By node ID, the vitals of this node and those in its peers' last reports.
-    fn vitals(&self) -> BTreeMap<String, Vitals>;
+    /// This node's report, without the parts that read its store.
+    fn report(&self) -> NodeReport;
+    /// By node ID, this node's report and the readiness, replicas and ports in its peers' last ones.
+    fn last_reports(&self) -> BTreeMap<String, NodeReport>;
 }
 
 /// Reads and writes. Each call ends soon after its timeout.
@@ -183,10 +186,9 @@ pub trait Administration: ClusterState {
         &self,
         request: CollectRequest,
         max_age: Option<Duration>,
-    ) -> impl Future<Output = Option<ClusterView>> + Send;
+    ) -> impl Future<Output = ClusterView> + Send;
     /// Asks every node about its keys and requests. The reports name keys that the caller may not read.
     fn top(&self) -> impl Future<Output = Arc<Reports>> + Send;
-    fn permissive_nodes(&self) -> Vec<String>;
     fn gossip(&self) -> serde_json::Value;
 }
 

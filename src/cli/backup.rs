@@ -10,7 +10,6 @@ use serde::Serialize;
 use super::args::{self, Target};
 use super::backup_flaws::Accepted;
 use super::backup_summary::Summary;
-use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::nodes::ask_any;
 use super::series::{self, IfUnsure};
@@ -230,7 +229,7 @@ pub(super) async fn first_view(
     request: CollectRequest,
 ) -> anyhow::Result<ClusterView> {
     let collect = async || {
-        let view = cluster_view::collect(client, request.clone()).await?;
+        let view = super::nodes::collect(client, request.clone()).await?;
         check_bootstrapped(view.asked())?;
         Ok(view)
     };
@@ -291,7 +290,7 @@ pub(super) async fn wait_for_hints(client: &Client, patience: Duration) -> anyho
         progress.show(pending.deliverable, "left");
         tokio::time::sleep(POLL_INTERVAL).await;
         // If the cluster stays unavailable, the scan reports that.
-        if let Ok(view) = cluster_view::collect(client, request.clone()).await {
+        if let Ok(view) = super::nodes::collect(client, request.clone()).await {
             pending = wait.observe(&view);
         }
         if pending.deliverable < fewest {

@@ -6,12 +6,11 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::Show;
-use super::cluster_view;
 use super::exit::{self, Coded, Exit};
-use super::nodes::{ask_any, client};
+use super::nodes::{ask_any, can_stop, client};
 use crate::client::Client;
 use crate::collections::SmallSet;
-use crate::proto::RingResponse;
+use crate::proto::{CanRestartRequest, RingResponse};
 use crate::term::{self, Output};
 
 /// Check whether a node or zone can stop without any partition losing its quorum
@@ -68,13 +67,18 @@ struct Verdict {
 pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
     let is_zone = args.zone.is_some();
-    let name = args.zone.or(args.name).unwrap_or_default();
-    let (answer, keeps_majority) = if is_zone {
-        let (answer, keeps_majority) = cluster_view::can_restart_zone(&client, &name).await?;
-        (answer, Some(keeps_majority))
-    } else {
-        (cluster_view::can_restart(&client, &name).await?, None)
+    let request = CanRestartRequest {
+        name: args.name.clone().unwrap_or_default(),
+        zone: args.zone.clone().unwrap_or_default(),
     };
+    let name = args.zone.or(args.name).unwrap_or_default();
+    let answer = can_stop(&client, request).await?;
+    let keeps_majority = answer.keeps_majority;
+    if is_zone && keeps_majority.is_none() {
+        let told = "the node did not say whether the zone can stop, because it runs an older \
+                    release; ask an upgraded node with --addr, or check one node at a time";
+        return Err(Coded::error(Exit::Degraded, told));
+    }
     // A node that has returned may be delivering writes that only it has.
     let mut nodes = answer.view.iter().flat_map(|view| &view.nodes);
     let is_running = nodes.any(|node| node.member().name == name);

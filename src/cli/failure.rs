@@ -14,7 +14,7 @@ use crate::client::{
     Error as CallError, ErrorKind, TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED,
     TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };
-use crate::health::advice::Advice;
+use crate::proto::Advice;
 
 /// What was tried with a request that has a name, as the context of its failure.
 #[derive(Debug, thiserror::Error)]

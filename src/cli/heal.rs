@@ -8,11 +8,10 @@ use serde_json::json;
 use super::args::{Show, duration, some_time};
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use super::orders::space::Space;
+use super::orders::space;
 use crate::client::Client;
 use crate::config::{HEALING_TIME_MAX, is_heal_after};
-use crate::health::advice::{Advice, Problem, WayOut};
-use crate::proto::{HealingReport, SetPolicyRequest};
+use crate::proto::{Advice, HealingReport, Problem, SetPolicyRequest, WayOut};
 use crate::term::{self, Output};
 
 /// Show or change when the cluster replaces a member that is down
@@ -61,8 +60,8 @@ pub async fn heal(args: HealArgs) -> anyhow::Result<Exit> {
     if let Some(change) = args.change() {
         report = client.healing(&address, Some(change)).await?;
     }
-    let mut advice = Space::advice(&client, &address).await;
-    advice.retain(|it| it.problem == Problem::Down || it.problem.can_wait());
+    let mut advice = space::capacity(&client, &address).await.advice;
+    advice.retain(|it| it.problem() == Problem::Down || it.problem().can_wait());
     exit::told(match args.show.output {
         Output::Json => term::json(&document(&report, &advice)),
         Output::Text => lines(&report, &advice).iter().try_for_each(term::line).map_err(Into::into),

@@ -4,7 +4,6 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::Show;
-use super::cluster_view;
 use super::exit::{self, Exit};
 use super::nodes::client;
 use crate::health::{Answer, has_no_room};
@@ -65,7 +64,7 @@ struct TargetDocument<'a> {
 pub async fn hints(args: HintsArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
     let request = CollectRequest { hints: true, ..CollectRequest::default() };
-    let view = cluster_view::collect(&client, request).await?;
+    let view = super::nodes::collect(&client, request).await?;
     let answers: Vec<_> =
         view.nodes.iter().map(|node| node.answer(|report| report.hints.clone())).collect();
     let (summary, none_left) = judge(&answers);

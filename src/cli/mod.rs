@@ -24,7 +24,6 @@ mod backup_summary;
 mod balance;
 mod bench;
 mod can_restart;
-mod cluster_view;
 mod completions;
 mod confirm;
 mod credentials;
@@ -79,13 +78,13 @@ use std::sync::LazyLock;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::health::own_commit;
+use crate::health::OWN_COMMIT;
 use crate::term;
 use exit::Exit;
 use runtime::on_one_thread;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let commit = own_commit().map(|commit| format!(" ({commit})"));
+    let commit = (!OWN_COMMIT.is_empty()).then(|| format!(" ({OWN_COMMIT})"));
     format!("{}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
 });
 

@@ -12,6 +12,10 @@ use tokio::time::timeout;
 use super::args::Target;
 use super::exit::{Coded, Exit};
 use crate::client::{Client, Error, ErrorKind, Options};
+use crate::health::previous_release;
+use crate::proto::{
+    CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterView, CollectRequest,
+};
 
 /// A node that does not answer within this is told as not answering.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -29,6 +33,51 @@ pub fn client(target: &Target) -> anyhow::Result<Client> {
 /// How a client behaves that gives up soon. Who is asked speaks for itself: nobody else is asked in its stead.
 pub fn impatient() -> Options {
     Options { timeout: ANSWER_WITHIN, pinned: true, ..Options::default() }
+}
+
+/// The verdict on the cluster.
+///
+/// # Errors
+/// If no node answers.
+pub(super) async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
+    let ask = |client: Client, address: String| async move { client.health(&address).await };
+    ask_any(client, ask).await.map(previous_release::health)
+}
+
+/// Whether a node or a zone can be stopped now.
+///
+/// # Errors
+/// If no node answers.
+pub(super) async fn can_stop(
+    client: &Client,
+    request: CanRestartRequest,
+) -> anyhow::Result<CanRestartResponse> {
+    let ask = |client: Client, address: String| {
+        let request = request.clone();
+        async move {
+            client
+                .ask_cluster(&address, request, async |mut it, request| {
+                    it.can_restart(request).await
+                })
+                .await
+        }
+    };
+    ask_any(client, ask).await
+}
+
+/// The report of every node.
+///
+/// # Errors
+/// If no node answers.
+pub(super) async fn collect(
+    client: &Client,
+    request: CollectRequest,
+) -> anyhow::Result<ClusterView> {
+    let ask = |client: Client, address: String| {
+        let request = request.clone();
+        async move { client.collect(&address, request).await }
+    };
+    ask_any(client, ask).await
 }
 
 /// The answer of the first node that gives one. They are asked in their order, each as soon as the

@@ -6,18 +6,14 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::args::Show;
-use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::nodes::{ask_any, client};
-use super::orders::space::{OutlookDocument, Space};
+use super::orders::space::{self, OutlookDocument, Space};
 use crate::client::Client;
 use crate::collections::{InsertAll as _, SmallMap};
-use crate::health::advice::Advice;
-use crate::health::capacity::Proposal;
-use crate::health::not_in_sync;
 use crate::proto::{
-    CollectRequest, MemberStatus, Move, NewWeight, NewZone, PlanRequest, PlanResponse, RingChange,
-    Stage,
+    Advice, CanRestartRequest, Capacity, MemberStatus, Move, NewWeight, NewZone, PlanRequest,
+    PlanResponse, RingChange, Stage,
 };
 use crate::term::table;
 use crate::term::{self, Output};
@@ -223,12 +219,12 @@ impl ChangeArgs {
 /// If there is no such version, no node answers, or standard output is closed.
 pub async fn plan(args: PlanArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
-    let view = cluster_view::collect(&client, CollectRequest::replicas()).await?;
-    let (not_whole, mut change) = (not_in_sync(&view), args.change.change());
+    let now = super::nodes::can_stop(&client, CanRestartRequest::default()).await?;
+    let (view, mut change) = (now.view.unwrap_or_default(), args.change.change());
     args.change.add_configured_zones(&mut change, &view.asked().members)?;
     let asked = PlanRequest {
         change: Some(change),
-        not_whole: not_whole.into_keys().collect(),
+        not_whole: now.not_counted.into_keys().collect(),
         partition_bytes: args.partition_bytes.unwrap_or_default(),
         bytes_per_second: args.rate.unwrap_or_default(),
         parent: String::new(),
@@ -236,25 +232,42 @@ pub async fn plan(args: PlanArgs) -> anyhow::Result<Exit> {
     let ask = |client: Client, address: String| {
         let asked = asked.clone();
         async move {
-            let proposal = asked.change.clone().map(Proposal::Change);
+            let proposal = asked.change.clone().unwrap_or_default().into();
             let plan = client.plan(&address, asked).await?;
-            Ok((plan, Space::ask(&client, &address, proposal).await?))
+            let running = running_change(&client, &address, &plan).await;
+            match Space::ask(&client, &address, proposal).await {
+                Err(error) if Space::is_unsupported(&error) => Ok((plan, running, None)),
+                space => Ok((plan, running, Some(space?))),
+            }
         }
     };
-    let (plan, space) = ask_any(&client, ask).await?;
+    let (plan, running, space) = ask_any(&client, ask).await?;
+    let space = space.unwrap_or_else(|| {
+        term::note("warning: disk space was not checked, because the node runs an older release");
+        Space::default()
+    });
     exit::told(match args.show.output {
         Output::Json => {
             let change = asked.change.unwrap_or_default().into();
             term::json(&PlanFile { plan: PlanDocument::new(&plan, &space), change })
         }
-        Output::Text => print(&plan, &space),
+        Output::Text => print(&plan, &space, &running),
     })?;
     if let Some(refusal) = space.refusal().filter(|_| args.show.output == Output::Text) {
         term::note(format_args!("`coterie apply` would be rejected, because {refusal}"));
-        space.capacity.advice().iter().flat_map(Advice::lines).for_each(term::note);
+        space.advice().iter().flat_map(Advice::lines).for_each(term::note);
     }
     let fewest = stages(&plan).into_iter().map(|stage| stage.copies_min).min().unwrap_or(0);
     Ok(if args.at_least.is_some_and(|least| fewest < least) { Exit::Degraded } else { Exit::Ok })
+}
+
+/// What holds up the ring change that must precede the plan, if there is one.
+pub(super) async fn running_change(
+    client: &Client,
+    address: &str,
+    plan: &PlanResponse,
+) -> Capacity {
+    if plan.under_way { space::capacity(client, address).await } else { Capacity::default() }
 }
 
 fn stages(plan: &PlanResponse) -> [Stage; 3] {
@@ -272,7 +285,7 @@ fn moved(plan: &PlanResponse) -> (u64, u64) {
 ///
 /// # Errors
 /// If standard output is closed.
-pub(super) fn print(plan: &PlanResponse, space: &Space) -> anyhow::Result<()> {
+pub(super) fn print(plan: &PlanResponse, space: &Space, running: &Capacity) -> anyhow::Result<()> {
     let members = term::count(plan.members.into(), "member");
     term::line(format_args!(
         "new placement version {}: {members}, N = {} (based on {}, reported by {})",
@@ -323,13 +336,13 @@ pub(super) fn print(plan: &PlanResponse, space: &Space) -> anyhow::Result<()> {
              rejected. Start it, or run `coterie remove {name} --force`"
         ));
     }
-    if plan.under_way && space.capacity.allows_further_change() {
+    if plan.under_way && running.allows_further_change() {
         term::note(
             "another ring change is short of disk space; this one may start before it ends. The \
              moves above are relative to that unfinished version. If you apply this change now, \
              its moves and version hash can differ",
         );
-    } else if let Some(stall) = space.capacity.stall().filter(|_| plan.under_way) {
+    } else if let Some(stall) = running.stall().filter(|_| plan.under_way) {
         term::note(format_args!("another ring change must finish before this one, and {stall}"));
     } else if plan.under_way {
         term::note("another ring change is in progress; this one can be applied after it finishes");

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use super::args::{self, Show};
 use super::exit::{self, Exit};
-use super::{cluster_view, nodes};
+use super::nodes;
 use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
 use crate::collections::SmallMap;
 use crate::item;
@@ -73,7 +73,7 @@ struct Summary {
     mended: Option<u64>,
     /// Members whose counters are not known.
     unknown: Vec<String>,
-    /// Partitions whose registers are not known to be in sync. `None` if an older build answered.
+    /// Partitions whose registers are not known to be in sync. `None` without a placement.
     lagging_register_partitions: Option<u32>,
     seconds: f64,
 }
@@ -159,7 +159,8 @@ async fn read(client: &Client, key: Bytes) -> Option<(Bytes, String)> {
 /// Returns the number of lagging partitions once it is zero, or has not fallen for `patience`.
 async fn await_registers(client: &Client, patience: Duration) -> anyhow::Result<Option<u32>> {
     let (mut fewest, mut since) = (u32::MAX, Instant::now());
-    while let Some(left) = cluster_view::lagging_partitions(client).await? {
+    while let Some(counts) = nodes::health(client).await?.partitions {
+        let left = counts.lagging_registers;
         if left < fewest {
             (fewest, since) = (left, Instant::now());
         }
@@ -175,7 +176,7 @@ async fn await_registers(client: &Client, patience: Duration) -> anyhow::Result<
 type Told = SmallMap<String, Option<Counters>>;
 
 async fn counters(client: &Client) -> anyhow::Result<Told> {
-    let view = cluster_view::collect(client, CollectRequest::default()).await?;
+    let view = nodes::collect(client, CollectRequest::default()).await?;
     let counters =
         |node: &NodeView| (node.member().name.clone(), node.status().and_then(|it| it.counters));
     Ok(view.nodes.iter().filter(|node| node.member().home).map(counters).collect())
@@ -263,7 +264,7 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
             let partitions = term::count(left.into(), "partition");
             format!("registers: not known to be in sync in {partitions}; see `coterie status`")
         }
-        None => "registers: not checked, because the node runs an older release".to_owned(),
+        None => "registers: not checked, because the node does not know the placement".to_owned(),
     })?;
     Ok(())
 }

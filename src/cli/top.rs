@@ -15,12 +15,12 @@ use super::exit::{self, Exit};
 use super::name::bytes_of;
 use super::nodes::{ask_any, client};
 use crate::client::{Client, FullPage, FullScan, Options, ScanOptions};
-use crate::health::top::details::{Details, Scope, Top};
 use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::health::top::{document, merge};
 use crate::item::item_of;
+use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
-use crate::proto::{LargeKey, SlowRequest, TopKey};
+use crate::proto::{LargeKey, RequestDetails, SlowRequest, TopKey, TopResponse};
 use crate::term::{self, Output, Progress, table};
 
 /// A longer name loses its middle in a table, because long keys often share their start.
@@ -66,12 +66,12 @@ pub async fn top(args: TopArgs) -> anyhow::Result<Exit> {
     }
     let limit = u32::try_from(args.limit)?;
     let ask = |client: Client, address: String| async move { client.top(&address, limit).await };
-    let top = Top::from_response(ask_any(&client(&args.show.target)?, ask).await?);
+    let top = ask_any(&client(&args.show.target)?, ask).await?;
     exit::told(match args.show.output {
         Output::Json => term::json(&document::document(&top)),
         Output::Text => print(&top),
     })?;
-    Ok(if top.response.missing.is_empty() { Exit::Ok } else { Exit::Degraded })
+    Ok(if top.missing.is_empty() { Exit::Ok } else { Exit::Degraded })
 }
 
 async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
@@ -129,8 +129,7 @@ async fn scan(args: &TopArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-fn print(whole: &Top) -> anyhow::Result<()> {
-    let top = &whole.response;
+fn print(top: &TopResponse) -> anyhow::Result<()> {
     term::line(document::summary(top))?;
     for warning in document::warnings(top) {
         term::line(format_args!("warning: {warning}"))?;
@@ -160,7 +159,7 @@ fn print(whole: &Top) -> anyhow::Result<()> {
         "AGO",
         "CLIENT",
     ]);
-    slow.add_rows(whole.slow().map(slow_cells));
+    slow.add_rows(top.slow.iter().map(slow_cells));
     let large = "Largest keys and groups that the nodes have read or written (--scan reads all)";
     let threshold = term::span(Duration::from_micros(top.slow_threshold_micros));
     let late = format!("Recent requests that took over {threshold} or timed out");
@@ -194,7 +193,8 @@ fn sizes(rows: &[LargeKey], with_replicas: bool) -> Table {
     all
 }
 
-fn slow_cells((row, details): (&SlowRequest, Details)) -> [String; 9] {
+fn slow_cells(row: &SlowRequest) -> [String; 9] {
+    let details = row.details.clone().unwrap_or_default();
     let [name, kind] = subject_cells(row.key.as_ref(), details.scope());
     let coordinator = match row.forwarded_to.as_str() {
         "" => row.coordinator.clone(),
@@ -227,7 +227,7 @@ fn subject_cells(key: Option<&TopKey>, scope: Scope) -> [String; 2] {
             let [name, kind, _] = key_cells(key);
             [name, kind]
         }
-        (Some(key), Scope::Channel) => [name_cell(&key.name), scope.label().to_owned()],
+        (Some(key), Scope::Channel) => [name_cell(&key.name), scope.label()],
         (Some(key), Scope::Prefix | Scope::Pattern) => {
             let name = if key.name.is_empty() { "(all)".to_owned() } else { name_cell(&key.name) };
             let kind = format!("{} {}", document::kind(Some(key)), scope.label());
@@ -239,8 +239,8 @@ fn subject_cells(key: Option<&TopKey>, scope: Scope) -> [String; 2] {
     }
 }
 
-fn client_cell(details: &Details) -> String {
-    let Details { client, client_name, library, user, .. } = details;
+fn client_cell(details: &RequestDetails) -> String {
+    let RequestDetails { client, client_name, library, user, .. } = details;
     let parts = [("", client), ("name ", client_name), ("library ", library), ("user ", user)];
     let known = parts.iter().filter(|(_, text)| !text.is_empty());
     let known = known.map(|(label, text)| format!("{label}{}", term::cell(text.as_bytes())));

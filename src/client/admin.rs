@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::connection::Connection;
 use super::error::Error;
@@ -14,6 +14,7 @@ use super::transport::{self, Effect};
 use crate::proto;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::cluster_client::ClusterClient;
+use crate::proto::identity::{ANY_CLUSTER, EXPECTED_CLUSTER};
 use crate::proto::register_admin_client::RegisterAdminClient;
 use crate::proto::upgrade_client::UpgradeClient;
 
@@ -23,11 +24,6 @@ const COLLECTED_WITHIN: Duration = Duration::from_secs(7);
 const AGREED_WITHIN: Duration = Duration::from_secs(30);
 /// A view holds every node's member list, so it grows with the square of the cluster size.
 const VIEW_BYTES_MAX: usize = 256 << 20;
-
-/// Whether a node is too old to have a service. The admin port answers with the same code.
-fn is_first_release(status: &Status) -> bool {
-    status.code() == Code::Unimplemented && status.message() != proto::ADMIN_PORT_SPEAKS_HTTP
-}
 
 impl Client {
     /// How the node at `address` sees itself and the cluster.
@@ -145,22 +141,8 @@ impl Client {
         address: &str,
         key: impl Into<Bytes>,
     ) -> Result<proto::InspectResponse, Error> {
-        Ok(self.inspect_with_hidden(address, key.into()).await?.0)
-    }
-
-    /// Like [`Client::inspect`], with the positions of the own copy's siblings that reads skip.
-    pub(crate) async fn inspect_with_hidden(
-        &self,
-        address: &str,
-        key: Bytes,
-    ) -> Result<(proto::InspectResponse, Vec<usize>), Error> {
-        self.ask(address, proto::InspectRequest { key }, |mut admin, request| async move {
-            let response = admin.inspect(request).await?;
-            let hidden = response.metadata().get_all("coterie-hidden");
-            let hidden = hidden.iter().filter_map(|at| at.to_str().ok()?.parse().ok()).collect();
-            Ok(response.map(|message| (message, hidden)))
-        })
-        .await
+        let message = proto::InspectRequest { key: key.into() };
+        self.ask(address, message, async |mut admin, request| admin.inspect(request).await).await
     }
 
     /// What the disk of the node at `address` keeps for other homes.
@@ -172,43 +154,63 @@ impl Client {
         self.ask(address, message, async |mut admin, request| admin.hints(request).await).await
     }
 
-    /// Returns the cluster feature level as the node at `address` knows it. A node of the first
-    /// release reports level 0 in every field.
+    /// Returns the cluster feature level as the node at `address` knows it.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn feature_level(&self, address: &str) -> Result<proto::FeatureLevelResponse, Error> {
         let mut upgrade = UpgradeClient::new(self.channel_to(address)?);
-        let rpc = |_, request| async move {
-            match upgrade.feature_level(request).await {
-                Err(status) if is_first_release(&status) => {
-                    Ok(Response::new(proto::FeatureLevelResponse::default()))
-                }
-                answer => answer,
-            }
-        };
+        let rpc = |_, request| async move { upgrade.feature_level(request).await };
         self.ask(address, proto::FeatureLevelRequest {}, rpc).await
     }
 
-    /// Calls the `Cluster` service at `address`. Returns `None` if that node is too old to have it.
+    /// The verdict of the node at `address` on its cluster, with the response's metadata.
+    pub(crate) async fn health(
+        &self,
+        address: &str,
+    ) -> Result<Response<proto::ClusterHealth>, Error> {
+        let message = proto::ClusterHealthRequest::default();
+        self.ask_cluster(address, message, |mut it, mut request| {
+            let any = MetadataValue::from_static(ANY_CLUSTER);
+            request.metadata_mut().insert(EXPECTED_CLUSTER, any);
+            async move { it.health(request).await.map(Response::new) }
+        })
+        .await
+    }
+
+    /// Calls the `Cluster` service at `address`.
     pub(crate) async fn ask_cluster<M, R, Called>(
         &self,
         address: &str,
         message: M,
         rpc: impl FnOnce(ClusterClient<Connection>, Request<M>) -> Called,
-    ) -> Result<Option<R>, Error>
+    ) -> Result<R, Error>
     where
         Called: Future<Output = Result<Response<R>, Status>>,
     {
         let channel = self.channel_to(address)?;
         let cluster = ClusterClient::new(channel.clone()).max_decoding_message_size(VIEW_BYTES_MAX);
-        let rpc = |_, request| async move {
-            match rpc(cluster, request).await {
-                Err(status) if is_first_release(&status) => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
-            }
-        };
+        let rpc = |_, request| rpc(cluster, request);
         transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
+    }
+
+    /// The report of the node at `address` alone, within this client's timeout.
+    pub(crate) async fn report(
+        &self,
+        address: &str,
+        message: proto::CollectRequest,
+    ) -> Result<proto::NodeReport, Error> {
+        let mut cluster = ClusterClient::new(self.channel_to(address)?);
+        self.ask(address, message, |_, request| async move { cluster.report(request).await }).await
+    }
+
+    /// The report of every node, through the node at `address`.
+    pub(crate) async fn collect(
+        &self,
+        address: &str,
+        request: proto::CollectRequest,
+    ) -> Result<proto::ClusterView, Error> {
+        self.ask_cluster(address, request, async |mut it, request| it.collect(request).await).await
     }
 
     /// Reads or raises the ballots of some partitions. `node` counts through the known nodes.
@@ -235,21 +237,10 @@ impl Client {
     }
 
     /// Asks the node at `address` for the cluster's busiest and largest keys and its slow requests.
-    pub(crate) async fn top(
-        &self,
-        address: &str,
-        limit: u32,
-    ) -> Result<Response<proto::TopResponse>, Error> {
+    pub(crate) async fn top(&self, address: &str, limit: u32) -> Result<proto::TopResponse, Error> {
         let channel = self.channel_to(address)?;
         let mut stub = proto::diagnostics_client::DiagnosticsClient::new(channel.clone());
-        let rpc = |_, mut request: Request<_>| async move {
-            let yes = tonic::metadata::MetadataValue::from_bytes(b"1");
-            request.metadata_mut().insert_bin(proto::SLOW_DETAILS, yes);
-            stub.top(request).await.map(Response::new).map_err(|status| {
-                let old = "the node runs an older build, which records no keys; upgrade it";
-                if is_first_release(&status) { Status::unimplemented(old) } else { status }
-            })
-        };
+        let rpc = |_, request| async move { stub.top(request).await };
         let message = proto::TopRequest { limit };
         transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
     }
@@ -263,15 +254,11 @@ impl Client {
     ) -> Result<proto::HealingReport, Error> {
         let channel = self.channel_to(address)?;
         let mut stub = proto::healing_client::HealingClient::new(channel.clone());
-        let explain = |status: Status| {
-            let old = "the node runs an older build, which cannot heal; upgrade every node";
-            if is_first_release(&status) { Status::unimplemented(old) } else { status }
-        };
         if let Some(change) = change {
-            let rpc = |_, request| async move { stub.set_policy(request).await.map_err(explain) };
+            let rpc = |_, request| async move { stub.set_policy(request).await };
             transport::ask(channel, address, AGREED_WITHIN, change, Effect::Writes, rpc).await
         } else {
-            let rpc = |_, request| async move { stub.get_policy(request).await.map_err(explain) };
+            let rpc = |_, request| async move { stub.get_policy(request).await };
             let message = proto::GetPolicyRequest {};
             transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
         }
@@ -286,60 +273,9 @@ impl Client {
     ) -> Result<proto::InspectRegisterResponse, Error> {
         let channel = self.channel_to(address)?;
         let mut admin = RegisterAdminClient::new(channel.clone());
-        let rpc = |_, request| async move {
-            admin.inspect(request).await.map_err(|status| match status.code() {
-                Code::Unimplemented => {
-                    Status::unimplemented("the node runs a release without registers")
-                }
-                _ => status,
-            })
-        };
+        let rpc = |_, request| async move { admin.inspect(request).await };
         let message = proto::InspectRegisterRequest { key, database: database.into() };
         transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
-    }
-
-    /// Builds the report of the node `node_id` from calls that every build supports. If another
-    /// node responds at `address`, the report has only that node's status.
-    pub(crate) async fn node_report(
-        &self,
-        address: &str,
-        node_id: &str,
-        request: &proto::CollectRequest,
-    ) -> Result<proto::NodeReport, String> {
-        if address.is_empty() {
-            return Err("its address is unknown".to_owned());
-        }
-        let reason = |error: Error| error.message().to_owned();
-        let status = self.status(address).await.map_err(reason)?;
-        let is_expected = status.node_id == node_id;
-        let mut report = proto::NodeReport { status: Some(status), ..Default::default() };
-        if !is_expected {
-            return Ok(report);
-        }
-        report.features = self.feature_level(address).await.ok();
-        if request.hints {
-            report.hints = Some(self.hints(address).await.map_err(reason)?);
-        }
-        if !request.key.is_empty() {
-            let found = self.inspect_with_hidden(address, request.key.clone()).await;
-            let (found, hidden) = found.map_err(reason)?;
-            report.inspect = Some(found);
-            report.hidden = hidden.into_iter().map(|at| at as u64).collect();
-        }
-        Ok(report)
-    }
-
-    /// The ID of the node at `address`, and its encoded vitals unless it runs an older build.
-    pub(crate) async fn vitals(&self, address: &str) -> Result<(String, Option<Bytes>), Error> {
-        let rpc = async |mut admin: AdminClient<Connection>,
-                         mut request: Request<proto::StatusRequest>| {
-            request.metadata_mut().insert_bin(proto::VITALS, MetadataValue::from_bytes(b"1"));
-            let response = admin.status(request).await?;
-            let vitals =
-                response.metadata().get_bin(proto::VITALS).and_then(|it| it.to_bytes().ok());
-            Ok(response.map(|status| (status.node_id, vitals)))
-        };
-        self.ask(address, proto::StatusRequest {}, rpc).await
     }
 
     pub(super) async fn ask<M, R, Called>(

@@ -1,13 +1,13 @@
 //! Asks a node for what identifies its cluster over time. Backups record it.
 
 use tonic::Request;
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::metadata::MetadataMap;
 
 use super::connection::Connection;
 use super::error::Error;
 use super::handle::Client;
 use crate::proto::admin_client::AdminClient;
-use crate::proto::identity::{ALL_NODE_IDS, FINGERPRINT};
+use crate::proto::identity::FINGERPRINT;
 use crate::proto::{StatusRequest, StatusResponse};
 
 /// A node's status, and the permanent identity of its cluster as far as the node reports it.
@@ -21,8 +21,7 @@ pub(crate) struct History {
 impl Client {
     /// Asks the node at `address`.
     pub(crate) async fn history(&self, address: &str) -> Result<History, Error> {
-        let rpc = async |mut admin: AdminClient<Connection>, mut request: Request<_>| {
-            request.metadata_mut().insert(ALL_NODE_IDS, AsciiMetadataValue::from_static("true"));
+        let rpc = async |mut admin: AdminClient<Connection>, request: Request<_>| {
             let response = admin.status(request).await?;
             let metadata = response.metadata().clone();
             Ok(response.map(|status| (status, metadata)))
@@ -31,11 +30,11 @@ impl Client {
         let cluster = &self.shared.nodes.cluster;
         // A client that knows the fingerprint states it instead of asking, and the node checks it.
         let fingerprint = metadata.get(FINGERPRINT).or(cluster.fingerprint());
-        let ids = metadata.get(ALL_NODE_IDS).and_then(|ids| ids.to_str().ok());
+        let all_node_ids = Some(status.all_node_ids.clone()).filter(|ids| !ids.is_empty());
         Ok(History {
             status,
             fingerprint: fingerprint.and_then(|it| it.to_str().ok()).map(String::from),
-            all_node_ids: ids.map(|ids| ids.split(',').map(String::from).collect()),
+            all_node_ids,
         })
     }
 }

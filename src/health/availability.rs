@@ -14,19 +14,14 @@
 //! Hints are ignored. A request that is not strict may still succeed on a sloppy quorum.
 //! `coterie sim --verdict` compares this model with the core.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use rustc_hash::FxHashMap;
 use serde::Serialize;
 
-use super::causes::Causes;
+use super::from_core::narrow;
 use super::lag::{KeySpace, Lag};
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
-use super::vitals::Vitals;
 use crate::collections::{ColdSort as _, SmallMap};
-use crate::proto::{ClusterView, RingResponse};
-use crate::protocol::placement::Placement;
+use crate::proto::{ClusterView, PartitionCounts};
 use crate::protocol::quorum::majority;
 
 /// The state of one partition.
@@ -41,13 +36,6 @@ pub(crate) enum PartitionState {
     Unavailable,
 }
 
-/// How many partitions are in each bad state. No partition is counted twice.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
-    pub(crate) under_replicated: u32,
-    pub(crate) unavailable: u32,
-}
-
 /// The availability of every partition. It has no partitions if the placement is unknown.
 #[derive(Debug, Default)]
 pub(crate) struct Availability {
@@ -57,7 +45,6 @@ pub(crate) struct Availability {
     alike: Vec<Vec<usize>>,
     states: Vec<PartitionState>,
     spare: isize,
-    causes: Causes,
     lag: Lag,
 }
 
@@ -82,34 +69,11 @@ struct Quorums<'a> {
 }
 
 impl Availability {
-    /// On a node, which knows the live `placements`. They may be newer than the view.
-    pub(crate) fn with_placements(
-        view: &ClusterView,
-        placements: &[Arc<Placement>],
-        vitals: &BTreeMap<String, Vitals>,
-    ) -> Self {
-        let live = view.asked().change.as_ref().map_or(&[][..], |change| &change.live);
-        let was_live = |placement: &&Arc<Placement>| live.contains(&placement.tag.to_string());
-        let is_outdated = !live.is_empty() && !placements.iter().any(|it| was_live(&it));
-        let placements = placements.iter().filter(|it| is_outdated || was_live(it));
-        Self::new(view, &placements.map(|it| Layout::new(it)).collect::<Vec<_>>(), vitals)
-    }
-
-    /// In a client, which gets only the newest placement version, and no vitals.
-    pub(crate) fn with_ring(view: &ClusterView, ring: Option<&RingResponse>) -> Self {
-        Self::new(view, ring.and_then(Layout::of_ring).as_slice(), &BTreeMap::new())
-    }
-
-    /// `layouts` are the live placement versions, oldest first. `vitals` is by node ID.
-    pub(crate) fn new(
-        view: &ClusterView,
-        layouts: &[Layout],
-        vitals: &BTreeMap<String, Vitals>,
-    ) -> Self {
-        let causes = Causes::new(view, vitals);
-        let Nodes { nodes, versions } = Nodes::new(view, layouts, vitals, &causes);
+    /// `layouts` are the live placement versions, oldest first.
+    pub(super) fn new(view: &ClusterView, layouts: &[Layout]) -> Self {
+        let Nodes { nodes, versions } = Nodes::new(view, layouts);
         let (lag, alike) = (Lag::new(&nodes), alike_coordinators(&nodes));
-        let mut this = Self { nodes, versions, alike, causes, lag, ..Self::default() };
+        let mut this = Self { nodes, versions, alike, lag, ..Self::default() };
         let spares: Vec<isize> = this.quorums(Standard::Serving, &[]).map(Quorums::spare).collect();
         let state = |(partition, &spare): (usize, &isize)| {
             if spare < 0 {
@@ -131,11 +95,12 @@ impl Availability {
     }
 
     /// `None` if the placement is unknown, as before bootstrap.
-    pub(crate) fn counts(&self) -> Option<Counts> {
+    pub(crate) fn counts(&self) -> Option<PartitionCounts> {
         let count = |state| narrow(self.states.iter().filter(|it| **it == state).count());
-        (!self.states.is_empty()).then(|| Counts {
+        (!self.states.is_empty()).then(|| PartitionCounts {
             under_replicated: count(PartitionState::UnderReplicated),
             unavailable: count(PartitionState::Unavailable),
+            lagging_registers: narrow(self.lag.partitions(KeySpace::Registers)),
         })
     }
 
@@ -215,22 +180,8 @@ impl Availability {
         })
     }
 
-    /// Keeps a restart from relying on the members for which `reasons` has an entry.
-    pub(crate) fn exclude(&mut self, reasons: impl IntoIterator<Item = (String, String)>) {
-        for (name, reason) in reasons {
-            if let Some(node) = self.nodes.iter_mut().find(|node| node.name == name) {
-                (node.is_dependable, node.problem) = (false, Some(reason));
-            }
-        }
-    }
-
     pub(super) fn positions(&self, select: impl Fn(&Node) -> bool) -> Vec<usize> {
         (0..self.nodes.len()).filter(|&at| select(&self.nodes[at])).collect()
-    }
-
-    /// How many partitions have registers that are not known to be on all replicas.
-    pub(crate) fn lagging_partitions(&self) -> u32 {
-        narrow(self.lag.partitions(KeySpace::Registers))
     }
 
     /// What the replicas still have to compare, as the rest of a sentence about them.
@@ -238,7 +189,8 @@ impl Availability {
         if self.lag.partitions(KeySpace::Ordinary) > 0 {
             Some("are comparing their data, because one may have missed writes")
         } else {
-            (self.lagging_partitions() > 0).then_some("are comparing their registers")
+            (self.lag.partitions(KeySpace::Registers) > 0)
+                .then_some("are comparing their registers")
         }
     }
 
@@ -295,10 +247,6 @@ impl Availability {
 
     pub(super) fn node(&self, name: &str) -> Option<&Node> {
         self.position(name).map(|at| &self.nodes[at])
-    }
-
-    pub(super) fn causes(&self) -> &Causes {
-        &self.causes
     }
 
     fn position(&self, name: &str) -> Option<usize> {
@@ -443,20 +391,14 @@ fn alike_coordinators(nodes: &[Node]) -> Vec<Vec<usize>> {
     groups.into_values().collect()
 }
 
-/// A number of partitions, as the API carries it.
-pub(super) fn narrow(partitions: usize) -> u32 {
-    u32::try_from(partitions).unwrap_or(u32::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use rand::rngs::ChaCha8Rng;
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::health::vitals::ReplicaState;
-    use crate::proto::{Change, MemberStatus, NodeReport, StatusResponse};
-    use crate::protocol::placement::Member;
+    use crate::proto::{Change, MemberStatus, NodeReport, ReplicaState, StatusResponse};
+    use crate::protocol::placement::{Member, Placement};
     use crate::types::NodeName;
 
     /// A cluster in three zones during a ring change. Each link and each node has a fault with this chance.
@@ -471,7 +413,7 @@ mod tests {
         let members: Vec<Member> = members.collect();
         let placements = [1, 0].map(|first| Placement::found(members[first..].to_vec(), 3, 32));
         let tags = placements.each_ref().map(|it| it.tag.to_string());
-        let (mut statuses, mut vitals) = (Vec::new(), BTreeMap::new());
+        let (mut statuses, mut states) = (Vec::new(), Vec::new());
         for name in members.iter().map(|it| it.name.to_string()) {
             let seen = members.iter().map(|it| MemberStatus {
                 name: it.name.to_string(),
@@ -483,9 +425,8 @@ mod tests {
             let members = seen.collect();
             let live = tags[..2 - usize::from(is_faulty())].to_vec();
             let reads = live[usize::from(is_faulty()) % live.len()].clone();
-            let replica = Some(ReplicaState { is_confirmed: !is_faulty(), ..Default::default() });
-            let own = Vitals { replica, needs_two_zones: is_faulty(), ..Vitals::default() };
-            vitals.insert(name.clone(), own);
+            let (is_confirmed, needs_two_zones) = (!is_faulty(), is_faulty());
+            states.push(ReplicaState { is_confirmed, needs_two_zones, ..Default::default() });
             let change = Some(Change { live, reads, ..Change::default() });
             let (node_id, ready) = (name.clone(), !is_faulty());
             statuses.push(StatusResponse {
@@ -498,10 +439,12 @@ mod tests {
             });
         }
         let mut view = ClusterView::pending(statuses[0].clone());
-        for (node, status) in view.nodes.iter_mut().zip(statuses) {
-            node.report = Some(NodeReport { status: Some(status), ..NodeReport::default() });
+        for ((node, status), state) in view.nodes.iter_mut().zip(statuses).zip(states) {
+            let replica = Some(state);
+            node.report =
+                Some(NodeReport { status: Some(status), replica, ..NodeReport::default() });
         }
-        Availability::new(&view, &placements.each_ref().map(Layout::new), &vitals)
+        Availability::new(&view, &placements.each_ref().map(Layout::new))
     }
 
     #[test]

@@ -1,17 +1,13 @@
 //! Named states of a cluster. `sim::verdict` checks random ones against the core.
 
-use std::collections::BTreeMap;
-
+use super::judge::{Judgement, judge_layouts};
 use super::replicas::Layout;
-use super::vitals::{DiskFault, Hints, PeerLag, ReplicaState, Vitals};
-use super::{
-    Availability, Health, PartitionState, Scope, ZoneTolerance, can_restart, can_stop, judge,
-};
+use super::{Availability, Health, PartitionState, Scope};
 use crate::proto::{
     CanRestartResponse, Change, ClusterView, Counters, HintsResponse, MemberStatus, NodeReport,
-    RingMember, RingResponse, StatusResponse, TargetHints,
+    NotReadyCause, PeerLag, PeerObservations, ReplicaState, RingMember, RingResponse,
+    StatusResponse, TargetHints, ZoneTolerance,
 };
-use crate::protocol::control::NotReady;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const A: usize = 0;
@@ -23,7 +19,8 @@ const D: usize = 3;
 struct Cluster {
     statuses: Vec<StatusResponse>,
     silent: Vec<usize>,
-    vitals: BTreeMap<String, Vitals>,
+    /// Without their statuses.
+    reports: [NodeReport; 4],
     rings: Vec<RingResponse>,
 }
 
@@ -55,7 +52,7 @@ impl Cluster {
         Self {
             statuses: NAMES.map(status).to_vec(),
             silent: vec![],
-            vitals: BTreeMap::new(),
+            reports: Default::default(),
             rings,
         }
     }
@@ -65,35 +62,43 @@ impl Cluster {
         self
     }
 
+    fn replica(&mut self, node: usize) -> &mut ReplicaState {
+        let confirmed = ReplicaState { is_confirmed: true, ..ReplicaState::default() };
+        self.reports[node].replica.get_or_insert(confirmed)
+    }
+
+    fn peers(&mut self, node: usize) -> &mut PeerObservations {
+        self.reports[node].peers.get_or_insert_default()
+    }
+
     fn state(mut self, node: usize, change: impl FnOnce(&mut ReplicaState)) -> Self {
-        let vitals = self.vitals.entry(NAMES[node].to_owned()).or_default();
-        change(vitals.replica.insert(ReplicaState { is_confirmed: true, ..Default::default() }));
+        change(self.replica(node));
         self
     }
 
-    fn lag(mut self, node: usize, peer: usize, missed: &[u16], unverified: &[u16]) -> Self {
-        let lag = PeerLag {
-            missed: missed.to_vec(),
-            unverified: unverified.to_vec(),
+    fn lag(mut self, node: usize, peer: usize, missed: &[u32], unverified: &[u32]) -> Self {
+        self.peers(node).lag.push(PeerLag {
+            node_id: NAMES[peer].to_owned(),
+            missed_registers: missed.to_vec(),
+            unverified_registers: unverified.to_vec(),
             ..PeerLag::default()
-        };
-        let vitals = self.vitals.entry(NAMES[node].to_owned()).or_default();
-        vitals.replica_lag.insert(NAMES[peer].to_owned(), lag);
+        });
         self
     }
 
     /// The same about ordinary keys.
-    fn key_lag(self, node: usize, peer: usize, missed: &[u16], unverified: &[u16]) -> Self {
-        let mut this = self.lag(node, peer, missed, unverified);
-        let lags = &mut this.vitals.get_mut(NAMES[node]).unwrap().replica_lag;
-        let lag = lags.get_mut(NAMES[peer]).unwrap();
-        lag.missed_keys = missed.len();
-        lag.unverified_keys = unverified.len();
-        this
+    fn key_lag(mut self, node: usize, peer: usize, missed: &[u32], unverified: &[u32]) -> Self {
+        self.peers(node).lag.push(PeerLag {
+            node_id: NAMES[peer].to_owned(),
+            missed_keys: missed.to_vec(),
+            unverified_keys: unverified.to_vec(),
+            ..PeerLag::default()
+        });
+        self
     }
 
     fn finds_slow(mut self, node: usize, slow: usize) -> Self {
-        self.vitals.entry(NAMES[node].to_owned()).or_default().slow.push(NAMES[slow].to_owned());
+        self.peers(node).slow.push(NAMES[slow].to_owned());
         self
     }
 
@@ -123,25 +128,23 @@ impl Cluster {
         view.ring = self.rings.last().cloned();
         for (at, node) in view.nodes.iter_mut().enumerate() {
             let report =
-                NodeReport { status: Some(self.statuses[at].clone()), ..Default::default() };
+                NodeReport { status: Some(self.statuses[at].clone()), ..self.reports[at].clone() };
             (node.report, node.error) = (Some(report), "refused".to_owned());
             node.report.take_if(|_| self.silent.contains(&at));
         }
         view
     }
 
+    fn judgement(&self) -> Judgement {
+        judge_layouts(self.view(), &self.rings.iter().map(Layout::of_ring).collect::<Vec<_>>())
+    }
+
     fn availability(&self) -> Availability {
-        let layouts: Vec<Layout> = self.rings.iter().filter_map(Layout::of_ring).collect();
-        Availability::new(&self.view(), &layouts, &self.vitals)
+        self.judgement().availability
     }
 
     fn health(&self) -> Health {
-        let availability = self.availability();
-        Health::new(
-            judge(self.view(), &availability),
-            availability.counts(),
-            &super::Commits::default(),
-        )
+        Health::new(&self.judgement().health)
     }
 
     /// The numbers of under-replicated and of unavailable partitions.
@@ -150,20 +153,20 @@ impl Cluster {
     }
 
     fn restart(&self, name: &str) -> CanRestartResponse {
-        can_restart(name, self.view(), &self.availability())
+        self.judgement().can_stop(Scope::Node(name))
     }
 
     /// Gives each member the zone with one letter, and `min_zones = 2` to the first `enforcing`.
     fn zoned(mut self, zones: &str, enforcing: usize) -> Self {
         for (at, zone) in zones.char_indices() {
             self.rings[0].members[at].zone = zone.into();
-            self.vitals.entry(NAMES[at].to_owned()).or_default().needs_two_zones = at < enforcing;
+            self.replica(at).needs_two_zones = at < enforcing;
         }
         self
     }
 
     fn zones(&self) -> Option<ZoneTolerance> {
-        ZoneTolerance::new(&self.view(), &self.availability(), &self.vitals)
+        self.judgement().health.zones
     }
 
     /// The nodes that may be stopped.
@@ -176,7 +179,10 @@ impl Cluster {
 fn a_healthy_cluster_can_spare_any_member() {
     let cluster = Cluster::new();
     let line = "OK: 0 under-replicated and 0 unavailable partitions; all 4 nodes are healthy";
-    assert_eq!((cluster.health().headline().as_str(), cluster.spared().as_str()), (line, "abcd"));
+    assert_eq!(
+        (cluster.judgement().health.headline().as_str(), cluster.spared().as_str()),
+        (line, "abcd")
+    );
     let unknown = cluster.restart("e");
     assert!(!unknown.is_member && !unknown.can_restart);
 }
@@ -190,10 +196,11 @@ fn dead_nodes_affect_only_their_partitions() {
     assert_eq!((cluster.health().verdict.as_str(), cluster.spared().as_str()), ("degraded", "ad"));
     assert_eq!(cluster.restart("b").not_counted["d"], "is not responding: refused");
 
-    let health = cluster.kill(C).health();
+    let cluster = cluster.kill(C);
+    let (health, headline) = (cluster.health(), cluster.judgement().health.headline());
     let line = "UNAVAILABLE: 1 under-replicated and 1 unavailable partitions; down: c, d";
-    assert_eq!((health.headline().as_str(), health.verdict.as_str()), (line, "unavailable"));
-    assert_eq!(health.summary, "DEGRADED: 1 partition UNAVAILABLE; down: c, d");
+    assert_eq!((headline.as_str(), health.verdict.as_str()), (line, "unavailable"));
+    assert_eq!(health.summary, "UNAVAILABLE: down: c, d");
 }
 
 #[test]
@@ -231,7 +238,7 @@ fn a_node_with_a_new_id_is_not_the_member() {
         status.members[C].home = false;
     }
     let health = cluster.health();
-    assert!(health.headline().starts_with("UNAVAILABLE: 0 under-replicated and 2 unavailable"));
+    assert_eq!((health.verdict.as_str(), cluster.counts()), ("unavailable", (0, 2)));
     assert_eq!(health.members[0].troubles, ["has the name of a member, but another node ID"]);
 }
 
@@ -239,7 +246,11 @@ fn a_node_with_a_new_id_is_not_the_member() {
 fn only_the_copies_that_are_being_rebuilt_do_not_count() {
     let lost = Some(Counters { partitions_lost: 1, ..Counters::default() });
     let cluster = Cluster::new().kill(D).with(B, |status| status.counters = lost);
-    assert_eq!(cluster.counts(), (1, 1), "an older build does not say which they are");
+    assert_eq!(
+        cluster.counts(),
+        (1, 1),
+        "a report without its replicas does not say which they are"
+    );
     let cluster = cluster.state(B, |state| state.rebuilding = vec![0]);
     assert_eq!((cluster.counts(), cluster.spared().as_str()), ((2, 0), "d"));
     assert_eq!(cluster.restart("a").not_counted["b"], "is rebuilding 1 partition");
@@ -248,10 +259,10 @@ fn only_the_copies_that_are_being_rebuilt_do_not_count() {
 #[test]
 fn full_and_unreadable_disks_do_not_count() {
     let refusing = Cluster::new().with(B, |status| {
-        (status.ready, status.not_ready_because) = (false, NotReady::disk_full().text);
+        (status.ready, status.not_ready_cause) = (false, NotReadyCause::DiskFull.into());
     });
-    let idle = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Full));
-    let unreadable = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Unreadable));
+    let idle = Cluster::new().state(B, |state| state.is_disk_full = true);
+    let unreadable = Cluster::new().state(B, |state| state.is_disk_unreadable = true);
     for cluster in [refusing, idle, unreadable] {
         assert_eq!((cluster.counts(), cluster.spared().as_str()), ((2, 0), "b"));
         assert!(!cluster.health().fine);
@@ -262,7 +273,7 @@ fn full_and_unreadable_disks_do_not_count() {
 #[test]
 fn a_full_disk_still_answers_the_read_before_a_write() {
     // Only b can complete the read quorum, and only c the write quorum.
-    let cluster = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Full));
+    let cluster = Cluster::new().state(B, |state| state.is_disk_full = true);
     assert_eq!(cluster.state(C, |state| state.rebuilding = vec![0, 1]).counts(), (2, 0));
 }
 
@@ -273,18 +284,16 @@ fn hints_are_a_warning_about_their_target_and_delay_health() {
     let health = cluster.health();
     assert_eq!((health.fine, health.summary.as_str()), (false, "DEGRADED: hints are pending"));
 
-    let hints = [("b".to_owned(), Hints { count: 2, bytes: 9 })].into();
-    cluster.vitals.insert("d".to_owned(), Vitals { hints, ..Vitals::default() });
+    cluster.peers(D).hints =
+        vec![TargetHints { target: "b".into(), hints: 2, ..Default::default() }];
     let health = cluster.health();
     assert_eq!(health.summary, "DEGRADED: warnings on b");
     assert_eq!(health.members[0].troubles, ["has 2 hints pending on other nodes"]);
     assert_eq!((health.can_lose_another, cluster.spared().as_str()), (true, "b"));
 
-    let mut view = Cluster::new().view();
     let targets = vec![TargetHints { target: "b".to_owned(), hints: 1, ..Default::default() }];
-    view.nodes[D].report.as_mut().unwrap().hints =
-        Some(HintsResponse { targets, ..Default::default() });
-    assert_eq!(super::not_in_sync(&view)["b"], "has 1 hint pending on other nodes");
+    cluster.reports[D].hints = Some(HintsResponse { targets, ..Default::default() });
+    assert_eq!(cluster.restart("").not_counted["b"], "has 1 hint pending on other nodes");
 }
 
 #[test]
@@ -330,7 +339,7 @@ fn while_a_change_waits_for_a_dead_member_only_the_quorums_of_all_versions_forbi
     let mut running = stalled(&with_d, &without_d);
     running.statuses.iter_mut().flat_map(|it| &mut it.change).for_each(|it| it.waits.clear());
     assert_eq!(running.spared(), "", "the change does not wait for the dead member");
-    // A client knows only the newest version.
+    // The collecting node may not know every live version.
     cluster.rings.remove(0);
     assert_eq!(cluster.spared(), "");
 }
@@ -346,48 +355,29 @@ fn while_n_grows_or_a_removed_node_is_in_a_version_less_can_be_lost() {
 }
 
 #[test]
-fn small_replication_factors_and_invalid_rings_allow_no_restart() {
+fn small_replication_factors_allow_no_restart() {
     let with = |ring| Cluster { rings: vec![ring], ..Cluster::new() };
     assert_eq!(with(ring(1, 2, &[0, 1, 2, 3])).restart("a").short_partitions, 1);
     let health = with(ring(1, 1, &[0, 1])).health();
     assert_eq!(health.tolerance, "No: each key has only one replica (N = 1).");
-    for invalid in [ring(1, 2, &[0, 1, 2]), ring(1, 1, &[0, 9]), ring(1, 0, &[])] {
-        assert_eq!(with(invalid).spared(), "");
-    }
-}
-
-/// The decisions about node b, which is in a ring change and not ready because of `text`.
-fn decisions(text: &str, vitals: serde_json::Value) -> ((u32, u32), bool, bool) {
-    let mut cluster = Cluster::new().kill(D).with(B, |status| {
-        (status.ready, status.not_ready_because) = (false, text.to_owned());
-        status.members[B].relay = true;
-    });
-    cluster.vitals.insert("b".to_owned(), serde_json::from_value(vitals).unwrap());
-    let coordinates = cluster.availability().coordinators().any(|name| name == "b");
-    (cluster.counts(), coordinates, cluster.health().summary.ends_with(text))
 }
 
 #[test]
-fn a_stated_cause_decides_whatever_the_text_says() {
-    let stated = |cause, text| serde_json::json!({ "not_ready": { "cause": cause, "text": text } });
-    let cases = [
-        ("disk_full", "storage is rejecting writes: the disk is too full", ((1, 1), true, false)),
-        ("ring_change", "b is joining", ((1, 0), false, false)),
-        (
-            "needs_loss_consent",
-            "waiting to replace b: --set recovery.accept_loss",
-            ((1, 1), false, true),
-        ),
-        ("other", "the node is shutting down", ((1, 1), false, false)),
-    ];
-    for (cause, released, expected) in cases {
-        for text in cases.map(|(_, text, _)| text).into_iter().chain(["reworded"]) {
-            assert_eq!(decisions(text, stated(cause, text)), expected, "{cause}: {text}");
-        }
-        let (older, newer) = (serde_json::json!({}), stated("new_cause", released));
-        for vitals in [older, newer, stated("ring_change", "an earlier state")] {
-            assert_eq!(decisions(released, vitals), expected, "{released}");
-        }
+fn the_cause_of_a_node_that_is_not_ready_decides_whatever_its_text_says() {
+    for (cause, expected) in [
+        (NotReadyCause::DiskFull, ((1, 1), true, false)),
+        (NotReadyCause::RingChange, ((1, 0), false, false)),
+        (NotReadyCause::NeedsLossConsent, ((1, 1), false, true)),
+        (NotReadyCause::Other, ((1, 1), false, false)),
+    ] {
+        let text = "b is joining";
+        let cluster = Cluster::new().kill(D).with(B, |status| {
+            (status.ready, status.not_ready_because) = (false, text.to_owned());
+            (status.not_ready_cause, status.members[B].relay) = (cause.into(), true);
+        });
+        let coordinates = cluster.availability().coordinators().any(|name| name == "b");
+        let is_summary = cluster.health().summary.ends_with(text);
+        assert_eq!((cluster.counts(), coordinates, is_summary), expected, "{cause:?}");
     }
 }
 
@@ -408,7 +398,11 @@ fn a_replica_that_may_lack_a_write_without_a_hint_is_not_in_sync() {
     assert_eq!((missed.counts(), missed.spared()), ((1, 0), "ad".into()));
     assert_eq!(missed.health().members[0].troubles, [warning]);
     assert_eq!(missed.restart("b").not_counted["a"], warning);
-    assert_eq!(missed.availability().lagging_partitions(), 0, "it counts only registers");
+    assert_eq!(
+        missed.availability().counts().unwrap().lagging_registers,
+        0,
+        "it counts only registers"
+    );
     // Either may have the only copy of a write.
     let unverified = Cluster::new().key_lag(B, A, &[], &[0]);
     assert_eq!((unverified.counts(), unverified.spared()), ((1, 0), "d".into()));
@@ -417,7 +411,7 @@ fn a_replica_that_may_lack_a_write_without_a_hint_is_not_in_sync() {
 
 #[test]
 fn a_comparison_that_a_full_disk_holds_up_does_not_count_against_the_peer() {
-    let cluster = Cluster::new().state(A, |it| it.disk = Some(DiskFault::Full));
+    let cluster = Cluster::new().state(A, |it| it.is_disk_full = true);
     let cluster = cluster.lag(A, B, &[0], &[]).lag(C, A, &[], &[0]);
     assert_eq!(cluster.availability().missing(0), ["a"]);
     assert_eq!(cluster.spared(), "ad");
@@ -444,7 +438,7 @@ fn a_slow_node_is_named_and_no_restart_relies_on_it() {
 fn the_loss_of_a_zone_is_judged_for_partitions_and_for_membership() {
     assert!(Cluster::new().zones().is_none());
     let zoned = |zones| Cluster::new().zoned(zones, 0);
-    let registers = vec![crate::types::Partition(1).registers().0];
+    let registers = vec![crate::types::Partition(1).registers().0.into()];
     let rebuilding = zoned("wxyz").state(D, |it| it.rebuilding = registers);
     for (cluster, answer, spared) in [
         (zoned("wxyz"), "Yes", "wxyz"),
@@ -453,10 +447,10 @@ fn the_loss_of_a_zone_is_judged_for_partitions_and_for_membership() {
         (zoned("wxyz").kill(D), "No: without zone w, membership would", "z"),
         (rebuilding, "No: without zone x, 1 partition would", "wz"),
     ] {
-        let (zones, all) = (cluster.zones().unwrap(), cluster.availability());
+        let (zones, all) = (cluster.zones().unwrap(), cluster.judgement());
         assert!(zones.availability.starts_with(answer), "{zones:?}");
         assert_eq!(zones.can_lose_zone, answer == "Yes");
-        let stops = |zone: &&str| can_stop(Scope::Zone(zone), cluster.view(), &all).can_restart;
+        let stops = |zone: &&str| all.can_stop(Scope::Zone(zone)).can_restart;
         assert_eq!(["w", "x", "y", "z"].into_iter().filter(stops).collect::<String>(), spared);
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::proto::FeatureLevelResponse;
+use crate::proto::{FeatureLevelResponse, NodeReport};
 
 /// What a node runs.
 #[derive(Clone, Debug, Serialize)]
@@ -29,10 +29,15 @@ pub(crate) struct ClusterLevel {
 }
 
 impl Build {
-    pub(super) fn new(version: &str, commit: Option<&str>, said: FeatureLevelResponse) -> Self {
+    pub(super) fn of(report: &NodeReport) -> Option<Self> {
+        Some(Self::new(&report.status.as_ref()?.version, &report.commit, report.features.clone()?))
+    }
+
+    fn new(version: &str, commit: &str, said: FeatureLevelResponse) -> Self {
         Self {
             version: version.to_owned(),
-            commit: commit.map(str::to_owned),
+            // The text comes from another node, and goes to terminals.
+            commit: Some(commit.to_owned()).filter(|_| is_short_hash(commit)),
             feature_level: said.feature_level,
             supported_feature_level: said.supported_level,
             required_feature_level: said.required_level,
@@ -41,11 +46,8 @@ impl Build {
     }
 
     pub(crate) fn label(&self) -> String {
-        let commit = self.commit.as_ref().map_or_else(String::new, |commit| format!("{commit}, "));
-        match self.supported_feature_level {
-            0 => format!("{} ({commit}level 0)", self.version),
-            newest => format!("{} ({commit}levels 0-{newest})", self.version),
-        }
+        let version = &self.version;
+        self.commit.as_ref().map_or_else(|| version.clone(), |it| format!("{version} ({it})"))
     }
 }
 
@@ -69,6 +71,11 @@ impl ClusterLevel {
     }
 }
 
+fn is_short_hash(commit: &str) -> bool {
+    let hash = commit.strip_suffix("-dirty").unwrap_or(commit);
+    hash.len() == 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -78,7 +85,7 @@ mod tests {
         let required_level = feature_level;
         let said =
             FeatureLevelResponse { feature_level, supported_level, required_level, blockers };
-        Build::new("0.1.0", None, said)
+        Build::new("0.1.0", "", said)
     }
 
     #[test]
@@ -87,14 +94,13 @@ mod tests {
         let level = ClusterLevel::of(builds.iter());
         assert_eq!(level.label(), "0");
         assert_eq!(level.blockers(), ["node-0 is old"]);
-        assert_eq!(builds[0].label(), "0.1.0 (level 0)");
-        assert_eq!(builds[1].label(), "0.1.0 (levels 0-1)");
     }
 
     #[test]
     fn the_label_has_the_commit_if_it_is_known() {
-        let build = Build { commit: Some("0123abc".to_owned()), ..build(3, 3, &[]) };
-        assert_eq!(build.label(), "0.1.0 (0123abc, levels 0-3)");
+        let label = |commit| Build::new("0.1.0", commit, FeatureLevelResponse::default()).label();
+        let labels = ["0123abc", "fedcba9-dirty", "", "a,\u{1b}[2Jb"].map(label);
+        assert_eq!(labels, ["0.1.0 (0123abc)", "0.1.0 (fedcba9-dirty)", "0.1.0", "0.1.0"]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use crate::proto::{ClusterView, MemberStatus, NodeReport, NodeView, StatusRespon
 
 /// How long a node has to answer one call.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Bounds a collection. A node of an older build needs several calls.
+/// Bounds a collection. A query at a client address must connect first.
 const COLLECT_WITHIN: Duration = Duration::from_secs(3);
 
 /// The result of querying one node.

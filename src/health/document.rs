@@ -2,23 +2,21 @@
 
 use serde::Serialize;
 
-use super::availability::Counts;
 use super::builds::{Build, ClusterLevel};
-use super::capacity::{Capacity, DiskDocument};
-use super::commits::Commits;
-use super::headline::headline;
-use super::refusals::Refusal;
-use super::security::{Note, SecurityWarning};
+use super::capacity::DiskDocument;
+use super::json;
 use super::under_way::UnderWay;
-use super::zones::ZoneTolerance;
 use crate::collections::ColdSort as _;
-use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
+use crate::proto::{
+    ClusterHealth, NodeHealth, NodeView, RedisRefusal, SecurityWarning, StatusResponse,
+    ZoneTolerance, node_health,
+};
 
 /// The health of a cluster.
 #[derive(Debug, Serialize)]
 pub struct Health {
     pub cluster_id: String,
-    /// Unlike the ID, it differs between clusters with the same configuration. Older builds lack it.
+    /// Unlike the ID, it differs between clusters with the same configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_fingerprint: Option<String>,
     pub cluster_name: String,
@@ -55,10 +53,10 @@ pub struct Health {
     pub(crate) security_warnings: Vec<SecurityWarning>,
     /// They change neither the verdict nor an exit code.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) redis_refusals: Vec<Refusal>,
+    pub(crate) redis_refusals: Vec<RedisRefusal>,
     /// It changes neither the verdict nor an exit code.
     #[serde(flatten)]
-    pub(crate) capacity: Capacity,
+    capacity: serde_json::Map<String, serde_json::Value>,
     /// Every member, the worst first.
     pub members: Vec<Row>,
 }
@@ -101,8 +99,6 @@ pub struct Row {
     /// A normal effect of joining, leaving or a ring change.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
-    #[serde(skip)]
-    pub(crate) parsed_note: Note,
 }
 
 /// What programs are shown of a node's own words.
@@ -162,22 +158,15 @@ fn serialize_says<S: serde::Serializer>(
 }
 
 impl Health {
-    pub(crate) fn new(verdict: ClusterHealth, counts: Option<Counts>, commits: &Commits) -> Self {
-        let headline = headline(&verdict.summary, counts);
-        let word = headline.split(':').next().unwrap_or_default();
-        let view = verdict.view.unwrap_or_default();
-        let mut members: Vec<Row> = verdict
-            .nodes
-            .into_iter()
-            .zip(&view.nodes)
-            .map(|(it, node)| row(it, node, commits))
-            .collect();
+    pub(crate) fn new(health: &ClusterHealth) -> Self {
+        let (view, asked) = (health.view(), health.view().asked());
+        let nodes = health.nodes.iter().zip(&view.nodes);
+        let mut members: Vec<Row> = nodes.map(|(it, node)| row(it, node)).collect();
         members.cold_sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
-        let asked = view.asked();
-        let flagged = members.iter().filter(|row| row.parsed_note.is_permissive());
+        let fingerprint = Some(health.cluster_fingerprint.clone());
         Self {
             cluster_id: asked.cluster_id.clone(),
-            cluster_fingerprint: None,
+            cluster_fingerprint: fingerprint.filter(|it| !it.is_empty()),
             cluster_name: asked.cluster_name.clone(),
             placement_number: asked.placement_number,
             placement_hash: asked.placement_hash.clone(),
@@ -185,39 +174,21 @@ impl Health {
             partitions: asked.partitions,
             durability: asked.durability.clone(),
             level: ClusterLevel::of(members.iter().filter_map(|row| row.build.as_ref())),
-            verdict: word.to_lowercase().replace(' ', "_"),
-            under_replicated_partitions: counts.map(|counts| counts.under_replicated),
-            unavailable_partitions: counts.map(|counts| counts.unavailable),
-            fine: verdict.healthy,
-            can_lose_another: verdict.can_lose_another,
-            summary: verdict.summary,
-            tolerance: verdict.tolerance,
-            zones: None,
-            change: UnderWay::in_view(&view),
-            permissive: flagged.map(|row| row.name.clone()).collect(),
-            security_warnings: SecurityWarning::collect(
-                members.iter().map(|row| (row.name.as_str(), row.parsed_note.clone())),
-            ),
-            redis_refusals: Vec::new(),
-            capacity: Capacity::default(),
+            verdict: health.verdict().name(),
+            under_replicated_partitions: health.partitions.map(|it| it.under_replicated),
+            unavailable_partitions: health.partitions.map(|it| it.unavailable),
+            fine: health.healthy,
+            can_lose_another: health.can_lose_another,
+            summary: health.summary.clone(),
+            tolerance: health.tolerance.clone(),
+            zones: health.zones.clone(),
+            change: UnderWay::explained(health),
+            permissive: health.permissive.clone(),
+            security_warnings: health.security_warnings.clone(),
+            redis_refusals: health.redis_refusals.clone(),
+            capacity: json::capacity(health),
             members,
         }
-    }
-
-    /// Adds the disks, and what follows from them.
-    pub(crate) fn with_capacity(mut self, capacity: Capacity) -> Self {
-        for row in &mut self.members {
-            row.disk = row.status.as_ref().and_then(|status| capacity.disk(&status.node_id));
-        }
-        Self { change: self.change.map(|it| it.explained_by(&capacity)), capacity, ..self }
-    }
-
-    /// The first line of `coterie status`.
-    pub(crate) fn headline(&self) -> String {
-        let counts = self.under_replicated_partitions.zip(self.unavailable_partitions);
-        let counts =
-            counts.map(|(under_replicated, unavailable)| Counts { under_replicated, unavailable });
-        headline(&self.summary, counts)
     }
 }
 
@@ -231,22 +202,18 @@ impl From<node_health::Grade> for Grade {
     }
 }
 
-fn row(verdict: NodeHealth, node: &NodeView, commits: &Commits) -> Row {
-    let features = node.report.as_ref().and_then(|report| report.features.clone());
+fn row(verdict: &NodeHealth, node: &NodeView) -> Row {
+    let report = node.report.as_ref();
     Row {
-        parsed_note: Note::parse(&verdict, node),
         grade: verdict.grade().into(),
-        name: verdict.name,
+        name: verdict.name.clone(),
         home: node.member().home,
-        troubles: verdict.warnings,
+        troubles: verdict.warnings.clone(),
         client_address: node.member().client_address.clone(),
         status: node.status().cloned(),
-        build: node
-            .status()
-            .zip(features)
-            .map(|(it, features)| Build::new(&it.version, commits.get(node), features)),
+        build: report.and_then(Build::of),
         clock_skew_ms: verdict.clock_skew_ms,
-        disk: None,
-        note: verdict.note,
+        disk: report.and_then(|it| it.disk).map(DiskDocument::from),
+        note: verdict.note.clone(),
     }
 }

@@ -1,39 +1,83 @@
-//! Judges a collected view: the warnings of each node, and the summary of the cluster.
+//! Judges a collected view. Everything that shows the state of the cluster starts from [`judge`].
 
-use super::availability::{Availability, Counts};
-use super::causes::Causes;
-use super::headline::NO_CLUSTER;
-use super::ports::FullPort;
-use super::replicas::{Node, pending_hints, shares_placement};
+use std::sync::Arc;
+
+use super::availability::Availability;
+use super::replicas::{Layout, Node, pending_hints, shares_placement};
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
-use super::vitals::DiskFault;
-use super::{skew, slow};
+use super::{refusals, security, skew, slow};
 use crate::proto::node_health::Grade;
-use crate::proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, Repair, StatusResponse};
-use crate::protocol::control::Cause;
-use crate::text::{count, grouped};
+use crate::proto::{
+    ClusterHealth, ClusterView, FullPort, NodeHealth, NodeReport, NodeView, PartitionCounts,
+    Repair, StatusResponse, Verdict, ZoneTolerance,
+};
+use crate::protocol::placement::Placement;
+use crate::text::{count, grouped, some_of};
 
 /// A write can reach a new replica before the placement version does, and then leaves a hint. Such
 /// hints are expected during a ring change and for this long after it.
 const HANDOFF_AFTER_CHANGE_MS: u64 = 10_000;
 
-/// Follows the name of an observer, in a warning about a node.
-pub(crate) const CANNOT_REACH: &str = " cannot reach it";
+/// If more nodes than this cannot reach a member, they share one warning.
+const OBSERVERS_MAX: usize = 6;
 
-/// Judges a cluster by the reports of its nodes, and by the availability that follows from them.
-pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHealth {
-    let (asked, change, median) = (view.asked(), UnderWay::in_view(&view), skew::median(&view));
-    let causes = availability.causes();
+/// The verdict on a cluster, and the state of each partition that it rests on.
+pub(crate) struct Judgement {
+    /// Without its capacity, which is costly to compute and changes no verdict.
+    pub(crate) health: ClusterHealth,
+    pub(crate) availability: Availability,
+}
+
+/// Judges a cluster by the reports of its nodes. `placements` are the versions that the collecting
+/// node knows, oldest first. They may be newer than the view.
+pub(crate) fn judge(view: ClusterView, placements: &[Arc<Placement>]) -> Judgement {
+    let layouts = Layout::live(&view, placements);
+    judge_layouts(view, &layouts)
+}
+
+pub(super) fn judge_layouts(view: ClusterView, layouts: &[Layout]) -> Judgement {
+    let availability = Availability::new(&view, layouts);
+    let (change, partitions) = (UnderWay::in_view(&view), availability.counts());
+    let nodes = judge_nodes(&view, &availability, change.is_some());
+    let ((verdict, cause), (tolerance, can_lose_another)) = if let Some(counts) = partitions {
+        let verdict = verdict(&view, &availability, &nodes, change.as_ref(), counts);
+        (verdict, tolerance(&view, &availability))
+    } else {
+        let (verdict, cause, tolerance) = without_placement(view.asked());
+        ((verdict, cause), (tolerance, false))
+    };
+    let ports = view.reports().filter_map(|(_, report)| report.ports.as_ref());
+    let mut health = ClusterHealth {
+        can_lose_another,
+        tolerance,
+        nodes,
+        partitions,
+        zones: ZoneTolerance::new(&view, &availability),
+        redis_refusals: refusals::merge(ports.flat_map(|it| it.redis_refusals.iter().cloned())),
+        ..ClusterHealth::default()
+    };
+    health.conclude(verdict, cause);
+    security::add_warnings(&mut health, &view);
+    health.view = Some(view);
+    Judgement { health, availability }
+}
+
+fn judge_nodes(
+    view: &ClusterView,
+    availability: &Availability,
+    is_changing: bool,
+) -> Vec<NodeHealth> {
+    let median = skew::median(view);
     let judge_node = |node: &NodeView| {
         let replica = availability.node(&node.member().name);
         let is_outside_ring = !availability.nodes().is_empty()
             && replica.is_none()
-            && !node.status().is_some_and(|it| causes.is_replacement(it));
+            && !node.status().is_some_and(StatusResponse::is_replacement);
         let mut health = if is_outside_ring {
             outsider(node)
         } else {
-            member(&view, availability, node, replica, change.is_some())
+            member(view, availability, node, replica, is_changing)
         };
         health.clock_skew_ms = node.clock_offset_ms.map(|offset| offset.saturating_sub(median));
         let warning = health.clock_skew_ms.and_then(|ms| skew::warning(ms, view.max_skew_ms));
@@ -45,29 +89,22 @@ pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHe
         health.warnings.extend(warning);
         health
     };
-    let nodes: Vec<NodeHealth> = view.nodes.iter().map(judge_node).collect();
-    let ((summary, healthy), (tolerance, can_lose_another)) = match availability.counts() {
-        Some(counts) => (
-            summary(&view, availability, &nodes, change.as_ref(), counts),
-            tolerance(&view, availability),
-        ),
-        None if causes.is_replacement(asked) && asked.cluster_id.is_empty() => {
-            let summary = format!("{NO_CLUSTER}a node is {}", asked.not_ready_because);
-            ((summary, false), (format!("No: {} serves no requests.", asked.name), false))
-        }
-        None if causes.is_replacement(asked) => {
-            let unknown = format!("Unknown: {} is not a member yet; ask another node.", asked.name);
-            let summary = format!("DEGRADED: a node is {}", asked.not_ready_because);
-            ((summary, false), (unknown, false))
-        }
-        None => {
-            let because = &asked.not_ready_because;
-            let summary =
-                format!("NOT BOOTSTRAPPED: the cluster does not serve requests yet ({because})");
-            ((summary, false), (format!("No: {} knows no cluster yet.", asked.name), false))
-        }
-    };
-    ClusterHealth { healthy, can_lose_another, summary, tolerance, nodes, view: Some(view) }
+    view.nodes.iter().map(judge_node).collect()
+}
+
+/// The verdict, its cause and the tolerance, from a node that cannot count partitions.
+fn without_placement(asked: &StatusResponse) -> (Verdict, String, String) {
+    let StatusResponse { name, not_ready_because: because, .. } = asked;
+    if !asked.is_replacement() {
+        let cause = format!("the cluster does not serve requests yet ({because})");
+        (Verdict::NotBootstrapped, cause, format!("No: {name} knows no cluster yet."))
+    } else if asked.cluster_id.is_empty() {
+        let tolerance = format!("No: {name} serves no requests.");
+        (Verdict::Unavailable, format!("a node is {because}"), tolerance)
+    } else {
+        let tolerance = format!("Unknown: {name} is not a member yet; ask another node.");
+        (Verdict::Degraded, format!("a node is {because}"), tolerance)
+    }
 }
 
 /// Whether a node's hints are so close to their bound that some may be refused already: a hint that
@@ -77,8 +114,8 @@ pub fn has_no_room(bytes: u64, bytes_max: u64) -> bool {
 }
 
 /// The reason of a replacement that names a `[recovery]` setting as its way out.
-fn needs_operator(view: &ClusterView, causes: &Causes) -> Option<String> {
-    let waiting = view.statuses().find(|it| causes.of(it).is_some_and(Cause::needs_consent));
+fn needs_operator(view: &ClusterView) -> Option<String> {
+    let waiting = view.statuses().find(|it| it.needs_consent());
     waiting.map(|status| format!("a node is {}", status.not_ready_because))
 }
 
@@ -103,7 +140,7 @@ fn member(
     replica: Option<&Node>,
     is_changing: bool,
 ) -> NodeHealth {
-    let (member, causes) = (node.member(), availability.causes());
+    let member = node.member();
     let (mut warnings, mut notes) = (Vec::new(), Vec::new());
     match member.state.as_str() {
         "alive" => {}
@@ -111,7 +148,11 @@ fn member(
         state => warnings.push(format!("{state} in gossip")),
     }
     let cut_off = view.observers(member).filter(|(_, reaches)| !reaches);
-    warnings.extend(cut_off.map(|(observer, _)| format!("{observer}{CANNOT_REACH}")));
+    let mut cut_off: Vec<String> = cut_off.map(|(observer, _)| observer.to_owned()).collect();
+    if cut_off.len() > OBSERVERS_MAX {
+        cut_off = vec![count(cut_off.len() as u64, "node")];
+    }
+    warnings.extend(cut_off.iter().map(|observer| format!("{observer} cannot reach it")));
     let grade = match node.status() {
         None if node.is_unverified() && warnings.is_empty() => {
             let error = &node.error;
@@ -124,27 +165,24 @@ fn member(
             Grade::Down
         }
         Some(status) => {
-            if is_changing && member.home && causes.waits_for_ring_change(status) {
+            if is_changing && member.home && status.waits_for_ring_change() {
                 notes.push(status.not_ready_because.clone());
             } else if !status.ready {
                 warnings.push(format!("not ready: {}", status.not_ready_because));
             }
-            warnings.extend(own_troubles(view.asked(), status, causes));
+            warnings.extend(own_troubles(view.asked(), status));
             Grade::Fine
         }
     };
     match replica {
         Some(replica) if member.home => {
-            if node.status().is_some_and(|status| status.ready) {
-                warnings.extend(replica_troubles(replica));
-            }
-            warnings.extend(replica.namesake.map(namesake_warning));
+            warnings.extend(node.report.iter().flat_map(reported_troubles));
             warnings.extend(slow::warning(&replica.slow_according_to));
             let list = if expects_hints(view, is_changing) { &mut notes } else { &mut warnings };
             list.extend((replica.pending_hints > 0).then(|| pending_hints(replica.pending_hints)));
             list.extend(availability.missed_writes(&replica.name));
         }
-        Some(_) if !node.status().is_some_and(|it| causes.is_replacement(it)) => {
+        Some(_) if !node.status().is_some_and(StatusResponse::is_replacement) => {
             warnings.push("has the name of a member, but another node ID".to_owned());
         }
         Some(_) | None => {}
@@ -153,7 +191,7 @@ fn member(
     NodeHealth { name, grade, warnings, note, clock_skew_ms: None }
 }
 
-fn namesake_warning(address: std::net::SocketAddr) -> String {
+fn namesake_warning(address: &str) -> String {
     format!(
         "meets another cluster of the same name at {address}: stop the node that started on an \
          empty or foreign data directory, and start it on an empty one with a running member in \
@@ -161,20 +199,26 @@ fn namesake_warning(address: std::net::SocketAddr) -> String {
     )
 }
 
-/// What makes a node refuse requests although it is ready.
-fn replica_troubles(replica: &Node) -> impl Iterator<Item = String> {
-    let full = (replica.disk_fault == Some(DiskFault::Full))
-        .then_some("has a full disk (storage.min_free)");
-    let unconfirmed = (!replica.is_confirmed)
-        .then_some("serves no strict requests until a majority has confirmed it");
-    let others = unconfirmed.into_iter().chain(replica.clock_fault.map(skew::refusal));
-    let ports = replica.full_ports.iter().map(FullPort::warning);
-    full.into_iter().chain(others).map(str::to_owned).chain(ports)
+/// What makes a member refuse requests although it is ready, and a namesake that it has met.
+fn reported_troubles(report: &NodeReport) -> Vec<String> {
+    let mut troubles = Vec::new();
+    let is_ready = report.status.as_ref().is_some_and(|status| status.ready);
+    if let Some(replica) = report.replica.as_ref().filter(|_| is_ready) {
+        let full = replica.is_disk_full.then_some("has a full disk (storage.min_free)");
+        let unconfirmed = (!replica.is_confirmed)
+            .then_some("serves no strict requests until a majority has confirmed it");
+        let all = [full, unconfirmed, skew::refusal(replica.clock())];
+        troubles.extend(all.into_iter().flatten().map(str::to_owned));
+        troubles.extend(report.ports.iter().flat_map(|it| &it.full).map(FullPort::warning));
+    }
+    let namesake = &report.peers().namesake;
+    troubles.extend((!namesake.is_empty()).then(|| namesake_warning(namesake)));
+    troubles
 }
 
-fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes) -> Vec<String> {
+fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> {
     let mut troubles = Vec::new();
-    if !shares_placement(asked, status) && !causes.is_replacement(status) {
+    if !shares_placement(asked, status) && !status.is_replacement() {
         troubles.push(format!("has a different placement (version {})", status.placement_number));
     }
     if !status.rebuilding.is_empty() {
@@ -202,23 +246,23 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes
     };
     if let Some(repair) = status.repair.as_ref().filter(rebuilds) {
         let partitions = count(repair.partitions, "partition");
-        let (left, from) = (grouped(repair.rebuilding), repair.waits_for.join(", "));
+        let (left, from) = (grouped(repair.rebuilding), some_of(&repair.waits_for, ", "));
         troubles.push(format!("is rebuilding {left} of {partitions}, waiting for {from}"));
     }
     troubles
 }
 
-/// The summary, and whether the cluster is healthy.
-fn summary(
+/// The verdict, and its cause.
+fn verdict(
     view: &ClusterView,
     availability: &Availability,
     nodes: &[NodeHealth],
     change: Option<&UnderWay>,
-    counts: Counts,
-) -> (String, bool) {
+    counts: PartitionCounts,
+) -> (Verdict, String) {
     let names = |select: &dyn Fn(&NodeHealth) -> bool| {
         let selected = nodes.iter().filter(|node| select(node));
-        selected.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
+        some_of(&selected.map(|node| node.name.clone()).collect::<Vec<_>>(), ", ")
     };
     let down = names(&|node| node.grade() == Grade::Down);
     let impaired = names(&|node| node.grade() == Grade::Impaired);
@@ -230,36 +274,36 @@ fn summary(
     let groups: Vec<String> = groups.map(|(label, names)| format!("{label}{names}")).collect();
     let rule =
         if availability.needs_two_zones() { " in two zones (replication.min_zones)" } else { "" };
-    let cause = needs_operator(view, availability.causes())
-        .or_else(|| (!groups.is_empty()).then(|| groups.join("; ")))
-        .or_else(|| {
-            (counts.unavailable > 0).then(|| format!("too few replicas are in sync{rule}"))
-        });
-    // The target of a hint is unknown if its holder was queried at its client address.
+    let cause =
+        needs_operator(view).or_else(|| (!groups.is_empty()).then(|| groups.join("; "))).or_else(
+            || (counts.unavailable > 0).then(|| format!("too few replicas are in sync{rule}")),
+        );
+    // A hint for a node outside the ring is no warning about any member.
     let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0)
         || nodes.iter().any(|node| !node.note.is_empty());
     let all = match nodes.len() {
         1 => "the only node is healthy".to_owned(),
         all => format!("all {all} nodes are healthy"),
     };
-    let summary = match (cause, change) {
-        (Some(cause), _) => format!("DEGRADED: {}{cause}", counts.outage()),
+    // What remains is a normal effect of a ring change, if one has just ended.
+    let settling = if expects_hints(view, false) { Verdict::Changing } else { Verdict::Degraded };
+    match (cause, change) {
+        (Some(cause), _) if counts.unavailable > 0 => (Verdict::Unavailable, cause),
+        (Some(cause), _) => (Verdict::Degraded, cause),
         (None, Some(change)) => {
-            format!("CHANGING: {all}, and the ring is changing {}", change.way())
+            (Verdict::Changing, format!("{all}, and the ring is changing {}", change.way()))
         }
         (None, None) if !moving.is_empty() => {
-            format!("CHANGING: {all}; joining or leaving: {moving}")
+            (Verdict::Changing, format!("{all}; joining or leaving: {moving}"))
         }
-        (None, None) if has_hints && expects_hints(view, false) => {
-            format!("CHANGING: {all}, and hints from the ring change are being delivered")
+        (None, None) if has_hints && settling == Verdict::Changing => {
+            (settling, format!("{all}, and hints from the ring change are being delivered"))
         }
-        (None, None) if has_hints => "DEGRADED: hints are pending".to_owned(),
+        (None, None) if has_hints => (settling, "hints are pending".to_owned()),
         (None, None) if counts.under_replicated > 0 => match availability.comparison() {
-            Some(what) if expects_hints(view, false) => format!("CHANGING: replicas {what}"),
-            Some(what) => format!("DEGRADED: replicas {what}"),
-            None => "DEGRADED: some replicas are not in sync".to_owned(),
+            Some(what) => (settling, format!("replicas {what}")),
+            None => (Verdict::Degraded, "some replicas are not in sync".to_owned()),
         },
-        (None, None) => return (format!("OK: {all}"), true),
-    };
-    (summary, false)
+        (None, None) => (Verdict::Ok, all),
+    }
 }

@@ -1,7 +1,8 @@
-use super::{Availability, Grade, Health};
+use super::replicas::Layout;
+use super::{Grade, Health};
 use crate::proto::{
-    Change, ClusterHealth, ClusterView, Counters, Left, MemberStatus, NodeReport, Repair,
-    RingMember, RingResponse, StatusResponse, Wait,
+    Change, ClusterHealth, ClusterView, Counters, Left, MemberStatus, NodeReport, NotReadyCause,
+    Repair, RingMember, RingResponse, SecurityState, StatusResponse, Wait,
 };
 
 /// The view of the first node, if only these nodes answer.
@@ -15,7 +16,7 @@ fn view(answers: &[StatusResponse]) -> ClusterView {
 }
 
 fn judge(answers: &[StatusResponse]) -> Health {
-    Health::new(verdict(view(answers)), None, &super::Commits::default())
+    Health::new(&verdict(view(answers)))
 }
 
 /// Judges a cluster with one partition, which the first N members replicate.
@@ -25,8 +26,8 @@ fn verdict(view: ClusterView) -> ClusterHealth {
     let members = members.into_iter().filter(|it| it.home).map(member).collect();
     let homes = (0..replicas).collect();
     let ring = RingResponse { replicas, partitions: 1, members, homes, ..RingResponse::default() };
-    let availability = Availability::with_ring(&view, (placement_number > 0).then_some(&ring));
-    super::judge(view, &availability)
+    let layout = (placement_number > 0).then(|| Layout::of_ring(&ring));
+    super::judge::judge_layouts(view, layout.as_slice()).health
 }
 
 fn member(name: &str) -> MemberStatus {
@@ -100,6 +101,7 @@ fn a_replacement_that_needs_an_operator_is_the_summary_whichever_node_is_asked()
     cluster[2].cluster_id = "known".to_owned();
     (cluster[2].ready, cluster[2].placement_number) = (false, 0);
     cluster[2].not_ready_because = why.to_owned();
+    cluster[2].set_not_ready_cause(NotReadyCause::NeedsLossConsent);
     for _ in 0..cluster.len() {
         let health = judge(&cluster);
         assert!(!health.fine);
@@ -243,6 +245,7 @@ fn with_newcomer(in_ring: bool, reason: &str) -> Vec<StatusResponse> {
     let (name, node_id, not_ready_because) = ("node-3".into(), "node-3".into(), reason.into());
     let first = cluster[0].clone();
     cluster.push(StatusResponse { name, node_id, ready: false, not_ready_because, ..first });
+    cluster[3].set_not_ready_cause(NotReadyCause::RingChange);
     for status in &mut cluster {
         status.members.push(MemberStatus { home: in_ring, relay: true, ..member("node-3") });
         let live = ["1:0a", "2:0b"].map(str::to_owned)[..=usize::from(in_ring)].to_vec();
@@ -283,7 +286,8 @@ fn hints_are_no_warning_during_a_ring_change_and_shortly_after_it() {
 
 #[test]
 fn a_joining_node_that_fails_is_degraded() {
-    let cluster = with_newcomer(true, "storage is rejecting writes");
+    let mut cluster = with_newcomer(true, "the node has failed");
+    cluster[3].set_not_ready_cause(NotReadyCause::Other);
     assert_eq!(judge(&cluster).summary, "DEGRADED: warnings on node-3");
     assert_eq!(judge(&cluster[..3]).summary, "DEGRADED: down: node-3");
 }
@@ -331,9 +335,11 @@ fn the_wrong_clock_is_named_whichever_node_is_asked() {
 #[test]
 fn permissive_nodes_are_flagged_and_the_cluster_stays_healthy() {
     let ids = ["node-0".to_owned(), "node-2".to_owned()];
-    let view = view(&cluster());
-    let notes = super::SecurityNotes::new(&view.nodes, &ids, &std::collections::BTreeMap::new(), 0);
-    let health = Health::new(notes.add_to(verdict(view)), None, &super::Commits::default());
+    let mut view = view(&cluster());
+    for (at, report) in view.nodes.iter_mut().flat_map(|it| &mut it.report).enumerate() {
+        report.security = Some(SecurityState { is_permissive: at != 1, ..Default::default() });
+    }
+    let health = Health::new(&verdict(view));
     let summary = "OK: all 3 nodes are healthy; security is PERMISSIVE on node-0, node-2";
     assert_eq!((health.fine, health.summary.as_str()), (true, summary));
     assert_eq!(health.permissive, ids);

@@ -32,10 +32,9 @@ impl Lag {
         let mut this = Self::default();
         for (at, node) in nodes.iter().enumerate() {
             for (peer, lag) in &node.replica_lag {
-                let missed = split(&lag.missed, lag.missed_keys);
-                let unverified = split(&lag.unverified, lag.unverified_keys);
-                this.registers.add((at, node), *peer, missed.0, unverified.0);
-                this.ordinary.add((at, node), *peer, missed.1, unverified.1);
+                let (missed, unverified) = (&lag.missed_registers, &lag.unverified_registers);
+                this.registers.add((at, node), *peer, missed, unverified);
+                this.ordinary.add((at, node), *peer, &lag.missed_keys, &lag.unverified_keys);
             }
         }
         this
@@ -83,13 +82,13 @@ impl Lag {
 
 impl SpaceLag {
     /// Adds what one node says about a peer.
-    fn add(&mut self, (at, node): (usize, &Node), peer: usize, missed: &[u16], unverified: &[u16]) {
+    fn add(&mut self, (at, node): (usize, &Node), peer: usize, missed: &[u32], unverified: &[u32]) {
         for &partition in missed.iter().chain(unverified) {
-            let partition = usize::from(partition);
+            let partition = partition as usize;
             self.unverified.extend([(at, partition, peer), (peer, partition, at)]);
         }
         if is_sound(node) {
-            self.missed.extend(missed.iter().map(|&it| (peer, usize::from(it))));
+            self.missed.extend(missed.iter().map(|&it| (peer, it as usize)));
         }
     }
 
@@ -104,11 +103,6 @@ impl SpaceLag {
         let mut peers = self.unverified.range((at, partition, 0)..(at, partition + 1, 0));
         has_missed(at) || peers.any(|&(_, _, peer)| counts(peer) && !has_missed(peer))
     }
-}
-
-/// The partitions of a list that are about registers, and those about ordinary keys.
-fn split(partitions: &[u16], keys: usize) -> (&[u16], &[u16]) {
-    partitions.split_at(partitions.len().saturating_sub(keys))
 }
 
 /// A comparison with any other node may never end, which must not count against its peers.

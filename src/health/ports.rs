@@ -1,7 +1,6 @@
 //! Ports that refuse clients because they are at their connection limit.
 
-use serde::{Deserialize, Serialize};
-
+use crate::proto::FullPort;
 use crate::text::count;
 
 /// A port for clients. Both Redis listeners share one limit.
@@ -9,14 +8,6 @@ use crate::text::count;
 pub(crate) enum ClientPort {
     Grpc,
     Redis,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct FullPort {
-    /// A [`ClientPort::label`]. It is text, so that a later build can add ports.
-    port: String,
-    connections_max: u64,
 }
 
 impl ClientPort {

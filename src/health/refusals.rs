@@ -3,53 +3,31 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
-
 use crate::collections::{ColdSort as _, SmallMap};
+use crate::proto::RedisRefusal;
 use crate::sync::lock;
 
 const RECENT: Duration = Duration::from_secs(3600);
-/// The list travels in response metadata, which has room for a few kilobytes.
+/// A longer list would push the rest of `status` off the screen.
 pub(crate) const LISTED_MAX: usize = 8;
-
-/// The refusals of one command for one reason. The other fields describe the latest.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Refusal {
-    pub(crate) reason: String,
-    /// Empty if the request was not parsed, or its name may be data.
-    pub(crate) command: String,
-    /// Each node restarts its count after an hour without such a refusal.
-    pub(crate) count: u64,
-    pub(crate) age_ms: u64,
-    pub(crate) message: String,
-    pub(crate) setting: Option<String>,
-    /// The client's address.
-    pub(crate) client: String,
-    pub(crate) name: String,
-    pub(crate) library: String,
-    pub(crate) user: String,
-    /// Whether libraries provoke it routinely. It then displaces no other, and only JSON shows it.
-    pub(crate) is_probe: bool,
-}
 
 /// One node's refusals by reason and command. Both have a bounded number of values.
 #[derive(Default)]
-pub(crate) struct RecentRefusals(Mutex<SmallMap<(String, String), (Instant, Refusal)>>);
+pub(crate) struct RecentRefusals(Mutex<SmallMap<(String, String), (Instant, RedisRefusal)>>);
 
 impl RecentRefusals {
     /// Returns whether it starts a count.
-    pub(crate) fn add(&self, refusal: Refusal) -> bool {
+    pub(crate) fn add(&self, refusal: RedisRefusal) -> bool {
         let (key, mut all) = ((refusal.reason.clone(), refusal.command.clone()), lock(&self.0));
         let count =
             all.get(&key).filter(|it| it.0.elapsed() < RECENT).map_or(0, |it| it.1.count) + 1;
-        all.insert(key, (Instant::now(), Refusal { count, ..refusal }));
+        all.insert(key, (Instant::now(), RedisRefusal { count, ..refusal }));
         count == 1
     }
 
-    pub(crate) fn list(&self) -> Vec<Refusal> {
+    pub(crate) fn list(&self) -> Vec<RedisRefusal> {
         let all = lock(&self.0);
-        merge(all.values().filter(|it| it.0.elapsed() < RECENT).map(|(at, refusal)| Refusal {
+        merge(all.values().filter(|it| it.0.elapsed() < RECENT).map(|(at, refusal)| RedisRefusal {
             age_ms: u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX),
             ..refusal.clone()
         }))
@@ -58,10 +36,10 @@ impl RecentRefusals {
 
 /// Adds up those with the same reason and command. The latest come first, but each reason has an
 /// entry before any has a second.
-pub(crate) fn merge(all: impl Iterator<Item = Refusal>) -> Vec<Refusal> {
-    let mut all: Vec<Refusal> = all.collect();
+pub(crate) fn merge(all: impl Iterator<Item = RedisRefusal>) -> Vec<RedisRefusal> {
+    let mut all: Vec<RedisRefusal> = all.collect();
     all.cold_sort_by_key(|it| it.age_ms);
-    let mut merged = Vec::<(usize, Refusal)>::new();
+    let mut merged = Vec::<(usize, RedisRefusal)>::new();
     for refusal in all {
         let of_reason =
             merged.iter_mut().map(|it| &mut it.1).filter(|it| it.reason == refusal.reason);

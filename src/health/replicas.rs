@@ -1,18 +1,16 @@
 //! Turns the reports of a view into what availability is computed from: the placement, what each
 //! member can serve, and which members it reaches.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
 
-use super::causes::Causes;
-use super::ports::FullPort;
 use super::slow;
-use super::vitals::{DiskFault, PeerLag, ReplicaState, Vitals};
 use crate::collections::SmallSet;
-use crate::proto::{ClusterView, NodeView, RingResponse, StatusResponse};
-use crate::protocol::control::Cause;
-use crate::protocol::expiry::ClockFault;
+use crate::proto::{
+    ClusterView, NodeReport, NodeView, NotReadyCause, PeerLag, ReplicaState, StatusResponse,
+};
 use crate::protocol::placement::Placement;
 use crate::text::count;
 use crate::types::Partition;
@@ -80,11 +78,6 @@ pub(super) struct Node {
     pub(super) replica_lag: Vec<(usize, PeerLag)>,
     /// The names of the nodes that find it slow. Empty if it does not count as slow.
     pub(super) slow_according_to: Vec<String>,
-    pub(super) disk_fault: Option<DiskFault>,
-    pub(super) clock_fault: Option<ClockFault>,
-    pub(super) full_ports: Vec<FullPort>,
-    /// See [`Vitals::namesake`].
-    pub(super) namesake: Option<std::net::SocketAddr>,
     /// Whether it reaches each of the nodes, itself included.
     pub(super) reaches: Vec<bool>,
     /// Whether other members have reported, and none of them reaches it.
@@ -126,6 +119,14 @@ pub(super) enum Rebuilding {
 }
 
 impl Layout {
+    /// Those of the collecting node's `placements` that were live when it took its status.
+    pub(super) fn live(view: &ClusterView, placements: &[Arc<Placement>]) -> Vec<Self> {
+        let live = view.asked().change.as_ref().map_or(&[][..], |change| &change.live);
+        let was_live = |placement: &&Arc<Placement>| live.contains(&placement.tag.to_string());
+        let is_outdated = !live.is_empty() && !placements.iter().any(|it| was_live(&it));
+        placements.iter().filter(|it| is_outdated || was_live(it)).map(|it| Self::new(it)).collect()
+    }
+
     pub(crate) fn new(placement: &Placement) -> Self {
         Self {
             tag: placement.tag.to_string(),
@@ -136,20 +137,18 @@ impl Layout {
         }
     }
 
-    /// The newest version, as the `Ring` call returns it. `None` if the response is inconsistent.
-    pub(crate) fn of_ring(ring: &RingResponse) -> Option<Self> {
+    /// A version whose replicas a test has chosen.
+    #[cfg(test)]
+    pub(super) fn of_ring(ring: &crate::proto::RingResponse) -> Self {
         let factor = ring.replicas as usize;
         let table: Vec<usize> = ring.homes.iter().map(|&member| member as usize).collect();
-        let is_valid = !table.is_empty()
-            && table.len() == ring.partitions as usize * factor
-            && table.iter().all(|&member| member < ring.members.len());
-        is_valid.then(|| Self {
+        Self {
             tag: format!("{}:{}", ring.number, ring.hash),
             members: ring.members.iter().map(|member| member.name.clone()).collect(),
             zones: ring.members.iter().map(|member| member.zone.clone()).collect(),
             factor,
             table,
-        })
+        }
     }
 
     fn zone_of(&self, name: &str) -> Option<&String> {
@@ -189,9 +188,9 @@ impl Rebuilding {
             || status.counters.unwrap_or_default().partitions_lost > 0
             || status.repair.as_ref().is_some_and(|repair| repair.rebuilding > 0);
         match state.map(|state| &state.rebuilding) {
-            Some(these) if !these.is_empty() => {
-                Self::These(these.iter().copied().map(Partition).collect())
-            }
+            Some(these) if !these.is_empty() => Self::These(
+                these.iter().filter_map(|&it| it.try_into().ok()).map(Partition).collect(),
+            ),
             None if is_rebuilding => Self::Unknown,
             Some(_) | None => Self::Nothing,
         }
@@ -199,12 +198,7 @@ impl Rebuilding {
 }
 
 impl Nodes {
-    pub(super) fn new(
-        view: &ClusterView,
-        layouts: &[Layout],
-        vitals: &BTreeMap<String, Vitals>,
-        causes: &Causes,
-    ) -> Self {
+    pub(super) fn new(view: &ClusterView, layouts: &[Layout]) -> Self {
         let names: SmallSet<&str> =
             layouts.iter().flat_map(|layout| &layout.members).map(String::as_str).collect();
         let names: Vec<&str> = names.into_iter().collect();
@@ -219,7 +213,7 @@ impl Nodes {
             Version { factor: layout.factor, zones: zones.collect(), table }
         };
         let members: Vec<_> = names.iter().map(|name| view.ring_member(name)).collect();
-        let reports = Reports { view, layouts, vitals, causes, members: &members };
+        let reports = Reports { view, layouts, members: &members };
         let named = names.iter().zip(members.iter().copied());
         let node = |((name, member), reaches): ((&&str, _), _)| Node {
             reaches,
@@ -241,8 +235,6 @@ impl Node {
 struct Reports<'a> {
     view: &'a ClusterView,
     layouts: &'a [Layout],
-    vitals: &'a BTreeMap<String, Vitals>,
-    causes: &'a Causes,
     /// In the order of [`Nodes::nodes`]. `None` if the view has no node with the member's node ID.
     members: &'a [Option<&'a NodeView>],
 }
@@ -255,7 +247,7 @@ impl Reports<'_> {
         let mut node = Node {
             name: name.to_owned(),
             zone: zone.cloned().unwrap_or_default(),
-            needs_two_zones: member.and_then(|it| needs_two_zones(it, self.vitals)),
+            needs_two_zones: member.and_then(needs_two_zones),
             evidence: match member {
                 _ if own.is_some() => Evidence::Report,
                 Some(member) if member.is_unverified() => Evidence::Connection,
@@ -268,8 +260,8 @@ impl Reports<'_> {
             writes,
             ..Node::default()
         };
-        match (member, own) {
-            (Some(member), Some(status)) => self.add_report(&mut node, member, status),
+        match (member, member.and_then(|it| it.report.as_ref()).zip(own)) {
+            (Some(_), Some((report, status))) => self.add_report(&mut node, report, status),
             (Some(member), None) => {
                 node.problem = Some(format!("is not responding: {}", member.error));
                 if self.is_running_unseen(member) {
@@ -284,31 +276,24 @@ impl Reports<'_> {
         node
     }
 
-    fn add_report(&self, node: &mut Node, member: &NodeView, status: &StatusResponse) {
-        let vitals = self.vitals_of(member);
-        node.replica_lag = vitals.map(|it| self.replica_lag(it)).unwrap_or_default();
-        node.slow_according_to = self.slow_according_to(member);
-        let state = vitals.and_then(|vitals| vitals.replica.as_ref());
-        let has_refused = self.causes.of(status) == Some(Cause::DiskFull);
-        let is_up = status.ready || has_refused;
-        let is_replica = is_up || self.causes.waits_for_ring_change(status);
-        node.disk_fault = state.and_then(|it| it.disk).or(has_refused.then_some(DiskFault::Full));
-        node.clock_fault = vitals.and_then(|it| it.clock_fault);
-        node.namesake = vitals.and_then(|it| it.namesake);
-        node.full_ports = vitals.map(|it| it.full_ports.clone()).unwrap_or_default();
+    fn add_report(&self, node: &mut Node, report: &NodeReport, status: &StatusResponse) {
+        let (asked, state) = (self.view.asked(), report.replica.as_ref());
+        node.replica_lag = self.replica_lag(report);
+        node.slow_according_to = self.slow_according_to(&status.node_id);
         node.is_confirmed = state.is_none_or(|state| state.is_confirmed);
-        let is_listed = vitals.is_some_and(|it| !it.is_brief);
-        node.rebuilding = Rebuilding::new(status, state.filter(|_| is_listed));
-        node.coordinates = if is_up { self.role(node) } else { Coordinates::Nothing };
-        node.serves = match node.disk_fault {
-            None if is_replica => Serves::Everything,
-            Some(DiskFault::Full) if is_replica => Serves::Reads,
-            None | Some(DiskFault::Full | DiskFault::Unreadable) => Serves::Nothing,
+        node.rebuilding = Rebuilding::new(status, state);
+        let is_replica = status.is_up() || status.waits_for_ring_change();
+        let is_full = state.is_some_and(|it| it.is_disk_full)
+            || status.not_ready_cause() == NotReadyCause::DiskFull;
+        let fails_reads = state.is_some_and(|it| it.is_disk_unreadable);
+        node.coordinates = if status.is_up() { self.role(node) } else { Coordinates::Nothing };
+        node.serves = match (is_replica && !fails_reads, is_full) {
+            (true, false) => Serves::Everything,
+            (true, true) => Serves::Reads,
+            (false, _) => Serves::Nothing,
         };
-        let (asked, failed_reads) =
-            (self.view.asked(), status.counters.unwrap_or_default().store_reads_failed);
-        let is_unreadable =
-            node.disk_fault == Some(DiskFault::Unreadable) || (state.is_none() && failed_reads > 0);
+        let failed_reads = status.counters.unwrap_or_default().store_reads_failed;
+        let is_unreadable = fails_reads || (state.is_none() && failed_reads > 0);
         let is_placed = shares_placement(asked, status);
         node.is_dependable = is_replica
             && !is_unreadable
@@ -317,7 +302,7 @@ impl Reports<'_> {
             && node.slow_according_to.is_empty();
         node.problem = if !is_replica {
             Some(format!("is not ready: {}", status.not_ready_because))
-        } else if node.disk_fault == Some(DiskFault::Full) {
+        } else if is_full {
             Some("has a full disk".to_owned())
         } else if is_unreadable {
             Some("could not read its disk".to_owned())
@@ -331,15 +316,18 @@ impl Reports<'_> {
         };
     }
 
-    fn replica_lag(&self, vitals: &Vitals) -> Vec<(usize, PeerLag)> {
-        let lag = |at: usize| vitals.replica_lag.get(&self.members[at]?.member().node_id);
-        (0..self.members.len()).filter_map(|at| Some((at, lag(at)?.clone()))).collect()
+    fn replica_lag(&self, report: &NodeReport) -> Vec<(usize, PeerLag)> {
+        let position = |id: &str| {
+            self.members.iter().position(|it| it.is_some_and(|it| it.member().node_id == id))
+        };
+        let lag = report.peers().lag.iter();
+        lag.filter_map(|lag| Some((position(&lag.node_id)?, lag.clone()))).collect()
     }
 
-    fn slow_according_to(&self, node: &NodeView) -> Vec<String> {
+    fn slow_according_to(&self, node_id: &str) -> Vec<String> {
         let members = self.members.iter().flatten();
-        let reports = members.filter_map(|it| Some((it.member(), self.vitals_of(it)?)));
-        slow::witnesses(&node.member().node_id, &reports.collect::<Vec<_>>())
+        let reports = members.filter_map(|it| Some((it.member(), it.report.as_ref()?)));
+        slow::witnesses(node_id, &reports.collect::<Vec<_>>())
     }
 
     /// Whether a node sent no report only because the collecting node has no way to ask it.
@@ -376,26 +364,17 @@ impl Reports<'_> {
     }
 
     fn pending_hints(&self, target: &str) -> u64 {
-        let held = |holder: &NodeView| {
-            if let Some(counted) = &holder.report.as_ref()?.hints {
-                return counted.targets.iter().find(|it| it.target == target).map(|it| it.hints);
-            }
-            self.vitals_of(holder)?.hints.get(target).map(|hints| hints.count)
+        let held = |(_, report): (_, &NodeReport)| {
+            let targets = report.hints.as_ref().map_or(&report.peers().hints, |it| &it.targets);
+            targets.iter().find(|it| it.target == target).map(|it| it.hints)
         };
-        self.view.nodes.iter().filter_map(held).sum()
-    }
-
-    /// Vitals come with a report, and are brief if it was direct. Any others are from an earlier call.
-    fn vitals_of(&self, node: &NodeView) -> Option<&Vitals> {
-        let vitals = self.vitals.get(&node.member().node_id);
-        vitals.filter(|it| node.report.is_some() && (!node.direct || it.is_brief))
+        self.view.reports().filter_map(held).sum()
     }
 }
 
 /// Whether a node has `replication.min_zones = 2`, if that is known.
-pub(super) fn needs_two_zones(node: &NodeView, vitals: &BTreeMap<String, Vitals>) -> Option<bool> {
-    node.report.as_ref()?;
-    vitals.get(&node.member().node_id).map(|it| it.needs_two_zones)
+pub(super) fn needs_two_zones(node: &NodeView) -> Option<bool> {
+    Some(node.report.as_ref()?.replica.as_ref()?.needs_two_zones)
 }
 
 /// Whether each node reaches each other. If it has not reported, the other end's view of the link is

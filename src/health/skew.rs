@@ -1,8 +1,7 @@
 //! Clock skew: each node's clock against the median clock of the cluster.
 
 use crate::collections::ColdSort as _;
-use crate::proto::ClusterView;
-use crate::protocol::expiry::ClockFault;
+use crate::proto::{ClockProblem, ClusterView};
 use crate::text::coarse;
 
 /// A synchronized clock is never this far off.
@@ -34,14 +33,15 @@ pub(super) fn warning(skew_ms: i64, max_ms: u64) -> Option<String> {
 }
 
 /// The warning for a node that is unsure of the time.
-pub(super) fn refusal(fault: ClockFault) -> &'static str {
-    match fault {
-        ClockFault::Unconfirmed => "refuses TTLs until a majority has confirmed the time",
-        ClockFault::Stepped => "refuses new TTLs for up to 10s because its clock jumped forward",
-        ClockFault::Disputed => {
+pub(super) fn refusal(problem: ClockProblem) -> Option<&'static str> {
+    Some(match problem {
+        ClockProblem::None => return None,
+        ClockProblem::Unconfirmed => "refuses TTLs until a majority has confirmed the time",
+        ClockProblem::Stepped => "refuses new TTLs for up to 10s because its clock jumped forward",
+        ClockProblem::Disputed => {
             "refuses TTLs because no majority of clocks agrees: synchronize them"
         }
-    }
+    })
 }
 
 /// Formats a skew for a table: `0ms`, `+350ms`, `-90s`.

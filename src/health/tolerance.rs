@@ -3,7 +3,7 @@
 use super::availability::Availability;
 use crate::proto::ClusterView;
 use crate::protocol::quorum::majority;
-use crate::text::count;
+use crate::text::{count, some_of};
 
 /// The answer as a sentence, and whether it is yes.
 pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (String, bool) {
@@ -16,8 +16,8 @@ pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (Str
     let rule = if availability.needs_two_zones() { ", or only one zone" } else { "" };
     let sentence = match spare {
         0 if availability.spare_nodes() > 0 => {
-            let unverified: Vec<&str> = availability.unverified().collect();
-            format!("Unknown: could not query {}.", unverified.join(", "))
+            let unverified: Vec<String> = availability.unverified().map(str::to_owned).collect();
+            format!("Unknown: could not query {}.", some_of(&unverified, ", "))
         }
         0 if replicas == 1 => "No: each key has only one replica (N = 1).".to_owned(),
         0 => format!(
@@ -38,11 +38,15 @@ pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (Str
 
 /// Names the nodes through which requests fail, unless they fail through all.
 fn outage(view: &ClusterView, availability: &Availability, unavailable: u32) -> String {
-    let (serving, failing): (Vec<&str>, Vec<&str>) = availability
+    let (serving, failing): (Vec<String>, Vec<String>) = availability
         .coordinators()
+        .map(str::to_owned)
         .partition(|name| availability.unavailable_through(name).is_empty());
-    let through =
-        if serving.is_empty() { String::new() } else { format!(" through {}", failing.join(", ")) };
+    let through = if serving.is_empty() {
+        String::new()
+    } else {
+        format!(" through {}", some_of(&failing, ", "))
+    };
     let partitions = count(unavailable.into(), "partition");
     let mut sentences =
         vec![format!("No: requests{through} already miss a quorum in {partitions}.")];
@@ -51,8 +55,7 @@ fn outage(view: &ClusterView, availability: &Availability, unavailable: u32) -> 
     if others.clone().next().is_some() && !others.any(|member| member.reachable) {
         sentences.push(format!("{} answered, and it reaches no other member.", asked.name));
     }
-    let causes = availability.causes();
-    if !view.statuses().any(|it| causes.is_replacement(it) || !it.rebuilding.is_empty()) {
+    if !view.statuses().any(|it| it.is_replacement() || !it.rebuilding.is_empty()) {
         sentences.push("No acknowledged write is lost while the disks are intact.".to_owned());
     }
     sentences.join(" ")

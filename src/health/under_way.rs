@@ -4,8 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::capacity::Capacity;
-use crate::proto::{ClusterView, NodeView, StatusResponse, Wait};
+use crate::proto::{Capacity, ClusterHealth, ClusterView, NodeView, StatusResponse, Wait};
 use crate::text::{coarse, grouped};
 
 /// A change that is under way.
@@ -84,10 +83,20 @@ impl UnderWay {
         Some(sum)
     }
 
+    /// The change of a verdict.
+    pub(super) fn explained(health: &ClusterHealth) -> Option<Self> {
+        Some(Self::in_view(health.view())?.explained_by(health.capacity()))
+    }
+
+    /// The transfers that remain. Each old replica of a partition that moves makes one.
+    pub(super) fn transfers_left(&self) -> u64 {
+        self.partitions_left
+    }
+
     /// The same, with remedies that take disk space and healing into account.
     pub(crate) fn explained_by(mut self, capacity: &Capacity) -> Self {
         for held in &mut self.waits {
-            if let Some(remedy) = capacity.remedy(&held.name, &held.stage, held.reachable) {
+            if let Some(remedy) = capacity.remedy(&held.stage, held.reachable) {
                 held.remedy = remedy;
                 held.is_advised = capacity.is_remedy_advised(held.reachable);
             }

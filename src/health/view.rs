@@ -1,9 +1,7 @@
 //! Queries on a collected view.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use super::vitals::Vitals;
 use crate::proto::{
     ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView, StatusResponse,
 };
@@ -14,15 +12,11 @@ pub(crate) struct Answer<T> {
     pub(crate) said: Result<T, String>,
 }
 
-/// Whether a node of a bootstrapped cluster is in the ring or running. Older builds keep listing
-/// nodes that have departed.
-pub(crate) fn is_present(member: &MemberStatus) -> bool {
-    member.home || member.reachable || member.state == "alive"
-}
-
 impl ClusterView {
     /// The view of the node with this status, before any node has been queried.
     pub(crate) fn pending(status: StatusResponse) -> Self {
+        // After bootstrap, a node that is neither in the ring nor running is not missed.
+        let is_present = |it: &MemberStatus| it.home || it.reachable || it.state == "alive";
         let members = status.members.iter();
         let members = members.filter(|member| status.placement_number == 0 || is_present(member));
         let node = |member: &MemberStatus| NodeView {
@@ -44,12 +38,15 @@ impl ClusterView {
         self.nodes.iter().filter_map(NodeView::status)
     }
 
-    /// The nodes that answered, with their vitals. Those of the other nodes are out of date.
-    pub(crate) fn with_vitals<'a>(
-        &'a self,
-        vitals: &'a BTreeMap<String, Vitals>,
-    ) -> impl Iterator<Item = (&'a NodeView, &'a Vitals)> {
-        self.nodes.iter().filter_map(|node| Some((node, vitals.get(&node.status()?.node_id)?)))
+    /// The nodes that answered, with their reports.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = (&NodeView, &NodeReport)> {
+        self.nodes.iter().filter_map(|node| Some((node, node.report.as_ref()?)))
+    }
+
+    /// The report of the node that collected the view.
+    pub(crate) fn own_report(&self) -> Option<&NodeReport> {
+        let own = self.nodes.iter().find(|node| node.member().node_id == self.asked().node_id);
+        own?.report.as_ref()
     }
 
     /// The ring member with this name. A replacement that is not admitted yet has the same name.
@@ -103,8 +100,7 @@ impl NodeView {
         self.report.as_ref()?.status.as_ref()
     }
 
-    /// Whether the node is connected to the collecting node, but could only be queried at a client
-    /// address where it did not answer.
+    /// Whether the node is connected to the collecting node, but was not asked over that connection.
     pub(crate) fn is_unverified(&self) -> bool {
         self.direct && self.report.is_none() && self.member().reachable
     }

@@ -1,49 +1,15 @@
 //! Whether the cluster can lose a zone. That is two separate questions: whether the other zones would
 //! keep serving, and whether every node makes its writes reach two zones.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
 use super::availability::Availability;
 use super::replicas::needs_two_zones;
-use super::vitals::Vitals;
 use crate::collections::SmallSet;
-use crate::proto::ClusterView;
-use crate::text::count;
-
-/// Both answers. They change neither the verdict nor an exit code.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct ZoneTolerance {
-    pub(crate) can_lose_zone: bool,
-    /// Explains `can_lose_zone`.
-    pub(crate) availability: String,
-    pub(crate) min_zones_enforced: bool,
-    /// Explains `min_zones_enforced`.
-    pub(crate) durability: String,
-    /// The nodes that are known to have `replication.min_zones = 1`, members or not.
-    pub(crate) not_enforcing: Vec<String>,
-    pub(crate) if_lost: Vec<ZoneLoss>,
-}
-
-/// The state of the cluster without one zone.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ZoneLoss {
-    /// Empty for the members without a zone, which placement treats as one.
-    pub(crate) name: String,
-    /// In either key space.
-    pub(crate) unavailable_partitions: u32,
-    pub(crate) keeps_majority: bool,
-}
+use crate::proto::{ClusterView, ZoneLoss, ZoneTolerance};
+use crate::text::{count, some_of};
 
 impl ZoneTolerance {
-    /// `None` if no member has a zone. `vitals` is by node ID.
-    pub(crate) fn new(
-        view: &ClusterView,
-        cluster: &Availability,
-        vitals: &BTreeMap<String, Vitals>,
-    ) -> Option<Self> {
+    /// `None` if no member has a zone.
+    pub(super) fn new(view: &ClusterView, cluster: &Availability) -> Option<Self> {
         let zones: SmallSet<&str> = cluster.nodes().iter().map(|it| it.zone.as_str()).collect();
         zones.last().filter(|zone| !zone.is_empty())?;
         let loss = |zone: &&str| ZoneLoss {
@@ -60,19 +26,21 @@ impl ZoneTolerance {
             format!("No: {}.", problems.join("; "))
         };
         let [not_enforcing, unknown] = [Some(false), None].map(|setting| {
-            let nodes = view.nodes.iter().filter(|node| needs_two_zones(node, vitals) == setting);
+            let nodes = view.nodes.iter().filter(|node| needs_two_zones(node) == setting);
             nodes.map(|node| node.member().name.clone()).collect::<Vec<_>>()
         });
         let durability = match (not_enforcing.len(), unknown.len()) {
             (0, 0) => "Yes: replication.min_zones is 2 on every node.".to_owned(),
-            (0, _) => format!("Unknown: could not read the setting of {}.", unknown.join(", ")),
+            (0, _) => {
+                format!("Unknown: could not read the setting of {}.", some_of(&unknown, ", "))
+            }
             (nodes, _) => format!(
                 "No: replication.min_zones is 1 on {}, so a lost zone can take acknowledged \
                  writes with it.",
                 if nodes == view.nodes.len() {
                     "every node".to_owned()
                 } else {
-                    not_enforcing.join(", ")
+                    some_of(&not_enforcing, ", ")
                 }
             ),
         };
@@ -89,7 +57,7 @@ impl ZoneTolerance {
     }
 
     /// Withdraws a yes to `can_lose_zone`.
-    pub(crate) fn doubted_if(mut self, has_doubt: bool, reason: &str) -> Self {
+    fn doubted_if(mut self, has_doubt: bool, reason: &str) -> Self {
         if has_doubt && self.can_lose_zone {
             (self.can_lose_zone, self.availability) = (false, format!("Unknown: {reason}."));
         }

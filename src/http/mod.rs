@@ -40,16 +40,13 @@ use self::evicting::Evicting;
 use self::guard::Origin;
 pub use self::hosts::Hosts;
 use self::index::INDEX;
-use self::unavailable::{NO_PEERS, NO_RING, unavailable};
+use self::unavailable::{NO_RING, unavailable};
 use crate::api::node::NodeApi;
 use crate::api::operator::cluster;
 use crate::api::transport::connection::Patience;
 use crate::config::budget::Files;
-use crate::health::capacity::Capacity;
-use crate::health::vitals::refusals_in;
-use crate::health::{Commits, Health};
+use crate::health::Health;
 use crate::metrics;
-use crate::proto::CollectRequest;
 use crate::protocol::step::ReadFailed;
 use crate::security::Security;
 
@@ -176,24 +173,8 @@ struct ViewQuery {
 type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 
 async fn cluster_status<B: NodeApi>(State(backend): State<B>, asked: AskedFormat) -> Response {
-    match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
-        Some(view) => {
-            let (ring, vitals) = (backend.view(), backend.vitals());
-            let judge = move || (Capacity::new(&view, ring.as_deref(), &vitals), view, vitals);
-            let (capacity, view, vitals) = cluster::HEALTH_POOL.run(judge).await;
-            let redis_refusals = refusals_in(&view, &vitals);
-            let (verdict, availability, zones) =
-                cluster::verdict(&backend, view, vitals.clone()).await;
-            let health = Health::new(verdict, availability.counts(), &Commits::of(&vitals))
-                .with_capacity(capacity);
-            let cluster_fingerprint = backend.view().and_then(|view| view.fingerprint_text());
-            written(
-                &serde_json::json!(Health { cluster_fingerprint, zones, redis_refusals, ..health }),
-                asked,
-            )
-        }
-        None => unavailable(NO_PEERS),
-    }
+    let judgement = cluster::judged(&backend, VIEW_AGE_MAX).await;
+    written(&serde_json::json!(Health::new(&judgement.health)), asked)
 }
 
 async fn gossip<B: NodeApi>(State(backend): State<B>, asked: AskedFormat) -> Response {

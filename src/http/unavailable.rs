@@ -3,7 +3,6 @@
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 
-pub(super) const NO_PEERS: &str = "this node cannot query its peers\n";
 pub(super) const NO_RING: &str = "the cluster is not bootstrapped yet, so there is no ring\n";
 
 pub(super) fn unavailable(why: &'static str) -> Response {

@@ -15,7 +15,7 @@ use super::health::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::health::majority::{MajorityLatch, QuorumCache, missing_members, no_majority};
 use super::health::strict::{CutOff, has_intact_peer};
 use super::health::watched_store::WatchedStore;
-use super::health::{availability, healing, node_reports, vitals};
+use super::health::{availability, healing, node_reports, own_report};
 use super::host::Host;
 use super::lifecycle::wires::{Completions, Switchboard};
 use super::requests::window::Window;
@@ -25,23 +25,26 @@ use super::telemetry::capacity;
 use super::telemetry::metrics::{self, Meters, OldestHint};
 use super::top::collect;
 use super::top::recorder::Recorder;
-use crate::api::backend::{HintsHeld, MemberStatus, NodeStatus};
+use crate::api::backend::HintsHeld;
 use crate::api::cache::Cache;
 use crate::api::calls::Calls;
 use crate::api::node::{
     Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
     Trace,
 };
-use crate::api::operator::admin;
+use crate::collections::InsertAll as _;
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed};
 use crate::gossip::Outlet;
+use crate::health::from_core;
 use crate::health::top::merge;
 use crate::health::top::slow_log::SlowLog;
 use crate::health::top::traffic::Traffic;
-use crate::health::vitals::Vitals;
 use crate::metrics::{Page, process};
-use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
+use crate::proto::{
+    ClusterView, CollectRequest, InspectRegisterResponse, MemberStatus, NodeReport, StatusResponse,
+};
+use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{
     Agreed, Control, FeatureReport, NotReady, Order, PolicyChange, Refusal,
 };
@@ -142,8 +145,8 @@ impl NodeHandle {
     }
 
     pub(super) fn is_disk_low(&self) -> bool {
-        vitals::disk(&*self.0.store, &self.0.settings.node.data)
-            .is_some_and(|it| it.usage().is_low())
+        own_report::disk(&*self.0.store, &self.0.settings.node.data)
+            .is_some_and(|it| DiskUse::from(it).is_low())
     }
 
     pub(super) fn settings(&self) -> &Config {
@@ -213,7 +216,7 @@ impl NodeHandle {
 
     pub(super) fn members(&self) -> Vec<MemberStatus> {
         let members = self.core().members(self.0.node.clock.now());
-        members.into_iter().map(MemberStatus::new).collect()
+        members.into_iter().map(MemberStatus::from).collect()
     }
 
     pub(super) fn seeds(&self) -> &[Seed] {
@@ -276,15 +279,6 @@ impl LocalNode for NodeHandle {
     fn recorder(&self) -> Arc<Recorder> {
         self.host().recorder().clone()
     }
-
-    fn own_vitals(&self) -> Vitals {
-        let Shared { node, meters, store, settings, security, .. } = &*self.0;
-        Vitals {
-            security: security.as_ref().map(Security::posture),
-            not_ready: self.why_not_ready(),
-            ..vitals::read(node, &meters.calls, &**store, settings)
-        }
-    }
 }
 
 impl ClusterState for NodeHandle {
@@ -314,22 +308,23 @@ impl ClusterState for NodeHandle {
         self.0.node.host.distance_micros()
     }
 
-    fn status(&self) -> NodeStatus {
+    fn status(&self) -> StatusResponse {
         let shared = &*self.0;
-        let (not_ready, view, stats) =
-            (self.not_ready(), shared.node.host.view(), shared.node.host.stats());
+        let (not_ready, view, mut stats) =
+            (self.why_not_ready(), shared.node.host.view(), shared.node.host.stats());
         let now = shared.node.clock.now();
         let (members, anew, change) = {
             let core = self.core();
             (core.members(now), core.began_anew(), core.change_report(now))
         };
-        let members: Vec<_> = members.into_iter().map(MemberStatus::new).collect();
+        let members: Vec<_> = members.into_iter().map(MemberStatus::from).collect();
         let repair = shared.node.host.repair_report();
+        shared.meters.calls.add_uncounted_traffic(&mut stats);
         let lost = stats.partitions_rebuilding;
         let rebuilding = rebuilding(lost, repair.partitions, anew, &members, now);
         let placement = view.as_ref().map(|view| &view.newest().placement);
         let tables = shared.store.space().map_or(0, |space| space.tables);
-        NodeStatus {
+        StatusResponse {
             node_id: shared.node.me.to_string(),
             name: shared.settings.node.name.to_string(),
             cluster_id: view.as_ref().map(|view| view.cluster.to_string()).unwrap_or_default(),
@@ -338,17 +333,18 @@ impl ClusterState for NodeHandle {
             placement_hash: placement.map_or_else(String::new, |p| format!("{:016x}", p.tag.hash)),
             replicas: placement.map_or(0, |placement| placement.replicas.into()),
             partitions: placement.map_or(0, |placement| placement.partitions.into()),
-            not_ready,
-            rebuilding,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            rebuilding: rebuilding.unwrap_or_default(),
             durability: shared.settings.storage.durability.name().into(),
             members,
-            stats,
+            counters: Some((&stats).into()),
             partition_bytes: partition_bytes(tables, repair.partitions),
             sync_bytes_per_second: shared.settings.anti_entropy.bytes_per_second,
-            repair,
-            change,
-            synced: shared.node.committer.synced().0,
+            repair: Some((&repair).into()),
+            change: Some(change.into()),
+            synced_commit: shared.node.committer.synced().0,
             uptime_ms: shared.node.clock.uptime_ms(),
+            ..from_core::readiness(not_ready)
         }
     }
 
@@ -356,8 +352,19 @@ impl ClusterState for NodeHandle {
         self.core().feature_report()
     }
 
-    fn vitals(&self) -> BTreeMap<String, Vitals> {
-        collector::vitals(self)
+    fn report(&self) -> NodeReport {
+        let Shared { node, meters, store, settings, security, .. } = &*self.0;
+        NodeReport {
+            status: Some(self.status()),
+            security: security.as_ref().map(Security::posture),
+            ..own_report::read(node, &meters.calls, &**store, settings)
+        }
+    }
+
+    fn last_reports(&self) -> BTreeMap<String, NodeReport> {
+        let peers = self.collector().calls.last_reports().into_iter();
+        let all = peers.chain([(self.id(), self.report())]);
+        all.map(|(id, report)| (id.to_string(), report)).insert_all()
     }
 }
 
@@ -470,11 +477,12 @@ impl Readiness for NodeHandle {
     }
 
     fn disruption(&self) -> Option<String> {
-        let NodeStatus { members, rebuilding, .. } = self.status();
+        let StatusResponse { members, rebuilding, .. } = self.status();
+        let rebuilding = Some(rebuilding).filter(|it| !it.is_empty());
         if !self.0.quorums.is_cut_off(&self.placements(), &members) {
             // If all members rebuild, they still accept writes, and clients have no better choice.
-            let vitals = || self.collector().calls.vitals();
-            rebuilding.filter(|_| has_intact_peer(self.id(), &members, &vitals()))
+            let reports = || self.collector().calls.last_reports();
+            rebuilding.filter(|_| has_intact_peer(self.id(), &members, &reports()))
         } else if self.0.cut_off.has_lasted() {
             let missing = missing_members(&self.placements(), &members);
             Some(format!("the node is cut off from {}", missing.join(", ")))
@@ -503,8 +511,8 @@ impl Readiness for NodeHandle {
     }
 
     fn reaches_majority(&self) -> bool {
-        let vitals = || self.collector().calls.vitals();
-        self.0.quorums.has_most(&self.placements(), self.members(), vitals)
+        let reports = || self.collector().calls.last_reports();
+        self.0.quorums.has_most(&self.placements(), self.members(), reports)
     }
 
     fn disconnect_signal(&self) -> Option<Arc<Notify>> {
@@ -545,16 +553,12 @@ impl Administration for NodeHandle {
         &self,
         request: CollectRequest,
         max_age: Option<Duration>,
-    ) -> Option<ClusterView> {
-        Some(collector::view(self, request, max_age).await)
+    ) -> ClusterView {
+        collector::view(self, request, max_age).await
     }
 
     async fn top(&self) -> Arc<merge::Reports> {
         collect::all(self, &self.0.top).await
-    }
-
-    fn permissive_nodes(&self) -> Vec<String> {
-        collector::permissive_nodes(self)
     }
 
     fn gossip(&self) -> serde_json::Value {
@@ -581,26 +585,28 @@ impl NodeApi for NodeHandle {
 
     fn metrics(&self) -> Page {
         let (node, meters) = (&self.0.node, &self.0.meters);
-        let (status, mut page) = (self.status(), Page::default());
+        let (report, mut page) = (self.report(), Page::default());
+        let status = report.status.clone().unwrap_or_default();
         metrics::node(&status, self.stuck().is_some(), &mut page);
         metrics::cluster(&status, self.view().as_deref(), &mut page);
-        if let Some(gauges) = availability::gauges(self, admin::status(status.clone())) {
+        if let Some(gauges) = availability::gauges(self, &report) {
             metrics::availability(gauges, &mut page);
         }
         let help = "Cluster feature level whose formats this node writes.";
         page.gauge("coterie_feature_level", help, u32::from(self.features().level));
         meters.calls.write(&mut page);
-        metrics::workers(&status.stats, &mut page);
+        metrics::workers(&node.host.stats(), &mut page);
         let help = "Writes without a context that were acknowledged although they did not read, or \
                     were not stored by, a majority of their replicas.";
         page.counter("coterie_writes_unchecked_total", help, node.host.unchecked_writes());
         node.host.slow_nodes().write_metrics(node.host.view().as_deref(), &mut page);
         metrics::registers(node.host.register_stats(), &mut page);
-        metrics::repair(&status.repair, &mut page);
+        metrics::repair(&node.host.repair_report(), &mut page);
         metrics::hint_age(meters.oldest_hint.age(node.clock.now().wall), &mut page);
         let skew_ms = self.core().clock_skew_ms(node.clock.now());
         metrics::clock_skew(skew_ms, self.0.settings.clock.max_skew, &mut page);
-        metrics::change(&status.change, &mut page);
+        let change = self.core().change_report(node.clock.now());
+        metrics::change(&change, &mut page);
         metrics::committer(&node.committer, &mut page);
         metrics::store(&*self.0.store, &mut page);
         let help = "Point reads that were not cached, and ran on a reader thread.";
@@ -613,7 +619,9 @@ impl NodeApi for NodeHandle {
             sessions.write_metrics(&mut page);
         }
         metrics::members(&status.members, &status.node_id, &mut page);
-        capacity::write(&self.own_vitals(), self.view().as_deref(), &mut page);
+        capacity::write(&report, self.view().as_deref(), &mut page);
+        let changes = self.core().membership_changes();
+        capacity::membership(changes, &mut page);
         metrics::security(self.0.security.as_ref(), &mut page);
         process(&mut page);
         page

@@ -68,7 +68,7 @@ pub use self::failure_detection::views::{Difference, Says};
 pub(crate) use self::healing::guards;
 pub use self::healing::policy::{PolicyChange, PolicyRefused};
 pub(crate) use self::healing::status::{
-    Activity, HealingState, HealingStatus, Removal, explain as explain_guard,
+    Activity, HealingState, HealingStatus, explain as explain_guard,
 };
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,

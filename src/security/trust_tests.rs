@@ -117,7 +117,11 @@ fn admits(node: &Security, client: &Issued) -> Result<(), AuthError> {
 /// Each certificate of the node's concerns, and in how many days it expires.
 fn watched(node: &Security) -> Vec<String> {
     let left = |end: i64| (end.cast_unsigned() + DAY / 2 - day(0).as_secs()) / DAY;
-    node.posture().certificates.iter().map(|(name, end)| format!("{name} {}", left(*end))).collect()
+    node.posture()
+        .certificates
+        .iter()
+        .map(|it| format!("{} {}", it.name, left(it.expires_seconds)))
+        .collect()
 }
 
 #[test]
@@ -157,7 +161,7 @@ fn only_the_chain_in_use_counts_for_expiry() {
         "the CA certificate \"root\" 200",
     ];
     assert_eq!(watched(&node), expected);
-    let end = node.posture().certificates[1].1;
+    let end = node.posture().certificates[1].expires_seconds;
     assert_contains(metrics_of(&node), &format!("{{certificate=\"ca\"}} {end}\n"));
 
     admits(&node, &other.issue("app")).unwrap();

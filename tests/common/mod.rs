@@ -37,9 +37,15 @@ pub async fn wait_until(limit: Duration, failure: &str, mut holds: impl AsyncFnM
 
 #[track_caller]
 pub fn assert_says(said: &str, parts: &[&str]) {
+    let unwrapped = unwrapped(said);
     for part in parts {
-        assert!(said.contains(part), "`{part}` is not in:\n{said}");
+        assert!(said.contains(part) || unwrapped.contains(part), "`{part}` is not in:\n{said}");
     }
+}
+
+/// A text in one line. `status` wraps long lines, and indents the continuation.
+pub fn unwrapped(text: &str) -> String {
+    text.lines().map(str::trim_start).collect::<Vec<_>>().join(" ")
 }
 
 /// Asserts that a node's metrics show batched reads and batched writes.

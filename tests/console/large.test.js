@@ -33,9 +33,9 @@ function grown(real, second) {
       hears: isCut(at, DEAF) ? [`node-${DEAF}`] : [],
       read_repairs: at * second,
     },
-    ...(at === DEAF && { grade: "impaired", warnings: [0, 1, 2].map((other) => `node-${other} cannot reach it`) }),
+    ...(at === DEAF && { grade: "impaired", warnings: ["7 nodes cannot reach it"] }),
     ...(at === DOWN && { grade: "down", downtime: { ms: 600_000, is_lower_bound: true }, report: null, vitals: null, sees: numbers.map(() => null) }),
-    ...(at === DOWN && { warnings: ["down in gossip", ...numbers.map((other) => `node-${other} cannot reach it`), "does not answer"] }),
+    ...(at === DOWN && { warnings: ["down in gossip", "99 nodes cannot reach it", "does not answer"] }),
   });
   const owner = (at) => ({ name: `node-${at}`, zone: zone(at), weight: 1, partitions: 410, partitions_before: at === JOINING ? 0 : 424 });
   const stage = "of 100 members, 99 have acknowledged the new version, 0 have transferred their data, 0 read from it";
@@ -48,6 +48,8 @@ function grown(real, second) {
   };
   return {
     ...real,
+    verdict: "degraded",
+    can_lose_another: false,
     summary: "DEGRADED: 411 under-replicated and 0 unavailable partitions; down: node-7; warnings on node-0, node-1, node-2, node-3, node-4, node-5, node-6, node-62",
     capacity_notes: [`Warning: the cluster has too little disk space \`${MARKUP}\``],
     advice: [{ goal: "To restore the replicas of node-7", ways_out: [{ text: "start node-7" }, { text: `run \`${MARKUP}\`` }] }],
@@ -79,8 +81,8 @@ for (const [name, options] of Object.entries({
     await sees(".card:has(.chart)", "Read requests/s89,100p50 0.5 ms · p99 3.8 ms");
     await sees("tbody tr:first-child", "node-7✕ down");
     await sees(".findings li", "start node-7");
-    await sees("tbody tr:nth-child(2)", "node-62! warning3 nodes cannot reach it");
-    await sees(".verdict", /down: node-7; warnings on node-0, node-1, node-2 and 5 others$/);
+    await sees("tbody tr:nth-child(2)", "node-62! warning7 nodes cannot reach it");
+    await sees(".verdict", /down: node-7; warnings on node-0, .*, node-62$/);
     const rows = page.locator("[aria-label=Nodes] tbody tr:visible");
     assert.equal(await rows.count(), 10);
     await page.getByText("90 more rows").click();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use crate::cluster::{Cluster, http_get};
-use crate::common::{eventually, wait_until};
+use crate::common::{eventually, unwrapped, wait_until};
 use crate::impostors::stops;
 use crate::process::coterie;
 
@@ -65,7 +65,7 @@ async fn a_node_whose_reads_hang_fails_its_probes_and_status_says_why() {
         let (code, why) = http_get(admin, "/healthz").await.unwrap_or_default();
         ensure!(code == 503 && why.contains(cause), "/healthz: {code} {why}");
         let status = coterie(&["status", "--addr", &cluster.address(0)]).await.out;
-        ensure!(status.contains("UNAVAILABLE") && status.contains(cause), "{status}");
+        ensure!(status.contains("UNAVAILABLE") && unwrapped(&status).contains(cause), "{status}");
         Ok(())
     })
     .await;

@@ -9,7 +9,7 @@ use coterie::client::{Client, Options};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, Threads, http_get};
-use crate::common::{eventually, wait_until};
+use crate::common::{eventually, unwrapped, wait_until};
 use crate::process::{Said, coterie};
 #[cfg(target_os = "linux")]
 use crate::turn;
@@ -235,7 +235,10 @@ async fn status_names_the_node_whose_clock_is_wrong() {
     .await;
     eventually(WITHIN, async || {
         let said = coterie(&["status", "--addr", &cluster.address(1)]).await;
-        ensure!(said.code == Some(4) && said.out.contains("ahead of the cluster's"), "{said:?}");
+        ensure!(
+            said.code == Some(4) && unwrapped(&said.out).contains("ahead of the cluster's"),
+            "{said:?}"
+        );
         Ok(())
     })
     .await;

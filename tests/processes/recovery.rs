@@ -6,14 +6,14 @@ use anyhow::ensure;
 use coterie::client::{Consistency, WriteOptions};
 
 use crate::cluster::{Cluster, until_logged};
-use crate::common::eventually;
+use crate::common::{eventually, unwrapped};
 use crate::process::{Signal, copy_folder, coterie};
 
-/// Waits until the first line of `status` has all of `parts`.
+/// Waits until the headline of `status` has all of `parts`.
 async fn summary_with(cluster: &Cluster, node: usize, parts: &[&str]) {
     eventually(Duration::from_secs(60), async || {
         let said = coterie(&["status", "--addr", &cluster.address(node)]).await;
-        let line = said.out.lines().next().unwrap_or_default();
+        let line = unwrapped(said.out.split("\nCan the cluster").next().unwrap_or_default());
         ensure!(parts.iter().all(|part| line.contains(part)), "expected {parts:?}: {said:?}");
         Ok(())
     })

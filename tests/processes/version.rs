@@ -11,11 +11,8 @@ use crate::process::coterie;
 async fn the_flag_status_and_the_console_show_the_version_and_the_commit() {
     let version = env!("CARGO_PKG_VERSION");
     let commit = Some(env!("COTERIE_BUILD_COMMIT")).filter(|commit| !commit.is_empty());
-    let (flag, label) = match commit {
-        Some(commit) => (format!("{version} ({commit})"), format!("{version} ({commit}, levels")),
-        None => (version.to_owned(), format!("{version} (levels")),
-    };
-    assert_eq!(coterie(&["--version"]).await.out, format!("coterie {flag}\n"));
+    let label = commit.map_or_else(|| version.to_owned(), |it| format!("{version} ({it})"));
+    assert_eq!(coterie(&["--version"]).await.out, format!("coterie {label}\n"));
 
     let cluster = Cluster::start(3).await;
     let status = ["status", "--exit-when-healthy", "--addr", &cluster.addresses()[0]];

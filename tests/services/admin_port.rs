@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coterie::api::backend::NodeStatus;
 use coterie::http::{self, Hosts};
+use coterie::proto::StatusResponse;
 use coterie::protocol::step::{RepairReport, Stats};
 use coterie::types::NodeName;
 use rand::{Rng, RngExt, SeedableRng};
@@ -95,7 +95,11 @@ async fn ring_and_hints_are_json_or_tables_as_asked_for() {
     let waits_for = [(NodeName::new("node-1").unwrap(), 7)].into();
     let repair = RepairReport { partitions: 12, waits_for, ..RepairReport::default() };
     let stats = Stats { partitions_rebuilding: 7, ..Stats::default() };
-    let status = NodeStatus { repair, stats, ..NodeStatus::default() };
+    let status = StatusResponse {
+        repair: Some((&repair).into()),
+        counters: Some((&stats).into()),
+        ..StatusResponse::default()
+    };
     node.state().status = Some(status);
     let rebuild = &json("/debug/ring").await["rebuild"];
     assert_eq!((&rebuild["left"], &rebuild["partitions"]), (&7.into(), &12.into()));

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use coterie::api::backend::{HintsHeld, MemberStatus, NodeStatus, TargetHints};
+use coterie::api::backend::{HintsHeld, TargetHints};
 use coterie::api::calls::Calls;
 use coterie::api::node::{
     Administration, ClusterState, DataPath, NodeApi, PolicyFailure, Readiness, Reply, Scanned,
@@ -17,10 +17,10 @@ use coterie::client::{Client, Options};
 use coterie::health::top::merge::Reports;
 use coterie::health::top::slow_log::SlowLog;
 use coterie::health::top::traffic::Traffic;
-use coterie::health::vitals::Vitals;
 use coterie::metrics::Page;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
+use coterie::proto::{MemberStatus, NodeReport, StatusResponse};
 use coterie::protocol::control::{
     Agreed, FeatureReport, Order, PolicyChange, PolicyRefused, Refusal,
 };
@@ -101,9 +101,13 @@ pub struct State {
     pub not_ready: Option<String>,
     pub stuck: Option<String>,
     /// What it says of itself and the cluster, if not what every fake says.
-    pub status: Option<NodeStatus>,
+    pub status: Option<StatusResponse>,
     /// Nodes of one cluster share it.
     pub fingerprint: u128,
+    /// Its view of the ring, if not that of four members.
+    pub ring: Option<Arc<View>>,
+    /// What it collects, if more than its own status.
+    pub cluster_view: Option<ClusterView>,
     pub scans: usize,
     /// Whether the store cannot be read.
     pub unreadable: bool,
@@ -397,6 +401,9 @@ impl ClusterState for Fake {
     }
 
     fn view(&self) -> Option<Arc<View>> {
+        if let Some(ring) = self.state().ring.clone() {
+            return Some(ring);
+        }
         let (cluster, partitions) = self.cluster()?;
         let name = |name: &str| NodeName::new(name).unwrap();
         let zone = |name: &str| format!("zone-{name}");
@@ -408,17 +415,19 @@ impl ClusterState for Fake {
         Some(Arc::new(view.with_fingerprint(self.state().fingerprint)))
     }
 
-    fn status(&self) -> NodeStatus {
+    fn status(&self) -> StatusResponse {
         if let Some(status) = self.state().status.clone() {
             return status;
         }
+        let not_ready = self.state().not_ready.clone();
         let member = MemberStatus { name: "node-1".to_owned(), ..MemberStatus::default() };
-        NodeStatus {
+        StatusResponse {
             name: "node-0".to_owned(),
             replicas: 3,
-            not_ready: self.state().not_ready.clone(),
+            ready: not_ready.is_none(),
+            not_ready_because: not_ready.unwrap_or_default(),
             members: vec![member],
-            ..NodeStatus::default()
+            ..StatusResponse::default()
         }
     }
 
@@ -442,7 +451,11 @@ impl ClusterState for Fake {
         FeatureReport::default()
     }
 
-    fn vitals(&self) -> BTreeMap<String, Vitals> {
+    fn report(&self) -> NodeReport {
+        NodeReport { status: Some(self.status()), ..NodeReport::default() }
+    }
+
+    fn last_reports(&self) -> BTreeMap<String, NodeReport> {
         BTreeMap::new()
     }
 }
@@ -533,16 +546,13 @@ impl Administration for Fake {
         Err(PolicyFailure::Refused(PolicyRefused::NotConfirmed))
     }
 
-    async fn cluster_view(&self, _: CollectRequest, _: Option<Duration>) -> Option<ClusterView> {
-        None
+    async fn cluster_view(&self, _: CollectRequest, _: Option<Duration>) -> ClusterView {
+        let view = self.state().cluster_view.clone();
+        view.unwrap_or_else(|| ClusterView { status: Some(self.status()), ..Default::default() })
     }
 
     async fn top(&self) -> Arc<Reports> {
         Arc::default()
-    }
-
-    fn permissive_nodes(&self) -> Vec<String> {
-        Vec::new()
     }
 }
 

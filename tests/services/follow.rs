@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::client::{Client, Options};
+use coterie::proto::{MemberStatus, StatusResponse};
 
 use crate::common::wait_until;
 use crate::fake::{Fake, Server, serve_many};
@@ -24,11 +24,11 @@ fn tell(nodes: &[(Fake, Server)], cluster: &str, addresses: &[String]) {
         ..MemberStatus::default()
     };
     for (fake, server) in nodes {
-        fake.state().status = Some(NodeStatus {
+        fake.state().status = Some(StatusResponse {
             node_id: format!("id of {}", server.address),
             cluster_id: cluster.to_owned(),
             members: addresses.iter().map(member).collect(),
-            ..NodeStatus::default()
+            ..StatusResponse::default()
         });
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::client::{Client, ErrorKind, Options, ScanOptions, SetEntry};
 use coterie::proto::admin_client::AdminClient;
+use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::proto::{SetRequest, StatusRequest};
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
@@ -31,11 +31,11 @@ fn introduce(nodes: &[Node], ids: &[String]) {
         ..MemberStatus::default()
     };
     for ((fake, _), id) in nodes.iter().zip(ids) {
-        fake.state().status = Some(NodeStatus {
+        fake.state().status = Some(StatusResponse {
             node_id: id.clone(),
             cluster_id: "same".to_owned(),
             members: nodes.iter().zip(ids).map(member).collect(),
-            ..NodeStatus::default()
+            ..StatusResponse::default()
         });
     }
 }

@@ -23,4 +23,5 @@ mod reflection;
 mod ring;
 mod scans;
 mod security;
+mod status;
 mod traces;

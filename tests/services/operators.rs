@@ -1,8 +1,8 @@
 //! What operators ask of one node: the ring, a key's place, and what is stored.
 
-use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::proto::stored_copy::State;
 use coterie::proto::stored_sibling::Kind;
+use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::protocol::step::RepairReport;
 use coterie::types::{Key, NodeName};
 use tonic::Code;
@@ -87,7 +87,7 @@ async fn a_store_that_cannot_be_read_is_an_error_and_never_nothing() {
 #[tokio::test]
 async fn members_and_repair_are_told_by_themselves_as_the_status_tells_them() {
     let node = Fake::default();
-    node.state().status = Some(NodeStatus {
+    node.state().status = Some(StatusResponse {
         name: "node-0".to_owned(),
         members: vec![MemberStatus {
             name: "node-1".to_owned(),
@@ -95,14 +95,17 @@ async fn members_and_repair_are_told_by_themselves_as_the_status_tells_them() {
             weight: 3,
             ..MemberStatus::default()
         }],
-        repair: RepairReport {
-            partitions: 7,
-            rebuilding: 2,
-            waits_for: [(NodeName::new("node-1").unwrap(), 2)].into(),
-            ..RepairReport::default()
-        },
-        rebuilding: Some("a disk was lost".to_owned()),
-        ..NodeStatus::default()
+        repair: Some(
+            (&RepairReport {
+                partitions: 7,
+                rebuilding: 2,
+                waits_for: [(NodeName::new("node-1").unwrap(), 2)].into(),
+                ..RepairReport::default()
+            })
+                .into(),
+        ),
+        rebuilding: "a disk was lost".to_owned(),
+        ..StatusResponse::default()
     });
     let (server, client) = node.serve_client().await;
     let status = client.status(&server.address).await.unwrap();

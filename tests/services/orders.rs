@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::client::{Client, Error, ErrorKind, Options};
 use coterie::proto::{ApplyRequest, PlanRequest, RemoveRequest, RingChange};
+use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::protocol::control::{Agreed, ChangeReport, GaveWay, Order, Refusal, Waits};
 use coterie::protocol::message::PlacementTag;
 use coterie::protocol::placement::PlanRefused;
@@ -33,7 +33,8 @@ fn willing() -> Fake {
     let mut state = node.state();
     state.order_ends = Some(Ok(Agreed { placement: Some(MADE) }));
     let members = vec![member(2)];
-    state.status = Some(NodeStatus { name: "node-0".to_owned(), members, ..NodeStatus::default() });
+    state.status =
+        Some(StatusResponse { name: "node-0".to_owned(), members, ..StatusResponse::default() });
     drop(state);
     node
 }

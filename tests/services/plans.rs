@@ -1,7 +1,7 @@
 //! What a change of the ring would come to, as one node tells it.
 
-use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::client::Error;
+use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::proto::{NewWeight, NewZone, PlanRequest, PlanResponse, RingChange};
 use tonic::Code;
 
@@ -18,7 +18,7 @@ fn node() -> Fake {
         ..MemberStatus::default()
     };
     let node = Fake::default();
-    node.state().status = Some(NodeStatus {
+    node.state().status = Some(StatusResponse {
         name: "node-0".to_owned(),
         members: vec![
             member("node-0", "zone-node-0", true),
@@ -27,7 +27,7 @@ fn node() -> Fake {
             member("node-3", "zone-node-3", true),
             member("node-4", "zone-node-0", false),
         ],
-        ..NodeStatus::default()
+        ..StatusResponse::default()
     });
     node
 }

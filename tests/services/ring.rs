@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::api::Settings;
-use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::api::node::ClusterState as _;
 use coterie::client::{Client, ClientBuilder, Options, SetEntry};
+use coterie::proto::{MemberStatus, StatusResponse};
 use coterie::types::Key;
 
 use crate::common::wait_until;
@@ -36,13 +36,13 @@ async fn cluster(edit: impl Fn(&mut [MemberStatus])) -> Vec<Node> {
     edit(&mut members);
     for (at, (fake, _)) in nodes.iter().enumerate() {
         let placement_hash = format!("{:016x}", fake.view().unwrap().newest().tag().hash);
-        fake.state().status = Some(NodeStatus {
+        fake.state().status = Some(StatusResponse {
             name: format!("node-{at}"),
             node_id: format!("id-{at}"),
             cluster_id: "cluster".to_owned(),
             placement_hash,
             members: members.clone(),
-            ..NodeStatus::default()
+            ..StatusResponse::default()
         });
     }
     nodes

@@ -5,21 +5,18 @@
 
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue};
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::api::error;
 use crate::api::node::ClusterState;
 use crate::proto::identity::{
-    ALL_NODE_IDS, ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, WRONG_CLUSTER, WRONG_NODE,
+    ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, WRONG_CLUSTER, WRONG_NODE,
 };
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::placement::View;
 
 static CLUSTER_HEADER: HeaderName = HeaderName::from_static(EXPECTED_CLUSTER);
 static NODE_HEADER: HeaderName = HeaderName::from_static(EXPECTED_NODE);
-/// Proxies limit the size of metadata. This many node IDs take about 3 KiB.
-const ALL_NODE_IDS_MAX: usize = 100;
 
 /// Checks the expectations of a call. Returns the cluster's fingerprint if the client asks for it.
 pub(crate) fn check(
@@ -70,24 +67,6 @@ fn check_node(
         status.name, status.node_id
     );
     Err(error::not_begun(WRONG_NODE, Code::Unavailable, message))
-}
-
-/// Lists the node IDs of all current and former members, if the request asks for them. A list that
-/// is too long is left out, because callers rely on it being complete.
-pub(crate) fn add_all_node_ids(
-    backend: &impl ClusterState,
-    request: &MetadataMap,
-    response: &mut MetadataMap,
-) {
-    if request.contains_key(ALL_NODE_IDS)
-        && let Some(view) = backend.view()
-        && view.ids.len() + view.fenced.len() <= ALL_NODE_IDS_MAX
-    {
-        let ids = view.ids.values().chain(view.fenced.iter()).map(ToString::to_string);
-        if let Ok(ids) = ids.collect::<Vec<_>>().join(",").parse() {
-            response.insert(ALL_NODE_IDS, ids);
-        }
-    }
 }
 
 fn check_cluster(expected: &HeaderValue, view: &View) -> Result<(), Status> {

@@ -6,22 +6,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{changes, discovery, inspection, orders};
 use crate::api::admission::access::Grant;
-use crate::api::admission::identity;
-use crate::api::backend::{HintsHeld, MemberStatus, NodeStatus};
+use crate::api::backend::HintsHeld;
 use crate::api::error;
 use crate::api::node::NodeApi;
 use crate::api::request::{Fields, timeout};
 use crate::proto;
 use crate::proto::admin_server::Admin;
-use crate::protocol::control::{ChangeReport, GaveWay, Order, Waits};
+use crate::protocol::control::Order;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::placement::{Placement, View};
-use crate::protocol::step::{RepairReport, Stats};
 use crate::types::Key;
 
 /// Hints are counted for so long at most, and no longer than the caller waits: a count that takes longer is told as incomplete.
@@ -36,41 +33,29 @@ impl<B: NodeApi> AdminService<B> {
     }
 }
 
-/// This node's status, with the traffic of both key spaces.
-pub(super) fn status_of(backend: &impl NodeApi) -> proto::StatusResponse {
-    let mut own = backend.status();
-    backend.calls().add_uncounted_traffic(&mut own.stats);
-    status(own)
-}
-
 #[tonic::async_trait]
 impl<B: NodeApi> Admin for AdminService<B> {
     async fn status(
         &self,
         request: Request<proto::StatusRequest>,
     ) -> Result<Response<proto::StatusResponse>, Status> {
-        let full = status_of(&self.0);
-        let may_monitor = Grant::of(&request).may_monitor();
-        let mut response = Response::new(if may_monitor { full } else { discovery::status(full) });
-        if may_monitor {
-            identity::add_all_node_ids(&self.0, request.metadata(), response.metadata_mut());
-            if request.metadata().get_bin(proto::VITALS).is_some()
-                && let Some(vitals) = self.0.vitals().remove(&response.get_ref().node_id)
-                && let Ok(json) = serde_json::to_vec(&vitals.brief())
-            {
-                response.metadata_mut().insert_bin(proto::VITALS, MetadataValue::from_bytes(&json));
-            }
+        let mut status = self.0.status();
+        if !Grant::of(&request).may_monitor() {
+            return Ok(Response::new(discovery::status(status)));
         }
-        Ok(response)
+        if let Some(view) = self.0.view() {
+            let ids = view.ids.values().chain(view.fenced.iter());
+            status.all_node_ids = ids.map(ToString::to_string).collect();
+        }
+        Ok(Response::new(status))
     }
 
     async fn members(
         &self,
         _: Request<proto::MembersRequest>,
     ) -> Result<Response<proto::MembersResponse>, Status> {
-        let status = self.0.status();
-        let members = status.members.into_iter().map(member).collect();
-        Ok(Response::new(proto::MembersResponse { name: status.name, members }))
+        let proto::StatusResponse { name, members, .. } = self.0.status();
+        Ok(Response::new(proto::MembersResponse { name, members }))
     }
 
     async fn repair(
@@ -80,8 +65,8 @@ impl<B: NodeApi> Admin for AdminService<B> {
         let status = self.0.status();
         Ok(Response::new(proto::RepairResponse {
             name: status.name,
-            repair: Some(repair(&status.repair)),
-            rebuilding: status.rebuilding.unwrap_or_default(),
+            repair: status.repair,
+            rebuilding: status.rebuilding,
         }))
     }
 
@@ -158,7 +143,7 @@ impl<B: NodeApi> Admin for AdminService<B> {
         let key = key(request.into_inner().key)?;
         let view = self.view()?;
         let found = self.0.inspect(view.clone(), key).await.map_err(error::unread)?;
-        Ok(inspection::told(&view, found, self.0.expiry_time()))
+        Ok(Response::new(inspection::told(&view, found, self.0.expiry_time())))
     }
 
     async fn hints(
@@ -197,7 +182,11 @@ pub(crate) fn ring(name: String, placement: &Placement) -> proto::RingResponse {
     }
 }
 
-pub(crate) fn locate(view: &View, key: &Key, status: &NodeStatus) -> proto::LocateResponse {
+pub(crate) fn locate(
+    view: &View,
+    key: &Key,
+    status: &proto::StatusResponse,
+) -> proto::LocateResponse {
     let (partition, version) = (key.partition(view.partitions()), view.newest());
     let place = |member: &u16| {
         let name = version.member_name(*member).as_str();
@@ -217,7 +206,7 @@ pub(crate) fn locate(view: &View, key: &Key, status: &NodeStatus) -> proto::Loca
     }
 }
 
-fn hints(status: NodeStatus, held: HintsHeld) -> proto::HintsResponse {
+fn hints(status: proto::StatusResponse, held: HintsHeld) -> proto::HintsResponse {
     let targets = held.targets.into_iter().map(|held| proto::TargetHints {
         target: held.target.to_string(),
         hints: held.hints,
@@ -229,116 +218,6 @@ fn hints(status: NodeStatus, held: HintsHeld) -> proto::HintsResponse {
         name: status.name,
         targets: targets.collect(),
         complete: held.complete,
-        bytes_max: status.stats.hint_bytes_max,
-    }
-}
-
-pub(crate) fn repair(report: &RepairReport) -> proto::Repair {
-    proto::Repair {
-        partitions: report.partitions,
-        rebuilding: report.rebuilding,
-        waits_for: report.waits_for.keys().map(ToString::to_string).collect(),
-        whole: report.whole,
-        whole_since_ms: report.whole_since.unwrap_or_default().0,
-        unverified: report.unverified,
-    }
-}
-
-fn change(report: ChangeReport) -> proto::Change {
-    let gave_way = |GaveWay { version, over, given_up }| {
-        let given_up = given_up.unwrap_or_default();
-        proto::GaveWay { version, over, given_up }
-    };
-    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let wait = |Waits { name, stage, version, since_ms, reachable, remedy }| proto::Wait {
-        name,
-        stage,
-        version,
-        since_ms,
-        reachable,
-        remedy,
-    };
-    proto::Change {
-        live: report.live,
-        reads: report.reads,
-        all_acked: report.all_acked,
-        members: count(report.members),
-        acked: count(report.acked),
-        synced: count(report.synced),
-        reading: count(report.reading),
-        waits: report.waits.into_iter().map(wait).collect(),
-        left: Some(proto::Left {
-            operations: report.left.ops,
-            reads: report.left.reads,
-            partitions: report.left.exchanges,
-            hints: report.left.hints,
-        }),
-        gave_way: report.gave_way.map(gave_way),
-        replicas: report.replicas.into(),
-    }
-}
-
-pub(crate) fn status(status: NodeStatus) -> proto::StatusResponse {
-    proto::StatusResponse {
-        repair: Some(repair(&status.repair)),
-        change: Some(change(status.change)),
-        node_id: status.node_id,
-        name: status.name,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        cluster_id: status.cluster_id,
-        cluster_name: status.cluster_name,
-        placement_number: status.placement_number,
-        placement_hash: status.placement_hash,
-        replicas: status.replicas,
-        partitions: status.partitions,
-        ready: status.not_ready.is_none(),
-        not_ready_because: status.not_ready.unwrap_or_default(),
-        durability: status.durability,
-        members: status.members.into_iter().map(member).collect(),
-        counters: Some(counters(&status.stats)),
-        synced_commit: status.synced,
-        uptime_ms: status.uptime_ms,
-        rebuilding: status.rebuilding.unwrap_or_default(),
-    }
-}
-
-fn member(member: MemberStatus) -> proto::MemberStatus {
-    proto::MemberStatus {
-        name: member.name,
-        node_id: member.node_id,
-        state: member.state,
-        reachable: member.reachable,
-        internal_address: member.internal_address,
-        client_address: member.client_address,
-        admin_address: member.admin_address,
-        generation: member.generation,
-        incarnation: member.incarnation,
-        since_ms: member.since_ms,
-        home: member.home,
-        relay: member.relay,
-        zone: member.zone,
-        weight: member.weight,
-    }
-}
-
-fn counters(stats: &Stats) -> proto::Counters {
-    proto::Counters {
-        gets: stats.gets,
-        puts: stats.puts,
-        failures: stats.failures,
-        hints_written: stats.hints_written,
-        hints_replayed: stats.hints_replayed,
-        hints_held: stats.hints_held,
-        hint_bytes: stats.hint_bytes,
-        hint_bytes_max: stats.hint_bytes_max,
-        hints_refused: stats.hints_refused,
-        repairs_sent: stats.repairs_sent,
-        hedges: stats.hedges,
-        passed: stats.passed,
-        records_lost: stats.records_lost,
-        store_reads_failed: stats.store_reads_failed,
-        in_flight: stats.in_flight,
-        partitions_lost: stats.partitions_rebuilding,
-        messages_refused: stats.messages_refused,
+        bytes_max: status.counters.unwrap_or_default().hint_bytes_max,
     }
 }

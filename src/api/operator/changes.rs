@@ -9,11 +9,10 @@ use std::collections::BTreeSet;
 use tonic::{Code, Status};
 
 use super::orders;
-use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::api::error;
 use crate::api::request::Fields;
 use crate::collections::{InsertAll as _, SmallMap, SmallSet};
-use crate::proto;
+use crate::proto::{self, MemberStatus, StatusResponse};
 use crate::protocol::control::Order;
 use crate::protocol::placement::{Change, MEMBERS_MAX, Placement, Plan, Stage, View};
 use crate::types::NodeName;
@@ -31,7 +30,7 @@ struct Asked {
 pub(super) fn plan(
     request: proto::PlanRequest,
     view: &View,
-    status: &NodeStatus,
+    status: &StatusResponse,
 ) -> Result<proto::PlanResponse, Status> {
     let parent = &view.newest().placement;
     if !request.parent.is_empty() {
@@ -83,7 +82,7 @@ pub(super) fn plan(
 pub(super) fn apply(
     request: proto::ApplyRequest,
     view: &View,
-    status: &NodeStatus,
+    status: &StatusResponse,
 ) -> Result<Order, Status> {
     let parent = &view.newest().placement;
     let expected = orders::newest(&request.parent, parent)?;
@@ -113,7 +112,7 @@ fn stage(stage: Stage) -> proto::Stage {
 fn parse(
     asked: proto::RingChange,
     parent: &Placement,
-    status: &NodeStatus,
+    status: &StatusResponse,
 ) -> Result<Asked, Status> {
     let mut fields = Fields::default();
     let lists = [asked.joins.len(), asked.leaves.len(), asked.weights.len(), asked.zones.len()];

@@ -5,11 +5,10 @@ use tonic::{Request, Response, Status};
 use crate::api::admission::access::Grant;
 use crate::api::node::NodeApi;
 use crate::api::request::Fields;
-use crate::health::top::details::Top;
 use crate::health::top::merge::merge;
 use crate::health::top::report::{DEFAULT_ROWS, ROWS_MAX};
 use crate::proto::diagnostics_server::Diagnostics;
-use crate::proto::{SLOW_DETAILS, TopRequest, TopResponse};
+use crate::proto::{TopRequest, TopResponse};
 
 pub(crate) struct DiagnosticsService<B>(pub(crate) B);
 
@@ -26,14 +25,12 @@ impl<B: NodeApi> Diagnostics for DiagnosticsService<B> {
                 return Err(fields.into_status());
             }
         };
-        let top = top(&self.0, limit, &Grant::of(&request)).await;
-        let wants_details = request.metadata().get_bin(SLOW_DETAILS).is_some();
-        Ok(if wants_details { top.into_response() } else { Response::new(top.response) })
+        Ok(Response::new(top(&self.0, limit, &Grant::of(&request)).await))
     }
 }
 
 /// What the holder of `grant` may see. The caller has checked the monitor role.
-pub(crate) async fn top(backend: &impl NodeApi, limit: usize, grant: &Grant) -> Top {
+pub(crate) async fn top(backend: &impl NodeApi, limit: usize, grant: &Grant) -> TopResponse {
     let reports = backend.top().await;
     merge(&reports, limit, backend.view().as_deref(), |key| grant.may_read(key))
 }

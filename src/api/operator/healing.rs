@@ -74,18 +74,16 @@ async fn report(backend: &impl Administration) -> Result<HealingReport, Status> 
         let message = "this node has not bootstrapped or joined a cluster yet";
         return Err(error::not_begun("NOT_READY", Code::Unavailable, message));
     }
-    let view = backend.cluster_view(CollectRequest::default(), None).await.unwrap_or_default();
-    let vitals = backend.vitals();
-    let status_of = |id: &str| vitals.get(id)?.healing.as_ref();
-    let own = status_of(&view.asked().node_id);
-    let fresh = || view.statuses().filter_map(|status| status_of(&status.node_id));
+    let view = backend.cluster_view(CollectRequest::default(), None).await;
+    let own = view.own_report().and_then(|report| report.healing.as_ref());
+    let fresh = || view.reports().filter_map(|(_, report)| report.healing.as_ref());
     let activity = fresh().find_map(|status| status.activity.as_ref());
     Ok(HealingReport {
         supported: true,
         has_majority: has_majority(backend),
         after_ms: own.map_or(0, |it| it.after_ms),
         hold_ms: own.map_or(0, |it| it.hold_ms),
-        state: activity.map(|it| it.state.name().to_owned()).unwrap_or_default(),
+        state: activity.map(|it| it.state.clone()).unwrap_or_default(),
         guard: activity.map(|it| it.guard.clone()).unwrap_or_default(),
         activity: activity.map(|it| it.text.clone()).unwrap_or_default(),
         removed: own.iter().flat_map(|it| &it.removed).map(|it| it.name.clone()).collect(),

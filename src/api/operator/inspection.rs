@@ -1,7 +1,6 @@
 //! What is stored of a key, as it is told.
 
 use bytes::Bytes;
-use tonic::Response;
 
 use crate::proto;
 use crate::proto::stored_copy::State;
@@ -11,9 +10,8 @@ use crate::protocol::record::{Record, Sealed, Sibling};
 use crate::protocol::worker::inspect::{Inspection, StoredCopy};
 use crate::types::Wall;
 
-/// The answer of the node whose view it is. The metadata `coterie-hidden` lists the positions of the
-/// own copy's siblings that are live values which no read returns.
-pub(super) fn told(view: &View, found: Inspection, now: Wall) -> Response<proto::InspectResponse> {
+/// The answer of the node whose view it is.
+pub(super) fn told(view: &View, found: Inspection, now: Wall) -> proto::InspectResponse {
     let hidden = match &found.own {
         StoredCopy::Whole(_, record) => hidden(record, now),
         StoredCopy::Absent | StoredCopy::Damaged => vec![],
@@ -22,7 +20,7 @@ pub(super) fn told(view: &View, found: Inspection, now: Wall) -> Response<proto:
         target: target.to_string(),
         copy: Some(copy(hint, now)),
     });
-    let mut response = Response::new(proto::InspectResponse {
+    proto::InspectResponse {
         name: view.name.to_string(),
         node_id: view.me.to_string(),
         partition: found.partition.0.into(),
@@ -30,18 +28,16 @@ pub(super) fn told(view: &View, found: Inspection, now: Wall) -> Response<proto:
         rebuilding: found.rebuilding,
         own: Some(copy(found.own, now)),
         hints: hints.collect(),
-    });
-    for position in hidden {
-        response.metadata_mut().append("coterie-hidden", position.into());
+        hidden,
     }
-    response
 }
 
-fn hidden(record: &Record, now: Wall) -> Vec<usize> {
+/// The positions of the live values that no read returns.
+fn hidden(record: &Record, now: Wall) -> Vec<u64> {
     let visible = record.visible(now);
     let is_hidden =
         |it: &Sibling| it.is_live(now) && !visible.iter().any(|shown| shown.dot == it.dot);
-    let siblings = record.siblings().iter().enumerate();
+    let siblings = (0..).zip(record.siblings());
     siblings.filter_map(|(at, sibling)| is_hidden(sibling).then_some(at)).collect()
 }
 

@@ -48,13 +48,13 @@ pub(super) async fn give<B: Administration>(
 pub(super) async fn check_hints<B: Administration>(backend: &B, name: &str) -> Result<(), Status> {
     // A removed member still counts in the ring change, but is no longer listed.
     let status = backend.status();
-    if status.change.members <= status.members.iter().filter(|member| member.home).count() {
+    let listed = status.members.iter().filter(|member| member.home).count();
+    if status.change.is_none_or(|change| change.members as usize <= listed) {
         return Ok(());
     }
     let view = backend.cluster_view(proto::CollectRequest::default(), None).await;
-    let risk = view.zip(backend.view());
     let risk =
-        risk.and_then(|(view, ring)| lost_hints::risk(&view, &ring.newest().placement, name));
+        backend.view().and_then(|ring| lost_hints::risk(&view, &ring.newest().placement, name));
     let Some(risk) = risk else { return Ok(()) };
     let message =
         format!("{risk}: start {name}; if its disk is permanently lost, add --accept-loss");

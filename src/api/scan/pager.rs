@@ -458,6 +458,6 @@ fn refused(backend: &impl DataPath, failure: &Failure) -> Status {
     if failure.reason != Reason::NotFounded {
         return error::failed(failure, &Action::Get);
     }
-    let because = backend.status().not_ready;
+    let because = Some(backend.status().not_ready_because).filter(|it| !it.is_empty());
     error::not_serving(because.as_deref().unwrap_or("it is starting or stopping"))
 }

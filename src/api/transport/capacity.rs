@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::health::ports::{ClientPort, FullPort};
+use crate::health::ports::ClientPort;
 use crate::metrics::{Kind, Limit, Page};
+use crate::proto::FullPort;
 use crate::sync::lock;
 
 /// A port whose clients come and go can have room at the moment of a look, and still refuse many.

@@ -12,7 +12,6 @@ mod show;
 use clap::Args;
 
 use super::args::Show;
-use super::cluster_view;
 use super::exit::Exit;
 use super::name::NameArgs;
 use super::nodes::client;
@@ -71,7 +70,7 @@ pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
     let located = locate_by(&client, &key).await?;
     let request = CollectRequest { key: key.clone(), ..Default::default() };
-    let view = cluster_view::collect(&client, request).await?;
+    let view = super::nodes::collect(&client, request).await?;
     let findings = findings(&located, &view);
     let verdict = judge(&findings);
     match args.show.output {

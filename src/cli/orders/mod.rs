@@ -19,24 +19,21 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::args::Show;
-use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::failure::{Advised, is_denial};
 use super::nodes::{ask_any, client, impatient};
-use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
+use super::plan::{ChangeArgs, PlanDocument, print as print_plan, running_change};
 use crate::client::{Client, Error, Options};
 use crate::collections::ColdSort as _;
-use crate::health::advice::{Act, Problem};
-use crate::health::capacity::Proposal;
 use crate::health::{check_identity, removal_risks};
 use crate::proto::{
-    ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, PlanRequest,
-    RemoveRequest, RingChange, StatusResponse,
+    Act, ApplyRequest, ClusterView, CollectRequest, MemberStatus, OrderResponse, OutlookRequest,
+    PlanRequest, Problem, RemoveRequest, RingChange, StatusResponse,
 };
 use crate::term::{self, Output};
 use crate::text::count;
 use planned::Planned;
-use space::{Space, SpaceArgs};
+use space::SpaceArgs;
 use surplus::Surplus;
 use wait::{Goal, LOOK_EVERY, WaitArgs, Watchers};
 
@@ -167,10 +164,10 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
         ..PlanRequest::default()
     };
     let plan = client.plan(&taker.address, asked).await?;
-    let proposal = Proposal::Change(planned.change.clone());
+    let proposal = planned.change.clone().into();
     let space = args.space.ask(&client, &taker.address, proposal).await?;
     if args.show.output == Output::Text {
-        print_plan(&plan, &space)?;
+        print_plan(&plan, &space, &running_change(&client, &taker.address, &plan).await)?;
     }
     args.space.check(&space)?;
     let asked = ApplyRequest {
@@ -196,7 +193,7 @@ pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
     // The node rejects an unknown or unreachable member, and gives the better reason.
     if taker.member(&args.name).is_some_and(|member| member.reachable) {
         let change = RingChange { leaves: vec![args.name.clone()], ..RingChange::default() };
-        let space = args.space.ask(&client, &taker.address, Proposal::Change(change)).await?;
+        let space = args.space.ask(&client, &taker.address, change.into()).await?;
         args.space.check(&space)?;
     }
     let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown);
@@ -216,7 +213,7 @@ async fn scale_down(args: &DecommissionArgs) -> anyhow::Result<Exit> {
         let names: Vec<_> = leavers.iter().map(|member| member.name.clone()).collect();
         let listed = names.join(", ");
         let change = RingChange { leaves: names, ..RingChange::default() };
-        let (proposal, change) = (Proposal::Change(change.clone()), Some(change));
+        let (proposal, change) = (change.clone().into(), Some(change));
         let request = PlanRequest { change: change.clone(), ..PlanRequest::default() };
         let plan = client.plan(&taker.address, request).await?;
         args.space.check(&args.space.ask(&client, &taker.address, proposal).await?)?;
@@ -280,9 +277,7 @@ async fn can_leave_stalled_ring(client: &Client, taker: &Taker, nodes: &[MemberS
     let stays = |node: &MemberStatus| ring.members.iter().any(|it| it.name == node.name);
     !nodes.is_empty()
         && nodes.iter().all(|node| node.home && stays(node))
-        && Space::ask(client, &taker.address, None)
-            .await
-            .is_ok_and(|it| it.capacity.allows_further_change())
+        && space::capacity(client, &taker.address).await.allows_further_change()
 }
 
 /// Runs `remove`.
@@ -300,7 +295,8 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
             let safe = is_elsewhere(&asking, &taker.knows, &dead, args.show.target.pinned).await;
             taker.advised(&client, &[Act::Remove], safe).await?;
         }
-        let space = args.space.ask(&client, &taker.address, Proposal::Removal(dead.name)).await?;
+        let proposal = OutlookRequest { change: None, removal: dead.name };
+        let space = args.space.ask(&client, &taker.address, proposal).await?;
         taker.advised(&client, &[Act::Remove], args.space.check(&space)).await?;
     }
     let asked = RemoveRequest { name: name.clone(), force, accept_loss };
@@ -351,9 +347,9 @@ impl Taker {
         if !matches!(exit::of_error(&error), Exit::Error | Exit::Degraded) || is_denial(&error) {
             return Err(error);
         }
-        let mut advice = Box::pin(Space::advice(client, &self.address)).await;
-        advice.retain(|it| !it.problem.can_wait() && it.problem != Problem::Joining);
-        advice.iter_mut().for_each(|it| it.ways_out.retain(|way| !refused.contains(&way.act)));
+        let mut advice = Box::pin(space::capacity(client, &self.address)).await.advice;
+        advice.retain(|it| !it.problem().can_wait() && it.problem() != Problem::Joining);
+        advice.iter_mut().for_each(|it| it.ways_out.retain(|way| !refused.contains(&way.act())));
         Err(Advised::add(error, &advice))
     }
 
@@ -468,7 +464,7 @@ async fn is_elsewhere(
     is_pinned: bool,
 ) -> anyhow::Result<()> {
     let name = &dead.name;
-    let view = cluster_view::collect(client, CollectRequest::default()).await?;
+    let view = super::nodes::collect(client, CollectRequest::default()).await?;
     let hints = hints_held(client, &view, dead, is_pinned).await;
     if hints > 0 {
         let message = format!(

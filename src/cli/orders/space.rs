@@ -3,15 +3,13 @@
 use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
-use tonic::Response;
+use tonic::Code;
 
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::failure::Advised;
 use crate::client::{Client, Error};
-use crate::health::advice::Advice;
-use crate::health::capacity::{Capacity, DiskDocument, Proposal, reason, wire};
-use crate::proto::ClusterHealthRequest;
-use crate::protocol::control::Outlook;
+use crate::health::capacity::DiskDocument;
+use crate::proto::{Advice, Capacity, DiskOutlook, OutlookRequest, OutlookResponse};
 use crate::term::{self, table};
 use crate::text::some_of;
 
@@ -22,12 +20,9 @@ pub(super) struct SpaceArgs {
     ignore_disk_space: bool,
 }
 
-/// What a node reports about the disks. It is empty if that node runs an older build.
+/// What a change would do to the disks.
 #[derive(Default)]
-pub(in crate::cli) struct Space {
-    pub(in crate::cli) capacity: Capacity,
-    outlooks: Vec<Outlook>,
-}
+pub(in crate::cli) struct Space(OutlookResponse);
 
 /// One node's expected disk use, for programs.
 #[derive(Serialize)]
@@ -48,11 +43,19 @@ impl SpaceArgs {
         &self,
         client: &Client,
         address: &str,
-        proposal: Proposal,
+        proposal: OutlookRequest,
     ) -> anyhow::Result<Space> {
-        match Space::ask(client, address, Some(proposal)).await {
+        match Space::ask(client, address, proposal).await {
             Ok(space) => Ok(space),
             Err(_) if self.ignore_disk_space => Ok(Space::default()),
+            Err(error) if Space::is_unsupported(&error) => Err(Coded::error(
+                Exit::Error,
+                format!(
+                    "cannot check the disk space, because the node at {address} runs an older \
+                     release; nothing was changed. Ask an upgraded node with --addr, or pass \
+                     --ignore-disk-space"
+                ),
+            )),
             Err(error) => Err(anyhow::Error::from(error)
                 .context("cannot check the disk space; to skip that, pass --ignore-disk-space")),
         }
@@ -63,18 +66,23 @@ impl SpaceArgs {
     /// # Errors
     /// If the change would fill a disk, and the operator has not accepted that.
     pub(super) fn check(&self, space: &Space) -> anyhow::Result<()> {
-        let unchecked = space.capacity.unchecked();
+        let unchecked = &space.0.unchecked;
         if !unchecked.is_empty() && !self.ignore_disk_space {
             let names = some_of(unchecked, ", ");
             term::note(format_args!("warning: disk space was not checked on {names}: no report"));
         }
         match space.refusal() {
             Some(why) if !self.ignore_disk_space => {
-                Err(Advised::add(Coded::error(Exit::Error, why), space.capacity.advice()))
+                Err(Advised::add(Coded::error(Exit::Error, why), space.advice()))
             }
             Some(_) | None => Ok(()),
         }
     }
+}
+
+/// What the node at `address` says about disk space and healing. It is empty without an answer.
+pub(in crate::cli) async fn capacity(client: &Client, address: &str) -> Capacity {
+    client.health(address).await.ok().and_then(|it| it.into_inner().capacity).unwrap_or_default()
 }
 
 impl Space {
@@ -83,27 +91,27 @@ impl Space {
     pub(in crate::cli) async fn ask(
         client: &Client,
         address: &str,
-        proposal: Option<Proposal>,
+        proposal: OutlookRequest,
     ) -> Result<Self, Error> {
-        let request = ClusterHealthRequest::default();
-        let answer = client.ask_cluster(address, request, |mut it, mut request| {
-            wire::ask(request.metadata_mut(), proposal.as_ref());
-            async move { it.health(request).await.map(Response::new) }
-        });
-        let space = |it| Self { capacity: wire::capacity(&it), outlooks: wire::outlooks(&it) };
-        Ok(answer.await?.map(space).unwrap_or_default())
+        let outlook = client
+            .ask_cluster(address, proposal, async |mut it, request| it.outlook(request).await);
+        outlook.await.map(Self)
     }
 
-    /// The advice of the node at `address`, if it gives any in time.
-    pub(in crate::cli) async fn advice(client: &Client, address: &str) -> Vec<Advice> {
-        let space = Self::ask(client, address, None).await.unwrap_or_default();
-        space.capacity.advice().to_vec()
+    /// Whether [`Self::ask`] failed because the node's release has no such call.
+    pub(in crate::cli) fn is_unsupported(error: &Error) -> bool {
+        error.is_an_answer() && error.code() == Code::Unimplemented
+    }
+
+    /// What would let a refused change pass.
+    pub(in crate::cli) fn advice(&self) -> &[Advice] {
+        self.0.advice.as_slice()
     }
 
     /// Why the change is refused.
     pub(in crate::cli) fn refusal(&self) -> Option<String> {
-        let refused = self.outlooks.iter().filter(|it| it.is_refused);
-        let reasons: Vec<String> = refused.map(reason).collect();
+        let reasons: Vec<String> =
+            self.0.disks.iter().filter_map(|it| it.refusal.clone()).collect();
         (!reasons.is_empty()).then(|| {
             format!(
                 "this change would fill a disk: {}. To proceed anyway, pass --ignore-disk-space",
@@ -113,16 +121,16 @@ impl Space {
     }
 
     pub(in crate::cli) fn documents(&self) -> Vec<OutlookDocument> {
-        let document = |Outlook { forecast, is_refused }: &Outlook| OutlookDocument {
-            name: forecast.name.to_string(),
-            now: forecast.now.into(),
-            gained_bytes: forecast.gained,
-            freed_bytes: forecast.freed,
-            used_after_bytes: forecast.used_after(),
-            needed_bytes: forecast.needed(),
-            fits: !is_refused,
+        let document = |it: &DiskOutlook| OutlookDocument {
+            name: it.name.clone(),
+            now: it.now.unwrap_or_default().into(),
+            gained_bytes: it.gained_bytes,
+            freed_bytes: it.freed_bytes,
+            used_after_bytes: it.used_after_bytes,
+            needed_bytes: it.needed_bytes,
+            fits: it.refusal.is_none(),
         };
-        self.outlooks.iter().map(document).collect()
+        self.0.disks.iter().map(document).collect()
     }
 
     /// Prints each node's expected disk use.
@@ -130,7 +138,7 @@ impl Space {
     /// # Errors
     /// If standard output is closed.
     pub(in crate::cli) fn print(&self) -> anyhow::Result<()> {
-        if self.outlooks.is_empty() {
+        if self.0.disks.is_empty() {
             return Ok(());
         }
         let mut rows =

@@ -4,14 +4,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::space::Space;
+use crate::cli::args;
 use crate::cli::exit::{Coded, Exit};
-use crate::cli::nodes::ask_any;
-use crate::cli::{args, cluster_view};
+use crate::cli::nodes::{ask_any, health};
 use crate::client::{Client, Error};
-use crate::health::capacity::Capacity;
 use crate::health::{UnderWay, check_identity};
-use crate::proto::{CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
+use crate::proto::{Capacity, CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
 use crate::term::{self, Output};
 
 /// Between two looks.
@@ -233,7 +231,7 @@ async fn look(watchers: &Watchers) -> anyhow::Result<Seen> {
         let cluster_id = watchers.cluster_id.clone();
         async move {
             let request = CollectRequest { ring: true, ..CollectRequest::default() };
-            let view = cluster_view::collect_at(client, address.clone(), request).await?;
+            let view = client.collect(&address, request).await?;
             // A given address can lead to any node of the cluster.
             let node_id = view.asked().node_id.clone();
             let expected = expected.unwrap_or(MemberStatus { node_id, ..MemberStatus::default() });
@@ -255,10 +253,7 @@ async fn look(watchers: &Watchers) -> anyhow::Result<Seen> {
 impl Watchers {
     /// What may explain a slow change. It is empty if no node answers.
     async fn capacity(&self) -> Capacity {
-        let ask = |client: Client, address: String| async move {
-            Space::ask(&client, &address, None).await
-        };
-        ask_any(&self.client, ask).await.map(|space| space.capacity).unwrap_or_default()
+        health(&self.client).await.ok().and_then(|it| it.capacity).unwrap_or_default()
     }
 
     /// Whether the leaving node has exited: `members` shows no connection to it, and its process

@@ -1,6 +1,6 @@
 //! `status` and `members`: how a cluster is.
 
-mod brief;
+mod layout;
 mod rebuild;
 
 use std::time::{Duration, Instant};
@@ -10,15 +10,14 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::args::{self, Show};
-use super::cluster_view;
 use super::exit::{self, Exit};
-use super::nodes::{ask_any, client};
+use super::nodes::{self, ask_any, client};
 use crate::client::Client;
-use crate::health::advice::Advice;
-use crate::health::refusals::{LISTED_MAX, Refusal};
-use crate::health::{Build, Grade, Health, Row, is_present, skew_label};
-use crate::proto::{GaveWay, MemberStatus, StatusResponse};
+use crate::health::refusals::LISTED_MAX;
+use crate::health::{Build, Grade, Health, Row, capacity, skew_label};
+use crate::proto::{Advice, ClusterHealth, GaveWay, MemberStatus, RedisRefusal, StatusResponse};
 use crate::term::{self, Output, coarse, table, yes_no};
+use crate::text::some_of;
 use rebuild::Rebuild;
 
 /// Between two looks, where someone waits for the cluster to be well.
@@ -31,8 +30,8 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(20);
 #[command(after_help = "\
 The first line gives the verdict, and counts the under-replicated and the unavailable partitions.
 UNAVAILABLE means that some live node cannot reach a quorum. DEGRADED means that every key is still
-served. The second line gives the fault tolerance. The table lists each node, unhealthy nodes first.
-With more than 20 nodes, it lists only those that need attention.
+served. The second line gives the fault tolerance. The table lists each node, unhealthy nodes first,
+and their warnings follow. With more than 20 nodes, it lists only those that need attention.
 
 During a ring change, the output shows its progress and the nodes that it waits for. During an
 upgrade, it shows why the feature level has not risen. It also shows what healing is doing, what
@@ -99,19 +98,18 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
     let until = Instant::now() + args.timeout;
     let (mut told, mut rebuild) = (String::new(), Rebuild::default());
     let health = loop {
-        let seen = cluster_view::health(&client).await;
-        let fine = seen.as_ref().is_ok_and(|health| health.fine);
+        let seen = nodes::health(&client).await;
+        let fine = seen.as_ref().is_ok_and(|health| health.healthy);
         let is_denied = seen.as_ref().is_err_and(super::failure::is_denial);
         if fine || is_denied || !args.exit_when_healthy || Instant::now() >= until {
             break seen?;
         }
         if args.show.output == Output::Text && term::is_watched() {
-            let members = seen.iter().flat_map(|health| &health.members);
-            rebuild.show(members.filter_map(|row| row.status.as_ref()));
+            rebuild.show(seen.iter().flat_map(|health| health.view().statuses()));
         }
-        let nodes = seen.as_ref().map_or(0, |health| health.members.len());
+        let nodes = seen.as_ref().map_or(0, |health| health.nodes.len());
         let summary = match seen {
-            Ok(health) => brief::sentence(&health.headline()),
+            Ok(health) => health.headline(),
             Err(error) => error.to_string(),
         };
         if summary != told && args.show.output == Output::Text {
@@ -122,10 +120,10 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
     };
     rebuild.finish();
     exit::told(match args.show.output {
-        Output::Json => term::json(&health),
+        Output::Json => term::json(&Health::new(&health)),
         Output::Text => print_status(&health, args.all),
     })?;
-    Ok(if health.fine { Exit::Ok } else { Exit::Degraded })
+    Ok(if health.healthy { Exit::Ok } else { Exit::Degraded })
 }
 
 /// Runs `members`.
@@ -134,10 +132,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
 /// If no node answers, or standard output is closed.
 pub async fn members(args: MembersArgs) -> anyhow::Result<Exit> {
     let ask = |client: Client, address: String| async move { client.members(&address).await };
-    let mut asked = ask_any(&client(&args.show.target)?, ask).await?;
-    if asked.members.iter().any(|member| member.home) {
-        asked.members.retain(is_present);
-    }
+    let asked = ask_any(&client(&args.show.target)?, ask).await?;
     match args.show.output {
         Output::Json => {
             let documents: Vec<_> = asked.members.iter().map(MemberDocument::new).collect();
@@ -176,18 +171,23 @@ pub async fn members(args: MembersArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
-    let say = |text: String| term::line(brief::sentence(&text));
+fn say(paragraph: &str) -> std::io::Result<()> {
+    term::line(layout::wrapped(paragraph))
+}
+
+fn print_status(verdict: &ClusterHealth, all: bool) -> anyhow::Result<()> {
+    let health = &Health::new(verdict);
     let level = &health.level;
     let identity = health.cluster_fingerprint.as_ref().unwrap_or(&health.cluster_id);
-    say(health.headline())?;
-    say(format!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
+    say(&verdict.headline())?;
+    say(&format!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
     if let Some(zones) = &health.zones {
-        say(format!("Can it tolerate a zone failure? {}", zones.availability))?;
-        say(format!("Must quorum writes reach two zones? {}", zones.durability))?;
+        say(&format!("Can it tolerate a zone failure? {}", zones.availability))?;
+        say(&format!("Must quorum writes reach two zones? {}", zones.durability))?;
     }
-    term::line(format_args!(
-        "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",
+    term::line("")?;
+    say(&format!(
+        "cluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",
         health.cluster_name,
         identity.chars().take(8).collect::<String>(),
         health.placement_number,
@@ -197,55 +197,75 @@ fn print_status(health: &Health, all: bool) -> anyhow::Result<()> {
         level.label(),
     ))?;
     for warning in &health.security_warnings {
-        say(format!("Warning on {}: {}", warning.nodes.join(", "), warning.message))?;
+        say(&format!("Warning on {}: {}", some_of(&warning.nodes, ", "), warning.message))?;
     }
-    let advice = health.capacity.advice();
-    for note in health.capacity.notes().into_iter().chain(advice.iter().flat_map(Advice::lines)) {
-        say(note)?;
+    if verdict.capacity.is_none() {
+        say("The node runs an older release. For disks, zones and advice, ask an upgraded node.")?;
     }
+    let advice = verdict.capacity().advice.iter().flat_map(Advice::lines);
+    capacity::notes(verdict).into_iter().chain(advice).try_for_each(|note| say(&note))?;
     if !level.blockers().is_empty() {
-        let blockers = brief::lines(level.blockers().to_vec()).join("\n  ");
-        term::line(format_args!("\nThe feature level cannot rise yet:\n  {blockers}\n"))?;
-    }
-    if let Some(change) = &health.change {
-        term::line(format_args!("\nRing change {}: {}", change.way(), change.stage()))?;
-        term::line(format_args!("  left: {}", change.left()))?;
-        for held in brief::lines(change.waits_beside_advice()) {
-            term::line(format_args!("  waiting for {held}"))?;
-        }
-        for line in change.meanwhile() {
-            term::line(format_args!("  {line}"))?;
+        term::line("\nThe feature level cannot rise yet:")?;
+        for blocker in layout::first_few(level.blockers().to_vec()) {
+            say(&format!("  {blocker}"))?;
         }
         term::line("")?;
     }
-    for (name, gave_way) in given_up(health) {
-        let GaveWay { version, given_up, .. } = gave_way;
-        term::line(format_args!(
-            "\nversion {version}, requested through {name}, conflicted with another change and \
-             was abandoned: {given_up}"
-        ))?;
-    }
-    let mut table = table(&[
-        "NODE", "", "CLIENTS", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "SKEW", "DATA",
-        "DISK", "WARNINGS",
-    ]);
-    let (rows, rest) = brief::rows(&health.members, all);
-    if !rows.is_empty() {
-        term::line(table.add_rows(rows.into_iter().map(cells)))?;
-    }
-    rest.map_or(Ok(()), term::line)?;
+    print_change(health)?;
+    print_nodes(&health.members, all)?;
     print_refusals(&health.redis_refusals)
 }
 
-fn print_refusals(refusals: &[Refusal]) -> anyhow::Result<()> {
-    let refusals: Vec<&Refusal> = refusals.iter().filter(|it| !it.is_probe).collect();
+fn print_change(health: &Health) -> std::io::Result<()> {
+    if let Some(change) = &health.change {
+        term::line("")?;
+        say(&format!("Ring change {}: {}", change.way(), change.stage()))?;
+        say(&format!("  left: {}", change.left()))?;
+        for held in layout::first_few(change.waits_beside_advice()) {
+            say(&format!("  waiting for {held}"))?;
+        }
+        for line in change.meanwhile() {
+            say(&format!("  {line}"))?;
+        }
+        term::line("")?;
+    }
+    for (name, GaveWay { version, given_up, .. }) in given_up(health) {
+        term::line("")?;
+        say(&format!(
+            "version {version}, requested through {name}, conflicted with another change and was \
+             abandoned: {given_up}"
+        ))?;
+    }
+    Ok(())
+}
+
+fn print_nodes(members: &[Row], all: bool) -> std::io::Result<()> {
+    let mut table = table(&[
+        "NODE", "", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "SKEW", "DATA", "DISK",
+    ]);
+    let (rows, rest) = layout::rows(members, all);
+    if !rows.is_empty() {
+        term::line(table.add_rows(rows.iter().copied().map(cells)).trim_fmt())?;
+    }
+    for row in rows {
+        let remarks = [&row.note].into_iter().chain(&row.troubles).filter(|it| !it.is_empty());
+        let remarks: Vec<&str> = remarks.map(String::as_str).collect();
+        if !remarks.is_empty() {
+            say(&format!("{}: {}", row.name, remarks.join("; ")))?;
+        }
+    }
+    rest.map_or(Ok(()), |rest| say(&rest))
+}
+
+fn print_refusals(refusals: &[RedisRefusal]) -> anyhow::Result<()> {
+    let refusals: Vec<&RedisRefusal> = refusals.iter().filter(|it| !it.is_probe).collect();
     let is_full = refusals.len() >= LISTED_MAX;
     if !refusals.is_empty() {
         term::line(
             "\nRecently refused Redis commands (a count restarts after an hour without a refusal):",
         )?;
     }
-    for Refusal {
+    for RedisRefusal {
         reason,
         command,
         count,
@@ -268,16 +288,15 @@ fn print_refusals(refusals: &[Refusal]) -> anyhow::Result<()> {
             ("", _) => "requests".to_owned(),
             _ => command.to_uppercase(),
         };
-        term::line(format_args!(
-            "  {} {what} ({reason}), last {} ago from {client}{}\n    {message}{}",
-            term::grouped(*count),
-            coarse(*age_ms),
-            who.concat(),
-            advice.map(|it| format!(" (see {it})")).unwrap_or_default(),
+        let (count, age) = (term::grouped(*count), coarse(*age_ms));
+        say(&format!("  {count} {what} ({reason}), last {age} ago from {client}{}", who.concat()))?;
+        say(&format!(
+            "    {message}{}",
+            advice.map(|it| format!(" (see {it})")).unwrap_or_default()
         ))?;
     }
     if is_full {
-        term::line(format_args!(
+        say(&format!(
             "  Only {LISTED_MAX} kinds are listed. For any others, see the nodes' logs and the metric \
              coterie_redis_refusals_total."
         ))?;
@@ -306,13 +325,9 @@ fn cells(row: &Row) -> Vec<String> {
     let counted = |of: &dyn Fn(crate::proto::Counters) -> u64| {
         told(&|status| term::grouped(of(status.counters.unwrap_or_default())))
     };
-    let (note, troubles) = (row.parsed_note.short(), brief::troubles(&row.troubles));
-    let remarks = [&note].into_iter().chain(&troubles).filter(|text| !text.is_empty());
-    let remarks: Vec<&str> = remarks.map(String::as_str).collect();
     vec![
         row.name.clone(),
         grade.to_owned(),
-        row.client_address.clone(),
         row.build.as_ref().map_or_else(|| "-".to_owned(), Build::label),
         told(&|status| coarse(status.uptime_ms)),
         counted(&|counters| counters.gets),
@@ -322,7 +337,6 @@ fn cells(row: &Row) -> Vec<String> {
         row.clock_skew_ms.map_or_else(|| "-".to_owned(), skew_label),
         row.disk.map_or_else(|| "-".to_owned(), |it| HumanBytes(it.data_bytes).to_string()),
         row.disk.map_or_else(|| "-".to_owned(), |it| it.percent(it.used_bytes)),
-        brief::sentence(&remarks.join("; ")),
     ]
 }
 

@@ -1,18 +1,13 @@
 //! Advice on members that are down or cut off.
 
-use std::collections::BTreeMap;
-
 use super::known::Known;
-use super::problem::{Advice, Problem};
-use super::way_out::{WayOut, listed};
+use super::way_out::listed;
 use super::{growth, space};
 use crate::collections::SmallMap;
-use crate::health::causes::Causes;
-use crate::health::vitals::Vitals;
 use crate::health::{in_sync_without, lost_hints, removal_risks};
-use crate::proto::{ClusterView, NodeView, StatusResponse};
+use crate::proto::{Advice, ClusterView, NodeView, NotReadyCause, Problem, StatusResponse, WayOut};
 use crate::protocol::control::guards::{self, Facts, Verdict};
-use crate::protocol::control::{Cause, NodeReport, Policy, Room, Situation, may_be_last_copy};
+use crate::protocol::control::{NodeReport, Policy, Room, Situation, may_be_last_copy};
 use crate::protocol::quorum::is_majority_lost;
 use crate::types::{NodeName, Wall};
 
@@ -51,11 +46,10 @@ fn links(status: &StatusResponse) -> impl Iterator<Item = (&str, &str)> {
 
 /// An earlier command to remove a member may have been accepted. Nothing else is decided until it is.
 pub(super) fn blocking_removal(known: &Known<'_>) -> Option<Advice> {
-    let (name, needs_its_vote) = known
-        .reported()
-        .find_map(|(_, _, own)| own.membership.as_ref()?.blocking_removal.clone())?;
-    let name = NodeName::new(&name).ok()?;
-    let way = if needs_its_vote {
+    let mut states = known.reported().filter_map(|(_, _, own)| own.membership.as_ref());
+    let blocked = states.find(|it| !it.blocking_removal.is_empty())?;
+    let name = NodeName::new(&blocked.blocking_removal).ok()?;
+    let way = if blocked.removal_needs_its_vote {
         WayOut::remove_accepting_loss(&name)
     } else {
         WayOut::remove(&name, &format!("stop {name} and "))
@@ -67,7 +61,7 @@ pub(super) fn down(known: &Known<'_>) -> Option<Advice> {
     let has_majority = known.membership.has_majority;
     let needs_help = |name: &&NodeName| {
         match known.replacement_of(name) {
-            Some(cause) => cause != Cause::Replacing || !has_majority,
+            Some(cause) => cause != NotReadyCause::Replacing || !has_majority,
             // A node that some member reaches is only cut off.
             None => member_statuses(known).flat_map(links).all(|(_, other)| other != name.as_str()),
         }
@@ -92,7 +86,7 @@ fn replacements(known: &Known<'_>, names: &[NodeName]) -> (Option<WayOut>, Vec<W
     let (mut safe, mut rolled_back, mut lost) = (Vec::new(), Vec::new(), None);
     for name in names {
         match known.replacement_of(name) {
-            Some(Cause::NeedsRollbackConsent) => rolled_back.push(name.clone()),
+            Some(NotReadyCause::NeedsRollbackConsent) => rolled_back.push(name.clone()),
             None if !is_last_copy(known, name) => safe.push(name.clone()),
             Some(_) | None => {
                 lost = lost.or_else(|| Some(WayOut::accept_loss(name, *known.ring.ids.get(name)?)));
@@ -135,8 +129,8 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
     let Known { situation, healing, membership, .. } = known;
     let members = known.reported().filter(|(_, node, _)| node.member().home);
     let reports: SmallMap<NodeName, NodeReport> =
-        members.map(|(name, _, own)| (name, own.report())).collect();
-    let would_heal = |baseline| {
+        members.map(|(name, _, own)| (name, own.for_control())).collect();
+    let would_heal = |baseline: u32| {
         let others = situation.down.iter().chain(&situation.removed).filter(|name| *name != dead);
         // The delay is as good as over.
         let verdict = guards::judge(&Facts {
@@ -148,7 +142,7 @@ fn healing(known: &Known<'_>, dead: &NodeName) -> Option<WayOut> {
             silent_ms: 1,
             is_out: membership.out.iter().any(|name| name == dead.as_str()),
             others_down: others.collect(),
-            baseline,
+            baseline: baseline as usize,
             reports: Some(reports.iter().collect()),
             defects: situation.defects,
         });
@@ -190,12 +184,12 @@ fn removal(known: &Known<'_>, name: &NodeName) -> Option<WayOut> {
 /// disk is lost shows that by starting on an empty one.
 fn without_majority(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
     let is_rolled_back =
-        |name: &NodeName| known.replacement_of(name) == Some(Cause::NeedsRollbackConsent);
+        |name: &NodeName| known.replacement_of(name) == Some(NotReadyCause::NeedsRollbackConsent);
     let (claimed, silent): (Vec<_>, Vec<_>) =
         names.iter().cloned().partition(|it| known.replacement_of(it).is_some());
     let resumption = if !names.iter().any(is_rolled_back) {
         None
-    } else if is_majority_lost(known.membership.voters, claimed.len()) {
+    } else if is_majority_lost(known.membership.voters as usize, claimed.len()) {
         Some(WayOut::accept_rollback(&[]))
     } else {
         Some(WayOut::replace(&silent))
@@ -204,16 +198,12 @@ fn without_majority(known: &Known<'_>, names: &[NodeName]) -> Vec<WayOut> {
 }
 
 /// The advice of a node that waits to be admitted. It has no view of the ring.
-pub(crate) fn without_ring(
-    view: &ClusterView,
-    vitals: &BTreeMap<String, Vitals>,
-) -> Option<Advice> {
-    let causes = Causes::new(view, vitals);
-    view.statuses().find(|it| causes.of(it) == Some(Cause::NeedsRollbackConsent))?;
-    let claimed = view.statuses().filter(|it| causes.is_replacement(it)).count();
+pub(crate) fn without_ring(view: &ClusterView) -> Option<Advice> {
+    view.statuses().find(|it| it.not_ready_cause() == NotReadyCause::NeedsRollbackConsent)?;
+    let claimed = view.statuses().filter(|it| it.is_replacement()).count();
     // A node with a damaged directory may not know the members either.
-    let own = vitals.get(&view.asked().node_id).and_then(|it| it.membership.as_ref());
-    let voters = own.map_or(view.nodes.len(), |it| it.voters);
+    let own = view.own_report().and_then(|it| it.membership.as_ref());
+    let voters = own.map_or(view.nodes.len(), |it| it.voters as usize);
     let ways = is_majority_lost(voters, claimed)
         .then(|| vec![WayOut::accept_rollback(&[]), WayOut::salvage()]);
     Advice::new(Problem::Down, "If no current data directories exist".to_owned(), ways?)

@@ -1,9 +1,10 @@
 //! Advice on adding nodes.
 
 use super::known::Known;
-use super::problem::{Advice, Problem};
-use super::way_out::{NewNodes, WayOut, listed};
+use super::way_out::listed;
 use crate::collections::{ColdSort as _, SmallSet};
+use crate::health::from_core::narrow;
+use crate::proto::{Advice, NewNodes, Problem, WayOut};
 use crate::protocol::capacity::{DiskUse, Forecast, forecast};
 use crate::protocol::control::{SPARE_VERSIONS, Situation};
 use crate::protocol::placement::{Change, Member, Placement};
@@ -114,7 +115,7 @@ pub(super) fn grow(
     let mut sizes = WEIGHTS.into_iter().flat_map(|factor| COUNTS.map(|count| (count, factor)));
     sizes.find_map(|(count, factor)| {
         let weight = typical.weight.saturating_mul(factor);
-        let new = NewNodes { count: count * step, weight, ..typical.clone() };
+        let new = NewNodes { count: narrow(count * step), weight, ..typical.clone() };
         let (before, members) = suppose(situation, &new);
         let change =
             Change { joins: [&waiting.change.joins[..], &members].concat(), ..Change::default() };
@@ -146,7 +147,7 @@ fn suppose(situation: &Situation, new: &NewNodes) -> (Situation, Vec<Member>) {
             weight: new.weight,
         })
     };
-    let members: Vec<Member> = (0..new.count).filter_map(member).collect();
+    let members: Vec<Member> = (0..new.count as usize).filter_map(member).collect();
     let mut situation = situation.clone();
     situation.disks.extend(members.iter().map(|it| (it.name.clone(), disk)));
     (situation, members)

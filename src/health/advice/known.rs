@@ -1,11 +1,10 @@
 //! What the collecting node knows, in the terms of the control core.
 
-use std::collections::BTreeMap;
-
-use crate::health::causes::Causes;
-use crate::health::vitals::Vitals;
-use crate::proto::{ClusterView, NodeView};
-use crate::protocol::control::{Cause, Disks, HealingStatus, MembershipReport, Situation};
+use crate::proto::{
+    ClusterView, HealingProgress, MembershipState, NodeReport, NodeView, NotReadyCause,
+    StatusResponse,
+};
+use crate::protocol::control::{Disks, Situation};
 use crate::protocol::placement::View;
 use crate::types::NodeName;
 
@@ -14,26 +13,20 @@ pub(crate) struct Known<'a> {
     pub ring: &'a View,
     pub situation: Situation,
     /// The defaults, if no node reports them.
-    pub healing: HealingStatus,
-    pub membership: MembershipReport,
-    vitals: &'a BTreeMap<String, Vitals>,
-    causes: Causes,
+    pub healing: HealingProgress,
+    pub membership: MembershipState,
 }
 
 impl<'a> Known<'a> {
-    /// `ring` is that of the collecting node. `vitals` is by node ID.
-    pub(crate) fn new(
-        view: &'a ClusterView,
-        ring: &'a View,
-        vitals: &'a BTreeMap<String, Vitals>,
-    ) -> Self {
+    /// `ring` is that of the collecting node.
+    pub(crate) fn new(view: &'a ClusterView, ring: &'a View) -> Self {
         let mut disks = Disks::new();
-        for (node, own) in view.with_vitals(vitals) {
+        for (node, own) in view.reports() {
             // If a ring member and another node share a name, the member counts.
             if let (Some(name), Some(disk)) = (name_of(node), own.disk)
                 && (node.member().home || view.ring_member(name.as_str()).is_none())
             {
-                disks.insert(name, disk.usage());
+                disks.insert(name, disk.into());
             }
         }
         let members = ring.members().into_iter().cloned();
@@ -45,25 +38,17 @@ impl<'a> Known<'a> {
             removed,
             ..Situation::new(live, ring.reads().placement.clone(), disks)
         };
-        let own = vitals.get(&view.asked().node_id);
+        let own = view.own_report();
         let healing = own.and_then(|it| it.healing.clone()).unwrap_or_default();
         let membership = own.and_then(|it| it.membership.clone()).unwrap_or_default();
-        Self {
-            view,
-            ring,
-            situation,
-            healing,
-            membership,
-            vitals,
-            causes: Causes::new(view, vitals),
-        }
+        Self { view, ring, situation, healing, membership }
     }
 
     /// The nodes that have answered.
-    pub(super) fn reported(&self) -> impl Iterator<Item = (NodeName, &'a NodeView, &'a Vitals)> {
-        self.view
-            .with_vitals(self.vitals)
-            .filter_map(|(node, own)| Some((name_of(node)?, node, own)))
+    pub(super) fn reported(
+        &self,
+    ) -> impl Iterator<Item = (NodeName, &'a NodeView, &'a NodeReport)> {
+        self.view.reports().filter_map(|(node, own)| Some((name_of(node)?, node, own)))
     }
 
     pub(super) fn is_reachable(&self, name: &NodeName) -> bool {
@@ -71,9 +56,9 @@ impl<'a> Known<'a> {
     }
 
     /// Why the node that wants to replace this member's disk waits, if there is one.
-    pub(super) fn replacement_of(&self, name: &NodeName) -> Option<Cause> {
-        let named = self.view.statuses().filter(|it| it.name == name.as_str());
-        named.filter_map(|it| self.causes.of(it)).find(|cause| cause.is_replacement())
+    pub(super) fn replacement_of(&self, name: &NodeName) -> Option<NotReadyCause> {
+        let mut named = self.view.statuses().filter(|it| it.name == name.as_str());
+        named.find(|it| it.is_replacement()).map(StatusResponse::not_ready_cause)
     }
 }
 

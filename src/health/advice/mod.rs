@@ -13,9 +13,8 @@ mod way_out;
 
 pub(crate) use self::absent::without_ring;
 pub(crate) use self::known::Known;
-pub(crate) use self::problem::{Advice, Problem};
 pub(crate) use self::space::{for_change, for_exposure};
-pub(crate) use self::way_out::{Act, WayOut};
+use crate::proto::{Advice, Problem, WayOut};
 use crate::types::NodeName;
 
 /// The advice on what is wrong now, most urgent first.

@@ -1,40 +1,6 @@
 //! A problem of the cluster, and the ways out of it.
 
-use serde::{Deserialize, Serialize};
-
-use super::way_out::WayOut;
-
-/// Any one of its ways out leads on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Advice {
-    pub problem: Problem,
-    /// What they achieve, as the start of a sentence.
-    pub goal: String,
-    /// Those that can lose data come last.
-    pub ways_out: Vec<WayOut>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Problem {
-    CutOff,
-    BlockingRemoval,
-    Down,
-    Joining,
-    DiskSpace,
-    /// There are fewer members than the replication factor.
-    FewCopies,
-    Hold,
-    /// Healing has removed a member.
-    Healed,
-    /// Healing could not replace some member, if it failed.
-    Exposed,
-    /// Reported by a later build.
-    #[default]
-    #[serde(other)]
-    Unknown,
-}
+use crate::proto::{Advice, Problem, WayOut};
 
 impl Problem {
     /// Whether the cluster works, and commands pass, if it is left alone.
@@ -45,7 +11,7 @@ impl Problem {
 
 impl Advice {
     pub(super) fn new(problem: Problem, goal: String, ways_out: Vec<WayOut>) -> Option<Self> {
-        (!ways_out.is_empty()).then_some(Self { problem, goal, ways_out })
+        (!ways_out.is_empty()).then_some(Self { problem: problem.into(), goal, ways_out })
     }
 
     /// A sentence, or a list with a heading.

@@ -2,10 +2,9 @@
 
 use super::growth;
 use super::known::Known;
-use super::problem::{Advice, Problem};
-use super::way_out::{WayOut, listed};
+use super::way_out::listed;
 use crate::collections::SmallSet;
-use crate::health::vitals::DiskFault;
+use crate::proto::{Advice, Problem, WayOut};
 use crate::protocol::capacity::{Forecast, forecast};
 use crate::protocol::control::guards::{Guard, check_ring};
 use crate::protocol::control::{Outlook, Room, Situation};
@@ -16,7 +15,7 @@ use crate::types::NodeName;
 pub(super) fn shortage(known: &Known<'_>) -> Option<Advice> {
     let situation = &known.situation;
     let full = known.reported().filter(|(name, node, own)| {
-        let is_full = own.replica.as_ref().is_some_and(|it| it.disk == Some(DiskFault::Full));
+        let is_full = own.replica.as_ref().is_some_and(|it| it.is_disk_full);
         is_full && node.member().home && situation.newest().member(name).is_some()
     });
     let needy: SmallSet<NodeName> =
@@ -76,7 +75,7 @@ pub(crate) fn for_exposure(known: &Known<'_>, lost: &NodeName, guard: &Guard) ->
     let lost = std::slice::from_ref(lost);
     let heals = |it: &Situation| {
         let settled = it.settled();
-        let baseline = known.membership.baseline.max(settled.newest().members.len());
+        let baseline = (known.membership.baseline as usize).max(settled.newest().members.len());
         let is_about_space = matches!(guard, Guard::WouldFill(_));
         (is_about_space || check_ring(&settled.live, &lost[0], baseline).is_ok())
             && settled.room_without(lost) == Room::Ample

@@ -1,7 +1,6 @@
 //! One thing that an operator can do: as data for programs, and as a phrase for people.
 
-use serde::{Deserialize, Serialize};
-
+use crate::proto::{Act, NewNodes, WayOut};
 use crate::protocol::capacity::Forecast;
 use crate::protocol::placement::DEFAULT_WEIGHT;
 use crate::text::{count, some_of};
@@ -9,79 +8,6 @@ use crate::types::{NodeId, NodeName};
 
 /// A way out names at most this many nodes. The others follow once these are dealt with.
 const NODES_MAX: usize = 10;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct WayOut {
-    pub act: Act,
-    /// The nodes that it applies to.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub nodes: Vec<String>,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub command: String,
-    /// What to add to `coterie serve` on those nodes.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub flags: String,
-    /// The free space of each new node, or how much more each named node needs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bytes: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub new_nodes: Option<NewNodes>,
-    /// All of that as a phrase. It travels with the data, so that an older CLI can show a newer act.
-    pub text: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct NewNodes {
-    pub count: usize,
-    pub weight: u32,
-    /// They take these zones in turn. It is empty if the ring has none.
-    pub zones: Vec<String>,
-}
-
-macro_rules! acts {
-    ($($name:ident,)+) => {
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        pub(crate) enum Act {
-            $($name,)+
-            /// Advised by a later build.
-            #[default]
-            #[serde(other)]
-            Unknown,
-        }
-
-        impl Act {
-            #[cfg(test)]
-            pub(crate) const ALL: &[Self] = &[$(Self::$name),+];
-
-            pub(crate) fn name(self) -> &'static str {
-                match self {
-                    $(Self::$name => stringify!($name),)+
-                    Self::Unknown => "Unknown",
-                }
-            }
-        }
-    };
-}
-
-acts! {
-    Start,
-    Reconnect,
-    Replace,
-    Wait,
-    EnableHealing,
-    Resume,
-    Remove,
-    AddNodes,
-    Join,
-    FreeSpace,
-    RemoveAcceptingLoss,
-    AcceptLoss,
-    AcceptRollback,
-    Salvage,
-}
 
 impl WayOut {
     pub(crate) fn start(nodes: &[NodeName]) -> Self {
@@ -151,7 +77,7 @@ impl WayOut {
     pub(crate) fn add_nodes(new: NewNodes, bytes: u64) -> Self {
         let (nodes, each) = match new.count {
             1 => ("a node".to_owned(), ""),
-            more => (count(more as u64, "node"), " each"),
+            more => (count(more.into(), "node"), " each"),
         };
         let zones = match &new.zones[..] {
             [] => String::new(),
@@ -229,7 +155,7 @@ impl WayOut {
 
     fn new(act: Act, nodes: &[NodeName], text: String) -> Self {
         let nodes = nodes.iter().take(NODES_MAX).map(ToString::to_string).collect();
-        Self { act, nodes, text, ..Self::default() }
+        Self { act: act.into(), nodes, text, ..Self::default() }
     }
 }
 

@@ -44,7 +44,8 @@ impl Exposure {
     ) -> Option<Self> {
         let members = &situation.newest().members;
         members.iter().filter(|_| healing.after_ms > 0 && members.len() > 2).find_map(|lost| {
-            let guard = check_ring(&situation.live, &lost.name, membership.baseline).err()?;
+            let guard =
+                check_ring(&situation.live, &lost.name, membership.baseline as usize).err()?;
             Some(Self { lost: lost.name.clone(), guard })
         })
     }

@@ -11,65 +11,24 @@ mod losses;
 mod outlook;
 #[cfg(test)]
 mod tests;
-pub(crate) mod wire;
-
-use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use self::losses::Exposure;
 pub(crate) use self::losses::needed_after_loss;
-pub(crate) use self::outlook::{Proposal, reason};
-use super::advice::{self, Act, Advice, Known, Problem};
-use super::vitals::{Returned, Vitals};
-use crate::collections::SmallMap;
-use crate::proto::ClusterView;
-use crate::protocol::capacity::DiskUse;
-use crate::protocol::control::{HealingStatus, Removal};
+pub(crate) use self::outlook::outlook;
+use super::advice::{self, Known};
+use super::from_core::narrow;
+use crate::proto::{
+    Act, Advice, Capacity, ClusterHealth, ClusterView, DiskUsage, HealingProgress, Problem,
+    QuarantinedDirectory, RefusedRemoval, RemovedMember, ReturnedData,
+};
 use crate::protocol::placement::{LIVE_MAX, View};
 use crate::text::{coarse, count, some_of};
 
 /// Each forecast of a removal costs a placement, so only this many dead members get one.
 const REMOVALS_MAX: usize = 4;
-
-/// The disks of a cluster, and what follows from them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Capacity {
-    /// By node ID. Documents show each disk with its node.
-    #[serde(skip)]
-    disks: SmallMap<String, DiskUse>,
-    /// Why the other nodes could not absorb the loss of some member.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    headroom_warning: Option<String>,
-    /// Why healing would not replace some member, whatever the disks hold.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    healing_note: Option<String>,
-    /// The nodes that are to receive data in the current ring change, but are low on space.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    receivers_low_on_space: Vec<String>,
-    /// How many more changes may start before a stalled one ends.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    further_changes: Option<usize>,
-    /// The nodes that a proposal sends data to, but that have not reported their disks.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    unchecked: Vec<String>,
-    /// Why `coterie remove` would refuse, by the name of the dead member.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    refused_removals: BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    healing: Option<HealingStatus>,
-    /// Whether a member is down, and healing is expected to replace it.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    is_healing: bool,
-    /// What nodes keep from before their removal, by name.
-    #[serde(skip_serializing_if = "SmallMap::is_empty")]
-    returned: SmallMap<String, Returned>,
-    /// What an operator can do, most urgent first.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    advice: Vec<Advice>,
-}
 
 /// A node's disk, for programs.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -81,58 +40,36 @@ pub(crate) struct DiskDocument {
     min_free_bytes: u64,
 }
 
+/// Disk space, healing and advice. `ring` is that of the collecting node. It may compute placements,
+/// which takes milliseconds.
+#[must_use]
+pub fn assess(view: &ClusterView, ring: Option<&View>) -> Capacity {
+    // Only the membership coordinator reports an activity and the joins that wait.
+    let healing = view.reports().filter_map(|(_, own)| own.healing.as_ref());
+    let healing = healing.max_by_key(|it| (it.activity.is_some(), it.waiting_joins.len())).cloned();
+    let mut capacity = Capacity { healing, ..Capacity::default() };
+    match ring {
+        Some(ring) => capacity.advise(&Known::new(view, ring)),
+        None => capacity.advice.extend(advice::without_ring(view)),
+    }
+    capacity
+}
+
 impl Capacity {
-    /// `ring` is that of the collecting node. `vitals` is by node ID.
-    pub(crate) fn new(
-        view: &ClusterView,
-        ring: Option<&View>,
-        vitals: &BTreeMap<String, Vitals>,
-    ) -> Self {
-        let known = ring.map(|ring| Known::new(view, ring, vitals));
-        let mut this = Self::of_reports(view, known.as_ref(), vitals);
-        match &known {
-            Some(known) => this.advise(known),
-            None => this.advice.extend(advice::without_ring(view, vitals)),
-        }
-        this
-    }
-
-    /// The part that costs no placement.
-    fn of_reports(
-        view: &ClusterView,
-        known: Option<&Known<'_>>,
-        vitals: &BTreeMap<String, Vitals>,
-    ) -> Self {
-        let mut this = Self::default();
-        for (node, own) in view.with_vitals(vitals) {
-            let member = node.member();
-            this.disks.extend(own.disk.map(|disk| (member.node_id.clone(), disk.usage())));
-            this.returned.extend(own.returned.clone().map(|it| (member.name.clone(), it)));
-        }
-        // Only the membership coordinator reports an activity and the joins that wait.
-        let healing = view.with_vitals(vitals).filter_map(|(_, own)| own.healing.as_ref());
-        this.healing =
-            healing.max_by_key(|it| (it.activity.is_some(), it.waiting_joins.len())).cloned();
-        if let Some(Known { situation, .. }) = known {
-            this.receivers_low_on_space =
-                situation.low_receivers().map(ToString::to_string).collect();
-            let spare = LIVE_MAX.saturating_sub(situation.live.len());
-            this.further_changes = this.is_stalled().then_some(spare);
-        }
-        this
-    }
-
     fn advise(&mut self, known: &Known<'_>) {
         let situation = &known.situation;
+        self.receivers_low_on_space = situation.low_receivers().map(ToString::to_string).collect();
+        let spare = narrow(LIVE_MAX.saturating_sub(situation.live.len()));
+        self.further_changes = self.is_stalled().then_some(spare);
         for name in situation.down.iter().take(REMOVALS_MAX) {
-            let outlook = situation.removal_outlook(std::slice::from_ref(name));
-            let refusal = outlook.iter().find(|it| it.is_refused);
-            self.refused_removals.extend(refusal.map(|it| (name.to_string(), reason(it))));
+            let outlooks = situation.removal_outlook(std::slice::from_ref(name));
+            let refusal = |reason| RefusedRemoval { name: name.to_string(), reason };
+            self.refused_removals.extend(outlooks.iter().find_map(outlook::refusal).map(refusal));
         }
         self.advice = advice::advise(known);
         let mut ways = self.advice_on(Problem::Down).into_iter().flat_map(|it| &it.ways_out);
         let is_dead = |name: &String| situation.down.iter().any(|it| it.as_str() == name);
-        let is_healing = ways.any(|it| it.act == Act::Wait && it.nodes.iter().any(is_dead));
+        let is_healing = ways.any(|it| it.act() == Act::Wait && it.nodes.iter().any(is_dead));
         self.is_healing = is_healing;
         if situation.is_changing() {
             return;
@@ -141,23 +78,15 @@ impl Capacity {
         let of_ring = situation.down.is_empty().then(|| Exposure::of_ring(known)).flatten();
         self.headroom_warning = of_disks.as_ref().map(Exposure::text);
         self.healing_note = of_ring.as_ref().map(Exposure::text);
-        if self.advice.iter().all(|it| it.problem.can_wait()) && situation.down.is_empty() {
+        if self.advice.iter().all(|it| it.problem().can_wait()) && situation.down.is_empty() {
             let exposure = of_disks.or(of_ring);
             self.advice
                 .extend(exposure.and_then(|it| advice::for_exposure(known, &it.lost, &it.guard)));
         }
     }
 
-    pub(crate) fn advice(&self) -> &[Advice] {
-        &self.advice
-    }
-
     pub(crate) fn advice_on(&self, problem: Problem) -> Option<&Advice> {
-        self.advice.iter().find(|it| it.problem == problem)
-    }
-
-    pub(crate) fn disk(&self, node_id: &str) -> Option<DiskDocument> {
-        self.disks.get(node_id).copied().map(DiskDocument::from)
+        self.advice.iter().find(|it| it.problem() == problem)
     }
 
     /// Whether the current ring change has a receiver that is low on space.
@@ -170,14 +99,10 @@ impl Capacity {
         self.further_changes.is_some_and(|count| count > 0)
     }
 
-    pub(crate) fn unchecked(&self) -> &[String] {
-        &self.unchecked
-    }
-
     /// What to do instead of `coterie remove --force` for the dead member `name`, if anything.
     pub(crate) fn instead_of_removal(&self, name: &str) -> Option<&'static str> {
-        if self.refused_removals.contains_key(name) {
-            let adds = |it: &Advice| it.ways_out.iter().any(|way| way.act == Act::AddNodes);
+        if self.refused_removals.iter().any(|it| it.name == name) {
+            let adds = |it: &Advice| it.ways_out.iter().any(|way| way.act() == Act::AddNodes);
             return Some(if self.advice_on(Problem::Down).is_some_and(|it| !adds(it)) {
                 "free space or enlarge the volumes first, because its removal would fill a disk"
             } else {
@@ -198,14 +123,9 @@ impl Capacity {
     }
 
     /// Replaces the remedy for a member that a ring change waits for, which ignores disks and healing.
-    pub(super) fn remedy(&self, name: &str, stage: &str, is_reachable: bool) -> Option<String> {
+    pub(super) fn remedy(&self, stage: &str, is_reachable: bool) -> Option<String> {
         if !is_reachable {
-            // A node of an earlier release gives no advice.
-            let earlier = |instead| format!("start {name}; if it is permanently down, {instead}");
-            return self
-                .advice_on_absence()
-                .map(Advice::in_line)
-                .or_else(|| self.instead_of_removal(name).map(earlier));
+            return self.advice_on_absence().map(Advice::in_line);
         }
         self.stall().filter(|_| stage == "sync")
     }
@@ -219,8 +139,7 @@ impl Capacity {
         })
     }
 
-    /// Everything that an operator should know, a paragraph each. The advice says what to do about it.
-    pub(crate) fn notes(&self) -> Vec<String> {
+    fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if self.is_stalled() {
             let low = some_of(&self.receivers_low_on_space, ", ");
@@ -228,21 +147,28 @@ impl Capacity {
                 "Warning: the ring change sends data to nodes that are low on disk space: {low}."
             ));
         }
-        notes.extend(self.refused_removals.iter().map(|(name, why)| {
-            format!("Warning: a removal of {name} would be refused, because {why}.")
+        notes.extend(self.refused_removals.iter().map(|RefusedRemoval { name, reason }| {
+            format!("Warning: a removal of {name} would be refused, because {reason}.")
         }));
         if self.refused_removals.is_empty() {
             notes.extend(self.headroom_warning.iter().map(|it| format!("Warning: {it}.")));
         }
         notes.extend(self.healing_note.iter().map(|it| format!("Note: {it}.")));
         notes.extend(self.healing.iter().flat_map(healing_notes));
-        notes.extend(self.returned.iter().flat_map(|(name, it)| returned_notes(name, it)));
         notes
     }
 }
 
-impl From<DiskUse> for DiskDocument {
-    fn from(DiskUse { data, used, free, min_free, .. }: DiskUse) -> Self {
+/// What an operator should know about disk space and healing, a paragraph each. The advice says what
+/// to do about it.
+pub(crate) fn notes(health: &ClusterHealth) -> Vec<String> {
+    let mut notes = health.capacity().notes();
+    notes.extend(health.returned().flat_map(|(name, it)| returned_notes(name, it)));
+    notes
+}
+
+impl From<DiskUsage> for DiskDocument {
+    fn from(DiskUsage { data, used, free, min_free, .. }: DiskUsage) -> Self {
         Self { data_bytes: data, used_bytes: used, free_bytes: free, min_free_bytes: min_free }
     }
 }
@@ -255,7 +181,7 @@ impl DiskDocument {
     }
 }
 
-fn healing_notes(healing: &HealingStatus) -> Vec<String> {
+fn healing_notes(healing: &HealingProgress) -> Vec<String> {
     let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
     let activity = healing.activity.iter().map(|it| format!("Healing: {}", sentence(&it.text)));
     let hold = (healing.hold_ms > 0)
@@ -265,7 +191,7 @@ fn healing_notes(healing: &HealingStatus) -> Vec<String> {
     removals.chain(activity).chain(hold).chain(joins).collect()
 }
 
-fn removal_note(Removal { name, ago_ms }: &Removal, gc_pause_ms: u64) -> String {
+fn removal_note(RemovedMember { name, ago_ms }: &RemovedMember, gc_pause_ms: u64) -> String {
     let pause = match gc_pause_ms {
         0 => String::new(),
         left => format!(" Tombstone GC waits for it for another {}.", coarse(left)),
@@ -273,7 +199,7 @@ fn removal_note(Removal { name, ago_ms }: &Removal, gc_pause_ms: u64) -> String 
     format!("Healing: {name} was removed {} ago, because it was down.{pause}", coarse(*ago_ms))
 }
 
-fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {
+fn returned_notes(name: &str, returned: &ReturnedData) -> Vec<String> {
     let mut notes = Vec::new();
     if returned.is_delivering {
         let then = if returned.holds_join { ", and joins afterwards" } else { "" };
@@ -302,9 +228,9 @@ fn returned_notes(name: &str, returned: &Returned) -> Vec<String> {
     };
     let wait = "The node deletes it once the members are in sync, unless it may have a last copy.";
     for (is_deletable, advice) in [(false, keep), (true, wait)] {
-        let sized = |(path, bytes): &(String, u64)| format!("{path} ({})", HumanBytes(*bytes));
+        let sized = |it: &QuarantinedDirectory| format!("{} ({})", it.path, HumanBytes(it.bytes));
         let engines = returned.quarantined.iter();
-        let engines = engines.filter(|(path, _)| returned.deletable.contains(path) == is_deletable);
+        let engines = engines.filter(|it| it.is_deletable == is_deletable);
         let listed: Vec<String> = engines.map(sized).collect();
         if !listed.is_empty() {
             let listed = some_of(&listed, ", ");

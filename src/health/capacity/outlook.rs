@@ -1,59 +1,68 @@
 //! What a change that an operator proposes would do to each disk.
 
-use crate::health::advice::{self, Advice, Known};
-use crate::proto::{MemberStatus, RingChange};
+use crate::collections::ColdSort as _;
+use crate::health::advice::{self, Known};
+use crate::proto::{
+    ClusterView, DiskOutlook, MemberStatus, OutlookRequest, OutlookResponse, RingChange,
+};
 use crate::protocol::capacity::{receivers, sends_to_all};
 use crate::protocol::control::Outlook;
-use crate::protocol::placement::{Change, Placement};
+use crate::protocol::placement::{Change, Placement, View};
 use crate::types::NodeName;
 
-/// A change that has not been made.
-#[derive(Clone, Debug)]
-pub(crate) enum Proposal {
-    Change(RingChange),
-    /// Of the dead member with this name.
-    Removal(String),
-}
-
-/// What a proposal would do.
-#[derive(Default)]
-pub(super) struct Preview {
-    /// One for each node that has reported.
-    pub(super) outlooks: Vec<Outlook>,
-    /// The known nodes that would receive data, but have not reported their disks.
-    pub(super) unchecked: Vec<String>,
-    /// What would let a change pass that is refused. The advice on a dead member covers its removal.
-    pub(super) advice: Option<Advice>,
-}
-
-/// Why a change is refused.
-pub(crate) fn reason(Outlook { forecast, .. }: &Outlook) -> String {
-    if forecast.fits() {
-        format!("{} is to receive data, but is low on disk space", forecast.name)
-    } else {
-        forecast.to_string()
+impl From<RingChange> for OutlookRequest {
+    fn from(change: RingChange) -> Self {
+        Self { change: Some(change), removal: String::new() }
     }
 }
 
-impl Preview {
-    /// `None` for an invalid proposal: the command says what is wrong.
-    pub(super) fn new(proposal: &Proposal, known: &Known<'_>) -> Option<Self> {
-        let situation = &known.situation;
-        match proposal {
-            Proposal::Removal(name) => {
-                let names = [NodeName::new(name).ok()?];
-                let next = situation.without(&names);
-                let unchecked = unchecked(known, next.as_ref().unwrap_or(situation.newest()));
-                Some(Self { outlooks: situation.removal_outlook(&names), unchecked, advice: None })
-            }
-            Proposal::Change(asked) => {
-                let change = change(asked, &known.view.asked().members)?;
-                let next = situation.after(&change).ok()?;
-                let outlooks = situation.outlook(next.newest());
-                let advice = advice::for_change(known, &change, outlooks.clone());
-                Some(Self { outlooks, unchecked: unchecked(known, next.newest()), advice })
-            }
+/// `ring` is that of the collecting node. `None` for an invalid proposal: the command says what is wrong.
+pub(crate) fn outlook(
+    request: &OutlookRequest,
+    view: &ClusterView,
+    ring: &View,
+) -> Option<OutlookResponse> {
+    let known = &Known::new(view, ring);
+    let situation = &known.situation;
+    let (outlooks, unchecked, advice) = if let Some(asked) = &request.change {
+        let change = change(asked, &view.asked().members)?;
+        let next = situation.after(&change).ok()?;
+        let outlooks = situation.outlook(next.newest());
+        let advice = advice::for_change(known, &change, outlooks.clone());
+        (outlooks, unchecked(known, next.newest()), advice)
+    } else {
+        // The advice on a dead member covers its removal.
+        let names = [NodeName::new(&request.removal).ok()?];
+        let next = situation.without(&names);
+        let unchecked = unchecked(known, next.as_ref().unwrap_or(situation.newest()));
+        (situation.removal_outlook(&names), unchecked, None)
+    };
+    let mut disks: Vec<DiskOutlook> = outlooks.iter().map(disk).collect();
+    disks.cold_sort_by(|a, b| a.name.cmp(&b.name));
+    Some(OutlookResponse { disks, unchecked, advice })
+}
+
+/// Why a change is refused for this disk, if it is.
+pub(super) fn refusal(Outlook { forecast, is_refused }: &Outlook) -> Option<String> {
+    is_refused.then(|| {
+        if forecast.fits() {
+            format!("{} is to receive data, but is low on disk space", forecast.name)
+        } else {
+            forecast.to_string()
         }
+    })
+}
+
+fn disk(outlook: &Outlook) -> DiskOutlook {
+    let forecast = &outlook.forecast;
+    DiskOutlook {
+        name: forecast.name.to_string(),
+        now: Some(forecast.now.into()),
+        gained_bytes: forecast.gained,
+        freed_bytes: forecast.freed,
+        used_after_bytes: forecast.used_after(),
+        needed_bytes: forecast.needed(),
+        refusal: refusal(outlook),
     }
 }
 

@@ -1,14 +1,12 @@
 use std::sync::Arc;
 
-use tonic::Response;
-use tonic::metadata::MetadataMap;
-
 use super::*;
-use crate::health::vitals::{Disk, ReplicaState};
+use crate::health::console::State;
+use crate::health::{Health, judge};
 use crate::proto::{
-    ClusterHealth, MemberStatus, NewWeight, NodeReport, Repair, RingChange, StatusResponse,
+    HealingActivity, Left, MemberStatus, MembershipState, NewWeight, NodeReport, OutlookRequest,
+    OutlookResponse, Repair, ReplicaState, RingChange, SilentMember, StatusResponse, WayOut,
 };
-use crate::protocol::control::{Activity, HealingState, MembershipReport};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::{Change, Member, Placement};
 use crate::types::{Boot, ClusterId, NodeId, NodeName};
@@ -18,7 +16,6 @@ const GIB: u64 = 1 << 30;
 /// Nodes that each hold 60 GiB.
 struct Cluster {
     view: ClusterView,
-    vitals: BTreeMap<String, Vitals>,
     read: Placement,
     /// The versions that follow the one that is read.
     later: Vec<Placement>,
@@ -32,9 +29,9 @@ fn id(at: usize) -> NodeId {
     NodeId(at as u128 + 1)
 }
 
-fn weight(at: usize, weight: u32) -> Proposal {
+fn weight(at: usize, weight: u32) -> OutlookRequest {
     let weights = vec![NewWeight { name: name(at).to_string(), weight }];
-    Proposal::Change(RingChange { weights, ..RingChange::default() })
+    RingChange { weights, ..RingChange::default() }.into()
 }
 
 impl Cluster {
@@ -61,27 +58,27 @@ impl Cluster {
                 ready: true,
                 ..StatusResponse::default()
             });
-            node.report = Some(NodeReport { status, ..NodeReport::default() });
+            let replica = Some(ReplicaState { is_confirmed: true, ..ReplicaState::default() });
+            node.report = Some(NodeReport { status, replica, ..NodeReport::default() });
         }
-        let mut this = Self { view, vitals: BTreeMap::new(), read, later: Vec::new() };
-        this.own(0).membership = Some(MembershipReport {
-            voters: size,
+        let mut this = Self { view, read, later: Vec::new() };
+        this.own(0).membership = Some(MembershipState {
+            voters: narrow(size),
             has_majority: true,
-            baseline: size,
+            baseline: narrow(size),
             ..Default::default()
         });
         (0..size).for_each(|at| this.set_free(at, free_gib));
         this
     }
 
-    fn own(&mut self, at: usize) -> &mut Vitals {
-        let replica = Some(ReplicaState { is_confirmed: true, ..ReplicaState::default() });
-        self.vitals.entry(id(at).to_string()).or_insert(Vitals { replica, ..Vitals::default() })
+    fn own(&mut self, at: usize) -> &mut NodeReport {
+        self.view.nodes[at].report.as_mut().unwrap()
     }
 
     fn set_free(&mut self, at: usize, gib: u64) {
         let data = 60 * GIB;
-        self.own(at).disk = Some(Disk {
+        self.own(at).disk = Some(DiskUsage {
             used: data,
             free: gib * GIB,
             tables: data,
@@ -95,14 +92,17 @@ impl Cluster {
         self.view.nodes[at].report = None;
         self.view.nodes[at].member.as_mut().unwrap().reachable = false;
         self.view.status.as_mut().unwrap().members[at].reachable = false;
-        self.vitals.values_mut().for_each(|it| _ = it.silent.insert(name(at).to_string(), 5_000));
+        for report in self.view.nodes.iter_mut().flat_map(|it| &mut it.report) {
+            let silent = SilentMember { name: name(at).to_string(), silent_ms: 5_000 };
+            report.peers.get_or_insert_default().silent.push(silent);
+        }
     }
 
     fn heal(&mut self, hold_ms: u64) {
         let activity =
-            Activity { state: HealingState::Waiting, guard: String::new(), text: "why".into() };
-        let healing = HealingStatus { after_ms: 1, hold_ms, ..HealingStatus::default() };
-        self.own(1).healing = Some(HealingStatus { activity: Some(activity), ..healing.clone() });
+            HealingActivity { state: "waiting".into(), guard: String::new(), text: "why".into() };
+        let healing = HealingProgress { after_ms: 1, hold_ms, ..HealingProgress::default() };
+        self.own(1).healing = Some(HealingProgress { activity: Some(activity), ..healing.clone() });
         self.own(0).healing = Some(healing);
     }
 
@@ -117,25 +117,20 @@ impl Cluster {
 
     fn acts(&self, problem: Problem) -> Vec<Act> {
         let advice = self.capacity().advice_on(problem).cloned().unwrap_or_default();
-        advice.ways_out.iter().map(|it| it.act).collect()
-    }
-
-    /// The response that the CLI gets.
-    fn ask(&self, proposal: Option<&Proposal>) -> Response<ClusterHealth> {
-        let mut request = MetadataMap::new();
-        wire::ask(&mut request, proposal);
-        let view = Some(self.view.clone());
-        let response = Response::new(ClusterHealth { view, ..ClusterHealth::default() });
-        wire::answer(&request, response, Some(&self.ring()), &self.vitals)
+        advice.ways_out.iter().map(WayOut::act).collect()
     }
 
     fn capacity(&self) -> Capacity {
-        wire::capacity(&self.ask(None))
+        assess(&self.view, Some(&self.ring()))
     }
 
-    fn refusing(&self, proposal: &Proposal) -> Vec<String> {
-        let outlooks = wire::outlooks(&self.ask(Some(proposal)));
-        outlooks.iter().filter(|it| it.is_refused).map(|it| it.forecast.name.to_string()).collect()
+    fn outlook(&self, proposal: &OutlookRequest) -> OutlookResponse {
+        outlook(proposal, &self.view, &self.ring()).unwrap()
+    }
+
+    fn refusing(&self, proposal: &OutlookRequest) -> Vec<String> {
+        let disks = self.outlook(proposal).disks.into_iter();
+        disks.filter(|it| it.refusal.is_some()).map(|it| it.name).collect()
     }
 }
 
@@ -147,8 +142,7 @@ fn a_change_is_refused_only_for_a_reporting_node_that_it_would_fill() {
     assert!(cluster.refusing(&weight(3, 10)).is_empty(), "that relieves it");
     cluster.kill(3);
     assert!(cluster.refusing(&weight(3, 200)).is_empty());
-    assert_eq!(wire::capacity(&cluster.ask(Some(&weight(3, 200)))).unchecked(), ["node-3"]);
-    assert!(cluster.capacity().unchecked().is_empty());
+    assert_eq!(cluster.outlook(&weight(3, 200)).unchecked, ["node-3"]);
 }
 
 #[test]
@@ -157,9 +151,9 @@ fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
     let change = Change { reweighed: vec![(name(3), 150)], ..Change::default() };
     cluster.later.push(cluster.read.next(&change).unwrap());
     cluster.set_free(2, 0);
-    assert_eq!(cluster.capacity().remedy("node-0", "sync", true), None, "node-2 only sends");
+    assert_eq!(cluster.capacity().remedy("sync", true), None, "node-2 only sends");
     cluster.set_free(3, 0);
-    let remedy = cluster.capacity().remedy("node-0", "sync", true).unwrap();
+    let remedy = cluster.capacity().remedy("sync", true).unwrap();
     assert!(remedy.contains("disk space on node-3: add "), "{remedy}");
     assert!(cluster.refusing(&weight(3, 120)).is_empty());
     assert_eq!(cluster.refusing(&weight(3, 200)), ["node-3"]);
@@ -178,18 +172,16 @@ fn a_stalled_change_names_its_receiver_and_can_be_reduced() {
 #[test]
 fn a_change_that_would_fill_a_disk_gets_the_ways_to_make_room() {
     let cluster = Cluster::new(4, 1, 10);
-    let leave =
-        Proposal::Change(RingChange { leaves: vec!["node-3".into()], ..RingChange::default() });
-    let capacity = wire::capacity(&cluster.ask(Some(&leave)));
-    let ways = &capacity.advice()[0].ways_out;
-    assert_eq!(ways.iter().map(|it| it.act).collect::<Vec<_>>(), [Act::AddNodes, Act::FreeSpace]);
+    let leave = RingChange { leaves: vec!["node-3".into()], ..RingChange::default() };
+    let ways = cluster.outlook(&leave.into()).advice.unwrap().ways_out;
+    assert_eq!(ways.iter().map(WayOut::act).collect::<Vec<_>>(), [Act::AddNodes, Act::FreeSpace]);
 }
 
 #[test]
 fn a_member_that_healing_has_removed_is_named_with_the_pause_of_gc() {
     let mut cluster = Cluster::new(3, 1, 1000);
-    let removal = Removal { name: "node-3".into(), ago_ms: 7_200_000 };
-    cluster.own(0).healing = Some(HealingStatus {
+    let removal = RemovedMember { name: "node-3".into(), ago_ms: 7_200_000 };
+    cluster.own(0).healing = Some(HealingProgress {
         removed: vec![removal],
         gc_pause_ms: 36_000_000,
         ..Default::default()
@@ -202,9 +194,13 @@ fn a_member_that_healing_has_removed_is_named_with_the_pause_of_gc() {
 
 #[test]
 fn only_a_delivered_engine_is_to_be_deleted() {
-    let quarantined = vec![("damaged".to_owned(), GIB), ("delivered".to_owned(), GIB)];
-    let returned =
-        Returned { quarantined, deletable: vec!["delivered".into()], ..Returned::default() };
+    let directory = |path: &str, is_deletable| QuarantinedDirectory {
+        path: path.into(),
+        bytes: GIB,
+        is_deletable,
+    };
+    let quarantined = vec![directory("damaged", false), directory("delivered", true)];
+    let returned = ReturnedData { quarantined, ..ReturnedData::default() };
     let notes = returned_notes("node-0", &returned);
     assert!(notes[0].contains("damaged (1.00 GiB). Keep it") && !notes[0].contains("delete"));
     assert!(notes[1].contains("in delivered (1.00 GiB). The node deletes it once"));
@@ -227,7 +223,7 @@ fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless(
     assert_eq!(cluster.acts(Problem::Down), [Act::Start, Act::Replace, Act::Resume, Act::Remove]);
 
     cluster.set_free(0, 10);
-    let removal = Proposal::Removal("node-3".into());
+    let removal = OutlookRequest { change: None, removal: "node-3".into() };
     assert_eq!(cluster.refusing(&removal), ["node-0"]);
     assert!(cluster.capacity().instead_of_removal("node-3").unwrap().contains("add a node"));
     assert_eq!(
@@ -244,16 +240,16 @@ fn a_removal_is_not_advised_if_it_would_be_refused_or_healing_makes_it_needless(
 #[test]
 fn headroom_depends_on_zones_and_needs_somewhere_to_copy() {
     let warns = |size, zones, free| {
-        let cluster = Cluster::new(size, zones, free);
-        let disk = cluster.vitals[&id(0).to_string()].disk.unwrap().usage();
-        let is_short = needed_after_loss(&cluster.read, &name(0), disk) > disk.free;
+        let mut cluster = Cluster::new(size, zones, free);
+        let disk = cluster.own(0).disk.unwrap();
+        let is_short = needed_after_loss(&cluster.read, &name(0), disk.into()) > disk.free;
         assert_eq!(cluster.capacity().headroom_warning.is_some(), is_short);
         is_short
     };
     assert!(warns(4, 1, 10) && !warns(4, 1, 1000));
     assert!(!warns(3, 1, 0));
     let mut cluster = Cluster::new(4, 1, 1000);
-    let disk = cluster.vitals[&id(0).to_string()].disk.unwrap();
+    let disk = cluster.own(0).disk.unwrap();
     cluster.set_free(0, disk.data / GIB / 2);
     assert!(cluster.capacity().headroom_warning.is_some(), "a third fits, but not with the margin");
     assert!(warns(6, 3, 55) && !warns(6, 1, 55), "the other node of a zone takes everything");
@@ -289,19 +285,34 @@ fn a_full_cluster_of_a_hundred_nodes_is_told_how_to_replace_a_dead_one() {
 }
 
 #[test]
-fn a_large_cluster_tries_few_losses_and_fits_into_metadata() {
-    let mut cluster = Cluster::new(100, 3, 4000);
+fn a_large_cluster_tries_few_losses() {
+    let cluster = Cluster::new(100, 3, 4000);
     let tried = losses::worst_losses(&cluster.read);
     assert_eq!(tried.len(), 8);
     assert!(["0", "1", "2"].iter().all(|zone| tried.iter().any(|it| it.zone == *zone)));
-    for at in 0..100 {
-        let quarantined = vec![("/var/lib/coterie/forgotten-1".to_owned(), GIB)];
-        let refused_path = (at == 99).then(|| "/refused".to_owned());
-        cluster.own(at).returned =
-            Some(Returned { refused_path, quarantined, ..Returned::default() });
+}
+
+#[test]
+fn the_console_counts_down_with_status_while_a_dead_member_is_replaced() {
+    let mut cluster = Cluster::new(4, 1, 1000);
+    cluster.kill(3);
+    cluster.later.push(cluster.read.without(vec![name(3)]).unwrap());
+    let ring = cluster.ring();
+    let live: Vec<String> = ring.live().iter().map(|it| it.placement.tag.to_string()).collect();
+    // The dead member never acknowledges the change.
+    let change = |partitions| crate::proto::Change {
+        live: live.clone(),
+        all_acked: live[0].clone(),
+        left: Some(Left { partitions, ..Left::default() }),
+        ..Default::default()
+    };
+    cluster.view.status.as_mut().unwrap().change = Some(change(0));
+    for left in [90, 7] {
+        cluster.own(1).status.as_mut().unwrap().change = Some(change(left));
+        let judgement = judge(cluster.view.clone(), &[]);
+        let status = serde_json::json!(Health::new(&judgement.health));
+        let console = serde_json::json!(State::new(&judgement, &[], Some(&ring), &[]));
+        assert_eq!(status["change"]["partitions_left"], left);
+        assert_eq!(console["ring"]["change"]["transfers_left"], left);
     }
-    assert!(cluster.capacity().disk(&id(99).to_string()).is_some());
-    assert!(cluster.capacity().notes().concat().contains("restore /refused --missing-only"));
-    let headers = cluster.ask(None).metadata().clone().into_headers();
-    assert!(headers.values().map(|it| it.as_bytes().len()).sum::<usize>() < 8 << 10);
 }

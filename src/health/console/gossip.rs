@@ -1,12 +1,9 @@
 //! Who sees whom, and what has changed.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 
 use crate::collections::ColdSort as _;
-use crate::health::vitals::{Event, Vitals};
-use crate::proto::{ClusterView, MemberStatus, NodeView};
+use crate::proto::{ClusterView, MemberStatus, MembershipEvent, NodeView};
 use crate::protocol::control::{Difference, MemberState};
 
 /// Nodes that see the same change within this time have seen one event.
@@ -31,7 +28,7 @@ pub(super) enum Sight {
 #[derive(Debug, Serialize)]
 pub(super) struct Entry {
     #[serde(flatten)]
-    event: Event,
+    event: MembershipEvent,
     seen_by: Vec<String>,
 }
 
@@ -115,14 +112,13 @@ fn state(name: &str) -> MemberState {
     }
 }
 
-/// Takes every node's events and merges them, newest first, by the collecting node's clock.
-pub(super) fn timeline(view: &ClusterView, vitals: &mut BTreeMap<String, Vitals>) -> Vec<Entry> {
+/// Merges every node's events, newest first, by the collecting node's clock.
+pub(super) fn timeline(view: &ClusterView) -> Vec<Entry> {
     let mut events = Vec::new();
-    for node in &view.nodes {
-        let Some(vitals) = vitals.get_mut(&node.member().node_id) else { continue };
+    for (node, report) in view.reports() {
         // Whole seconds, so that the times do not jitter with the delay of each call.
         let ahead_ms = node.clock_offset_ms.unwrap_or(0) / 1000 * 1000;
-        for mut event in std::mem::take(&mut vitals.events) {
+        for mut event in report.peers().events.clone() {
             event.at_ms = event.at_ms.saturating_add_signed(ahead_ms.saturating_neg());
             events.push((event, &node.member().name));
         }

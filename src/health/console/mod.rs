@@ -6,24 +6,19 @@ mod ring;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
+use serde_json::{Map, Value, json};
 
 use self::gossip::{Downtime, Entry, Sight};
 pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
-use super::Availability;
-use super::advice::Advice;
 use super::builds::Build;
-use super::capacity::Capacity;
-use super::commits::Commits;
+use super::capacity;
 use super::document::Grade;
-use super::security::{Note, SecurityWarning};
-use super::vitals::Vitals;
-use super::zones::ZoneTolerance;
-use crate::collections::SmallMap;
-use crate::proto::{ClusterHealth, NodeHealth, NodeView, Repair};
+use super::judge::Judgement;
+use crate::proto::{
+    Advice, NodeHealth, NodeReport, NodeView, Repair, SecurityWarning, ZoneTolerance,
+};
 use crate::protocol::control::Difference;
 use crate::protocol::placement::View;
 
@@ -32,8 +27,11 @@ use crate::protocol::placement::View;
 pub(crate) struct State {
     served_by: String,
     cluster: String,
+    /// As in the JSON of `coterie status`.
+    verdict: String,
     /// The first line of `coterie status`.
     summary: String,
+    can_lose_another: bool,
     tolerance: String,
     /// `None` if no member has a zone.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -70,8 +68,8 @@ struct Node {
     note: String,
     /// `None` if it did not answer.
     report: Option<Report>,
-    /// `None` if it did not answer over the internal port, or runs a build without the console.
-    vitals: Option<Vitals>,
+    /// The figures for the charts. `None` if it did not report them.
+    vitals: Option<Value>,
     /// How it sees each of the nodes, in their order.
     sees: Vec<Option<Sight>>,
 }
@@ -88,24 +86,16 @@ struct Report {
 }
 
 impl State {
-    /// `vitals` is by node ID. `differences` and `ring` are those of the collecting node.
+    /// `differences` and `ring` are those of the collecting node.
     pub(crate) fn new(
-        verdict: ClusterHealth,
-        availability: &Availability,
-        zones: Option<ZoneTolerance>,
-        mut vitals: BTreeMap<String, Vitals>,
+        judgement: &Judgement,
         differences: &[Difference],
         ring: Option<&View>,
         latency_bounds_micros: &'static [u64],
     ) -> Self {
-        let view = verdict.view.unwrap_or_default();
-        let notes = verdict.nodes.iter().zip(&view.nodes);
-        let notes = notes.map(|(it, node)| (it.name.as_str(), Note::parse(it, node)));
-        let security_warnings = SecurityWarning::collect(notes);
-        let capacity = Capacity::new(&view, ring, &vitals);
-        let commits = Commits::of(&vitals);
-        let events = gossip::timeline(&view, &mut vitals);
-        let node = |(health, node): (NodeHealth, &NodeView)| {
+        let Judgement { health: verdict, availability } = judgement;
+        let (view, capacity) = (verdict.view(), verdict.capacity());
+        let node = |(health, node): (&NodeHealth, &NodeView)| {
             let id = &node.member().node_id;
             let own = node.status().and_then(|it| it.members.iter().find(|own| own.node_id == *id));
             Node {
@@ -115,50 +105,58 @@ impl State {
                     .map_or(&node.member().zone, |it| &it.zone)
                     .clone(),
                 address: node.member().client_address.clone(),
-                downtime: Downtime::of(&view, node),
+                downtime: Downtime::of(view, node),
                 instead_of_removal: capacity
                     .instead_of_removal(&health.name)
                     .filter(|_| !node.member().reachable),
                 grade: health.grade().into(),
-                name: health.name,
-                warnings: health.warnings,
-                note: health.note,
-                report: Report::of(node, &commits),
-                vitals: vitals
-                    .remove(id)
-                    .filter(|_| node.report.is_some() && !node.direct)
-                    .map(|it| Vitals { replica_lag: SmallMap::new(), ..it }),
-                sees: gossip::sights(&view, node, differences),
+                name: health.name.clone(),
+                warnings: health.warnings.clone(),
+                note: health.note.clone(),
+                report: node.report.as_ref().and_then(Report::of),
+                vitals: node.report.as_ref().and_then(vitals),
+                sees: gossip::sights(view, node, differences),
             }
         };
         Self {
-            nodes: verdict.nodes.into_iter().zip(&view.nodes).map(node).collect(),
+            nodes: verdict.nodes.iter().zip(&view.nodes).map(node).collect(),
             served_by: view.asked().name.clone(),
             cluster: view.asked().cluster_name.clone(),
-            summary: match availability.counts() {
-                Some(counts) => counts.headline(&verdict.summary),
-                None => verdict.summary,
-            },
-            tolerance: verdict.tolerance,
-            zones,
-            security_warnings,
-            capacity_notes: capacity.notes(),
-            advice: capacity.advice().to_vec(),
+            verdict: verdict.verdict().name(),
+            summary: verdict.headline(),
+            can_lose_another: verdict.can_lose_another,
+            tolerance: verdict.tolerance.clone(),
+            zones: verdict.zones.clone(),
+            security_warnings: verdict.security_warnings.clone(),
+            capacity_notes: capacity::notes(verdict),
+            advice: capacity.advice.clone(),
             latency_bounds_micros,
-            events,
-            ring: ring.map(|ring| Ring::new(ring, &view, availability, &capacity)),
+            events: gossip::timeline(view),
+            ring: ring.map(|ring| Ring::new(ring, judgement)),
         }
     }
 }
 
+fn vitals(report: &NodeReport) -> Option<Value> {
+    let (status, mut fields) = (report.status.as_ref()?, json!(report.workload.as_ref()?));
+    let (counters, hints) = (status.counters.unwrap_or_default(), report.peers().hints.iter());
+    let hints = hints.map(|it| (it.target.clone(), json!({"count": it.hints, "bytes": it.bytes})));
+    fields["uptime_ms"] = status.uptime_ms.into();
+    fields["disk"] = json!(report.disk);
+    fields["hints"] = hints.collect::<Map<_, _>>().into();
+    fields["hints_replayed"] = counters.hints_replayed.into();
+    fields["read_repairs"] = counters.repairs_sent.into();
+    fields["hears"] = json!(report.peers().hears);
+    Some(fields)
+}
+
 impl Report {
-    fn of(node: &NodeView, commits: &Commits) -> Option<Self> {
-        let status = node.status()?;
-        let features = node.report.as_ref()?.features.clone().unwrap_or_default();
+    fn of(report: &NodeReport) -> Option<Self> {
+        let status = report.status.as_ref()?;
         let Repair { partitions, rebuilding, waits_for, whole, .. } =
             status.repair.clone().unwrap_or_default();
         Some(Self {
-            build: Build::new(&status.version, commits.get(node), features).label(),
+            build: Build::of(report).map(|build| build.label()).unwrap_or_default(),
             uptime_ms: status.uptime_ms,
             hints: status.counters.unwrap_or_default().hints_held,
             partitions,

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::collections::{ColdSort as _, SmallMap};
-use crate::health::capacity::Capacity;
-use crate::health::{Availability, PartitionState, UnderWay};
-use crate::proto::{Change, ClusterView, NodeView};
+use crate::health::{Availability, Judgement, PartitionState, UnderWay};
+use crate::proto::ClusterView;
 use crate::protocol::placement::{Placement, View};
 use crate::types::{NodeName, Partition};
 
@@ -55,23 +54,19 @@ struct Progress {
     way: String,
     stage: String,
     waits: Vec<String>,
-    /// Each old replica of a partition that moves makes one transfer.
+    /// Each old replica of a partition that moves makes one transfer, unless it is down.
     transfers: u64,
+    /// The `partitions_left` of `coterie status`.
     transfers_left: u64,
 }
 
 impl Ring {
-    pub(super) fn new(
-        ring: &View,
-        view: &ClusterView,
-        availability: &Availability,
-        capacity: &Capacity,
-    ) -> Self {
+    pub(super) fn new(ring: &View, Judgement { health, availability }: &Judgement) -> Self {
         let (oldest, newest) = (&ring.oldest().placement, &ring.newest().placement);
         let mut owners = SmallMap::new();
         add_owners(&mut owners, oldest, |owner| &mut owner.partitions_before);
         add_owners(&mut owners, newest, |owner| &mut owner.partitions);
-        let change = UnderWay::in_view(view).filter(|_| ring.is_changing());
+        let change = UnderWay::explained(health).filter(|_| ring.is_changing());
         let names: Vec<&NodeName> = owners.keys().collect();
         let first_replica = |partition| {
             let first = ring.newest().home_names(Partition(partition)).next();
@@ -86,7 +81,7 @@ impl Ring {
             replicas: newest.replicas.into(),
             partitions: newest.partitions,
             owners: owners.into_values().collect(),
-            change: change.map(|change| Progress::new(&change.explained_by(capacity), ring, view)),
+            change: change.map(|change| Progress::new(&change, ring, health.view())),
         }
     }
 }
@@ -137,34 +132,16 @@ impl Progress {
         for name in moving.flat_map(|partition| ring.oldest().home_names(partition)) {
             *by_sender.entry(name).or_default() += 1;
         }
-        by_sender.retain(|name, _| !ring.is_removed(name));
-        let asked = view.asked().change.clone().unwrap_or_default();
-        let left = |(name, all): (&&NodeName, &u64)| {
-            let own = view.ring_member(name.as_str()).and_then(NodeView::status);
-            transfers_left(name.as_str(), *all, own.and_then(|it| it.change.as_ref()), &asked)
-        };
+        by_sender.retain(|name, _| {
+            view.ring_member(name.as_str()).is_some_and(|node| node.report.is_some())
+        });
+        let transfers_left = change.transfers_left();
         Self {
             way: change.way(),
             stage: change.stage(),
             waits: change.waits().collect(),
-            transfers: by_sender.values().sum(),
-            transfers_left: by_sender.iter().map(left).sum(),
+            transfers: transfers_left.max(by_sender.values().sum()),
+            transfers_left,
         }
-    }
-}
-
-/// How many of `all` its transfers a node has yet to make. It counts them only after it has learned
-/// that every member acknowledged the new version.
-pub(super) fn transfers_left(name: &str, all: u64, own: Option<&Change>, asked: &Change) -> u64 {
-    let newest = asked.live.last();
-    match own {
-        Some(own) if Some(&own.all_acked) == newest || own.live.first() == newest => {
-            own.left.unwrap_or_default().partitions.min(all)
-        }
-        None if asked.acked == asked.members => {
-            let is_awaited = asked.waits.iter().any(|it| it.name == name && it.stage != "sync-ack");
-            if is_awaited { all } else { 0 }
-        }
-        Some(_) | None => all,
     }
 }

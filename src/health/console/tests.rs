@@ -1,16 +1,14 @@
 use serde_json::{Value, json};
 
 use super::key::Read;
-use super::ring::transfers_left;
 use super::*;
 use crate::health::explain::held::{Held, Holding};
 use crate::health::explain::judge::{Elsewhere, Findings, Home};
 use crate::health::judge;
-use crate::health::vitals::Event;
 use crate::proto::stored_sibling::Kind;
 use crate::proto::{
-    Change, ClusterView, Left, MemberStatus, NodeReport, StatusResponse, StoredCopy, StoredSibling,
-    Wait, stored_copy,
+    ClusterView, MemberStatus, MembershipEvent, NodeReport, StatusResponse, StoredCopy,
+    StoredSibling, Workload, stored_copy,
 };
 use crate::types::{Actor, Dot, Stamp};
 
@@ -32,21 +30,23 @@ fn view(cut: &[(&str, &str)], silent: &[&str]) -> ClusterView {
     };
     let mut view = ClusterView::pending(status("a"));
     for (node, name) in view.nodes.iter_mut().zip(NAMES).filter(|(_, it)| !silent.contains(it)) {
-        node.report = Some(NodeReport { status: Some(status(name)), ..NodeReport::default() });
+        node.report = Some(NodeReport {
+            status: Some(status(name)),
+            workload: Some(Workload::default()),
+            ..NodeReport::default()
+        });
     }
     view
 }
 
-fn state(view: ClusterView, events: &[(&str, u64, &str, &str)], differences: Value) -> Value {
-    let mut vitals = BTreeMap::from(NAMES.map(|name| (format!("id-{name}"), Vitals::default())));
+fn state(mut view: ClusterView, events: &[(&str, u64, &str, &str)], differences: Value) -> Value {
     for &(observer, at_ms, member, kind) in events {
-        let event = Event { at_ms, member: member.into(), kind: kind.into() };
-        vitals.get_mut(&format!("id-{observer}")).unwrap().events.push(event);
+        let node = view.nodes.iter_mut().find(|it| it.member().name == observer).unwrap();
+        let peers = node.report.as_mut().unwrap().peers.get_or_insert_default();
+        peers.events.push(MembershipEvent { at_ms, member: member.into(), kind: kind.into() });
     }
     let differences: Vec<Difference> = serde_json::from_value(differences).unwrap();
-    let availability = Availability::default();
-    let verdict = judge(view, &availability);
-    json!(State::new(verdict, &availability, None, vitals, &differences, None, &[]))
+    json!(State::new(&judge(view, &[]), &differences, None, &[]))
 }
 
 fn column(state: &Value, field: &str) -> Value {
@@ -69,14 +69,6 @@ fn a_silent_node_shows_what_gossip_relayed_and_no_old_counters() {
     assert_eq!(column(&state, "sees")[2], json!(["down", null, null]));
     let vitals = column(&state, "vitals");
     assert!(vitals[1].is_object() && vitals[2].is_null(), "{vitals}");
-}
-
-#[test]
-fn a_node_that_answered_at_its_client_port_shows_no_old_counters() {
-    let mut view = view(&[("a", "c")], &[]);
-    view.nodes[2].direct = true;
-    let state = state(view, &[], json!([]));
-    assert!(column(&state, "report")[2].is_object() && column(&state, "vitals")[2].is_null());
 }
 
 #[test]
@@ -168,22 +160,4 @@ fn the_timeline_merges_observers_and_corrects_their_clocks() {
         entry(1_000, "down", &["a", "b"]),
     ];
     assert_eq!(state(view, &events, json!([]))["events"], json!(expected));
-}
-
-#[test]
-fn a_transfer_that_has_not_begun_does_not_count_as_done() {
-    let change = |live: &[&str], all_acked: &str, partitions| Change {
-        live: live.iter().map(ToString::to_string).collect(),
-        all_acked: all_acked.into(),
-        left: Some(Left { partitions, ..Left::default() }),
-        ..Change::default()
-    };
-    let wait = Wait { name: "a".into(), stage: "sync".into(), ..Wait::default() };
-    let asked = Change { members: 3, acked: 3, waits: vec![wait], ..change(&["1", "2"], "2", 0) };
-    let left = |name, own: Option<Change>| transfers_left(name, 10, own.as_ref(), &asked);
-    assert_eq!(left("a", Some(change(&["1"], "1", 0))), 10);
-    assert_eq!(left("a", Some(change(&["1", "2"], "1", 0))), 10);
-    assert_eq!(left("a", Some(change(&["1", "2"], "2", 4))), 4);
-    assert_eq!(left("a", Some(change(&["2"], "", 0))), 0);
-    assert_eq!((left("a", None), left("b", None)), (10, 0));
 }

@@ -2,15 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::details::{Details, Top};
 use super::traffic::WINDOW_SECONDS;
 use crate::collections::ColdSort as _;
 use crate::proto::top_key::Kind;
 use crate::proto::{BusyKey, LargeKey, SlowRequest, TopKey, TopResponse};
 use crate::text::{count, put_bytes, some_of};
 
-pub(crate) fn document(whole: &Top) -> Value {
-    let top = &whole.response;
+pub(crate) fn document(top: &TopResponse) -> Value {
     let missing = top.missing.iter().map(|it| json!({"name": it.name, "reason": it.reason}));
     json!({
         "summary": summary(top),
@@ -23,7 +21,7 @@ pub(crate) fn document(whole: &Top) -> Value {
         "busiest": top.busiest.iter().map(busy).collect::<Value>(),
         "largest": top.largest.iter().map(large).collect::<Value>(),
         "slow_threshold_micros": top.slow_threshold_micros,
-        "slow": whole.slow().map(slow).collect::<Value>(),
+        "slow": top.slow.iter().map(slow).collect::<Value>(),
     })
 }
 
@@ -80,7 +78,8 @@ fn busy(row: &BusyKey) -> Value {
     with_key(row.key.as_ref(), fields)
 }
 
-fn slow((row, details): (&SlowRequest, Details)) -> Value {
+fn slow(row: &SlowRequest) -> Value {
+    let details = row.details.clone().unwrap_or_default();
     let known = |text: &String| Some(text.clone()).filter(|it| !it.is_empty());
     let fields = json!({
         "operation": row.operation,

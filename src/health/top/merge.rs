@@ -3,11 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
-use super::details::{Details, Scope, Top};
 use super::report::{NodeTop, Sampled};
 use crate::collections::ColdSort as _;
+use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
-use crate::proto::{BusyKey, LargeKey, MissingNode, SlowRequest, TopKey, TopResponse};
+use crate::proto::{
+    BusyKey, LargeKey, MissingNode, RequestDetails, SlowRequest, TopKey, TopResponse,
+};
 use crate::protocol::placement::View;
 
 /// Fewer samples of a key may be chance.
@@ -25,7 +27,7 @@ pub(crate) fn merge(
     limit: usize,
     view: Option<&View>,
     may_read: impl Fn(&[u8]) -> bool,
-) -> Top {
+) -> TopResponse {
     let shown = |key: &TopKey| may_read(&key.guarded_name()).then(|| with_replicas(key, view));
     let mut top =
         TopResponse { nodes: all.len().try_into().unwrap_or(u32::MAX), ..TopResponse::default() };
@@ -55,16 +57,14 @@ pub(crate) fn merge(
     for row in &mut top.largest {
         row.key = row.key.as_ref().and_then(shown);
     }
-    let mut all_details = Vec::new();
-    for (mut request, details) in slow(&reports, limit, is_readable) {
-        request.key = match details.scope() {
+    for mut request in slow(&reports, limit, is_readable) {
+        request.key = match request.details.as_ref().map_or(Scope::Key, RequestDetails::scope) {
             Scope::Key => request.key.as_ref().and_then(shown),
             _ => request.key.filter(|key| may_read(&key.guarded_name())),
         };
         top.slow.push(request);
-        all_details.push(details);
     }
-    Top { response: top, details: all_details }
+    top
 }
 
 /// The largest `limit` keys and as many groups. Of several copies, the largest counts.
@@ -115,7 +115,7 @@ fn slow(
     reports: &[&NodeTop],
     limit: usize,
     is_readable: impl Fn(&Option<TopKey>) -> bool,
-) -> Vec<(SlowRequest, Details)> {
+) -> Vec<SlowRequest> {
     let served = reports.iter().flat_map(|it| &it.served);
     let served: HashMap<u64, _> = served.filter_map(|it| Some((it.call?, &it.request))).collect();
     let mut all: Vec<_> = reports.iter().flat_map(|it| &it.slow).collect();
@@ -125,8 +125,8 @@ fn slow(
     let newest = all.into_iter().map(|slow| {
         let there = slow.call.and_then(|call| served.get(&call).copied());
         let best = there.filter(|it| !it.waited_for.is_empty()).unwrap_or(&slow.request);
-        let request = SlowRequest { waited_for: best.waited_for.clone(), ..slow.request.clone() };
-        (request, slow.details.clone().unwrap_or_default())
+        let (waited_for, details) = (best.waited_for.clone(), slow.details.clone());
+        SlowRequest { waited_for, details, ..slow.request.clone() }
     });
     newest.collect()
 }
@@ -157,7 +157,7 @@ mod tests {
         }
         let report = |it: &Traffic| it.report(time(rate * seconds)).cut(nodes as usize);
         let reports = traffic.iter().map(|it| (String::new(), Ok(report(it)))).collect();
-        let top = merge(&reports, 10, None, |_| true).response;
+        let top = merge(&reports, 10, None, |_| true);
         assert!((top.requests_per_second - f64::from(rate)).abs() < 0.01);
         let name = |key: TopKey| u32::from_le_bytes(key.name[..].try_into().unwrap());
         top.busiest.into_iter().map(|it| (name(it.key.unwrap()), it.share)).collect()
@@ -178,7 +178,7 @@ mod tests {
         (0..10).for_each(|_| traffic.count_register(now, &key, false));
         (0..990).for_each(|_| traffic.count_keyless(now));
         let reports = vec![(String::new(), Ok(traffic.report(now)))];
-        let top = merge(&reports, 10, None, |_| true).response;
+        let top = merge(&reports, 10, None, |_| true);
         assert!((top.requests_per_second - 1000.0).abs() < 0.01);
         assert!((top.busiest[0].share - 1.0).abs() < 0.01);
     }

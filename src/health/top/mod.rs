@@ -2,12 +2,11 @@
 //!
 //! ```text
 //!   each node:        traffic, slow_log ──▶ NodeTop ◀── node::top (sizes)
-//!   the asked node:   NodeTop of all nodes ──▶ merge ──▶ Top ──▶ document (CLI and console)
+//!   the asked node:   NodeTop of all nodes ──▶ merge ──▶ TopResponse ──▶ document (CLI and console)
 //! ```
 //!
 //! Keys can be secrets, so nothing here is logged, and `merge` removes those that the caller may not read.
 
-pub(crate) mod details;
 pub(crate) mod document;
 mod key;
 pub mod merge;

@@ -1,8 +1,7 @@
 //! What one node tells the node that was asked. It travels only between nodes.
 
-use super::details::Details;
 use crate::collections::ColdSort as _;
-use crate::proto::{LargeKey, SlowRequest, TopKey};
+use crate::proto::{LargeKey, RequestDetails, SlowRequest, TopKey};
 
 /// The rows of a list, unless the caller asks for another number.
 pub(crate) const DEFAULT_ROWS: usize = 10;
@@ -61,7 +60,7 @@ pub(crate) struct Slow {
     #[prost(fixed64, optional, tag = "2")]
     pub(crate) call: Option<u64>,
     #[prost(message, optional, tag = "3")]
-    pub(crate) details: Option<Details>,
+    pub(crate) details: Option<RequestDetails>,
 }
 
 impl NodeTop {

@@ -9,12 +9,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::details::{Details, Scope};
 use super::origin::Origin;
 use super::report::Slow;
 use super::subject::Subject;
+use crate::proto::RequestDetails;
 use crate::proto::SlowRequest;
+use crate::proto::request_details::Scope;
 use crate::sync::lock;
+use crate::text::printable;
 
 /// Well above an fsync, and below the replica timeout.
 pub(crate) const THRESHOLD_MICROS: u64 = 50_000;
@@ -67,8 +69,26 @@ struct Row {
     origin: u64,
     ended: Instant,
     request: SlowRequest,
-    details: Details,
+    details: RequestDetails,
     explanation: Option<Explanation>,
+}
+
+impl RequestDetails {
+    /// Clients choose their names, so only some printable ASCII is kept.
+    pub(crate) fn of_client(
+        address: std::net::SocketAddr,
+        user: Option<&str>,
+        [name, library]: [&[u8]; 2],
+    ) -> Self {
+        const BYTES_MAX: usize = 48;
+        Self {
+            client: address.to_string(),
+            client_name: printable(name, BYTES_MAX),
+            library: printable(library, BYTES_MAX),
+            user: printable(user.unwrap_or_default().as_bytes(), BYTES_MAX),
+            ..Self::default()
+        }
+    }
 }
 
 impl SlowLog {
@@ -98,7 +118,7 @@ impl SlowLog {
         asked: &Asked,
         took: Duration,
         outcome: &'static str,
-        client: impl FnOnce() -> Details,
+        client: impl FnOnce() -> RequestDetails,
     ) {
         let ended = Instant::now();
         let mut state = lock(&self.state);
@@ -118,7 +138,7 @@ impl SlowLog {
             ..SlowRequest::default()
         };
         let batch_size = asked.batch_size as u64;
-        let details = Details { batch_size, scope: scope.into(), ..client() };
+        let details = RequestDetails { batch_size, scope: scope.into(), ..client() };
         push(&mut state.rows, Row { origin: origin.number, ended, request, details, explanation });
     }
 
@@ -204,7 +224,7 @@ mod tests {
 
     fn record(log: &SlowLog, origin: Origin, operation: &'static str, outcome: &'static str) {
         let asked = Asked { operation, subject: Subject::Key("k".into()), batch_size: 3 };
-        log.record(origin, &asked, SECOND, outcome, Details::default);
+        log.record(origin, &asked, SECOND, outcome, RequestDetails::default);
     }
 
     fn explain(log: &SlowLog, origin: Origin, failure: Option<&'static str>, node: &str) {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::details::Scope;
 use crate::proto::TopKey;
+use crate::proto::request_details::Scope;
 use crate::proto::top_key::Kind;
 use crate::register_item;
 use crate::types::KEY_BYTES_MAX;
@@ -50,5 +50,11 @@ impl Subject {
             }
             Self::Channel(channel) => (named(Kind::Register, channel, 0), Scope::Channel),
         }
+    }
+}
+
+impl Scope {
+    pub(crate) fn label(self) -> String {
+        self.as_str_name().to_lowercase()
     }
 }

@@ -16,12 +16,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-use super::unavailable::{NO_PEERS, NO_RING, unavailable};
+use super::unavailable::{NO_RING, unavailable};
 use crate::api::admission::access::{Grant, Route, Rule};
 use crate::api::cache::Cache;
 use crate::api::node::NodeApi;
 use crate::api::operator::admin::locate;
-use crate::api::operator::cluster::HEALTH_POOL;
+use crate::api::operator::cluster::{HEALTH_POOL, judged};
 use crate::api::operator::{diagnostics, register_admin};
 use crate::health::explain::document::Document;
 use crate::health::explain::register::Explanation;
@@ -126,36 +126,23 @@ pub(super) fn protected(mut response: Response) -> Response {
 }
 
 /// All consoles on this node share the encoded document.
-async fn state<B: NodeApi>(backend: B, cache: Arc<Cache<Option<Bytes>>>) -> Response {
-    match cache.get(STATE_AGE_MAX, encoded_state(&backend)).await {
-        Some(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
-        None => unavailable(NO_PEERS),
-    }
+async fn state<B: NodeApi>(backend: B, cache: Arc<Cache<Bytes>>) -> Response {
+    let body = cache.get(STATE_AGE_MAX, encoded_state(&backend)).await;
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-async fn encoded_state(backend: &impl NodeApi) -> Option<Bytes> {
-    let view = backend.cluster_view(CollectRequest::default(), Some(STATE_AGE_MAX)).await?;
+async fn encoded_state(backend: &impl NodeApi) -> Bytes {
+    let judgement = judged(backend, STATE_AGE_MAX).await;
     let mut differences: Vec<Difference> = Vec::new();
-    if view.nodes.iter().any(|node| node.report.is_none()) {
+    if judgement.health.view().nodes.iter().any(|node| node.report.is_none()) {
         let relayed = backend.gossip().get_mut("differences").map(serde_json::Value::take);
         differences = relayed.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
     }
-    let vitals = backend.vitals();
-    let (verdict, availability, zones) =
-        crate::api::operator::cluster::verdict(backend, view, vitals.clone()).await;
     let ring = backend.view();
     let encode = move || {
-        let ring = ring.as_deref();
-        let state = console::State::new(
-            verdict,
-            &availability,
-            zones,
-            vitals,
-            &differences,
-            ring,
-            LATENCIES,
-        );
-        serde_json::to_vec(&state).ok().map(Bytes::from)
+        let state = console::State::new(&judgement, &differences, ring.as_deref(), LATENCIES);
+        // All its keys are text, so encoding does not fail.
+        Bytes::from(serde_json::to_vec(&state).unwrap_or_default())
     };
     HEALTH_POOL.run(encode).await
 }
@@ -198,9 +185,7 @@ async fn key<B: NodeApi>(
     let Some(ring) = backend.view() else { return unavailable(NO_RING) };
     let located = locate(&ring, &key, &backend.status());
     let request = CollectRequest { key: bytes, ..CollectRequest::default() };
-    let Some(view) = backend.cluster_view(request, None).await else {
-        return unavailable(NO_PEERS);
-    };
+    let view = backend.cluster_view(request, None).await;
     let findings = explain::findings(&located, &view);
     let verdict = explain::judge::judge(&findings);
     let explanation = Document::new(&located, &findings, &verdict);

@@ -3,7 +3,6 @@
 //! A scrape must not wait for peers, so the node collects their reports in the background. If its own
 //! links have changed since then, a scrape judges by those links alone.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
@@ -11,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 use super::collector::{self, LocalNode};
 use super::gauges::Gauges;
 use crate::api::operator::cluster::HEALTH_POOL;
-use crate::health::{Availability, Counts};
-use crate::proto::{ClusterView, NodeReport, StatusResponse};
+use crate::health::judge;
+use crate::proto::{ClusterView, NodeReport};
 
 /// The time between two collections while a partition is not fully replicated.
 const REST_MIN: Duration = Duration::from_secs(1);
@@ -41,15 +40,18 @@ pub(crate) async fn watch(node: impl LocalNode, end: CancellationToken) {
         tokio::time::sleep(least_rest(members).mul_f64(rand::random())).await;
         loop {
             let view = collector::connected_view(&node).await;
-            let (placements, vitals, began) = (node.placements(), node.vitals(), Instant::now());
-            let judge = move || {
-                let availability = Availability::with_placements(&view, &placements, &vitals);
-                (Gauges::new(&view, &availability, &vitals), view)
+            let (placements, began) = (node.placements(), Instant::now());
+            let work = move || {
+                let judgement = judge(view, &placements);
+                (Gauges::new(&judgement), judgement)
             };
-            let (gauges, view) = HEALTH_POOL.run(judge).await;
-            let is_healthy = gauges.as_ref().is_some_and(|it| it.cluster == Counts::default());
+            let (gauges, judgement) = HEALTH_POOL.run(work).await;
+            let counts = judgement.health.partitions;
+            let is_healthy = counts.is_some_and(|it| it.under_replicated + it.unavailable == 0);
+            let view = judgement.health.view();
             node.collector().gauges.set(view.asked(), gauges);
             let rest = rest(view.nodes.len(), is_healthy, began.elapsed());
+            drop(judgement);
             tokio::time::sleep(rest.mul_f64(rand::random_range(SPREAD))).await;
         }
     };
@@ -69,23 +71,22 @@ fn rest(nodes: usize, is_healthy: bool, judging: Duration) -> Duration {
     usual.max(slowed).min(LENGTHENED_MAX).max(least)
 }
 
-/// The gauges of the node with this status. `None` before it knows the placement.
-pub(crate) fn gauges(node: &impl LocalNode, status: StatusResponse) -> Option<Gauges> {
-    if let Some(gauges) = node.collector().gauges.get(&status) {
+/// The gauges of the node with this report. `None` before it knows the placement.
+pub(crate) fn gauges(node: &impl LocalNode, report: &NodeReport) -> Option<Gauges> {
+    let status = report.status.as_ref()?;
+    if let Some(gauges) = node.collector().gauges.get(status) {
         return Some(gauges);
     }
     let mut view = ClusterView::pending(status.clone());
-    let vitals = BTreeMap::from([(status.node_id.clone(), node.own_vitals())]);
     for peer in &mut view.nodes {
         if peer.member().node_id == status.node_id {
-            peer.report =
-                Some(NodeReport { status: Some(status.clone()), ..NodeReport::default() });
+            peer.report = Some(report.clone());
         } else {
             // A connected peer is then assumed to serve.
             peer.direct = true;
         }
     }
-    Gauges::new(&view, &Availability::with_placements(&view, &node.placements(), &vitals), &vitals)
+    Gauges::new(&judge(view, &node.placements()))
 }
 
 #[cfg(test)]

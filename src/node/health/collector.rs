@@ -1,6 +1,5 @@
 //! Collects the cluster view on a running node.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,21 +11,17 @@ use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
 use crate::api::cache::Cache;
 use crate::api::node::NodeApi;
-use crate::api::operator::cluster;
-use crate::client::{Client, Options};
-use crate::collections::InsertAll as _;
+use crate::client::{Client, Error, Options};
 use crate::config::Config;
 use crate::config::budget::Files;
 use crate::gossip::Outlet;
 use crate::health::refusals::RecentRefusals;
-use crate::health::vitals::Vitals;
-use crate::health::{self, ANSWER_WITHIN, Reply};
+use crate::health::{self, ANSWER_WITHIN, Reply, previous_release};
 use crate::node::returning::progress::Progress;
 use crate::node::telemetry::membership_log::Timeline;
 use crate::node::top::recorder::Recorder;
 use crate::peers::Peers;
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
-use crate::protocol::control::GossipReport;
 use crate::protocol::expiry::TOLERANCE_MS;
 use crate::security::Mode;
 use crate::store::Store;
@@ -40,7 +35,6 @@ pub(crate) trait LocalNode: NodeApi {
     fn outlet(&self) -> &impl Outlet;
     fn store(&self) -> Arc<dyn Store>;
     fn recorder(&self) -> Arc<Recorder>;
-    fn own_vitals(&self) -> Vitals;
 }
 
 /// What a node needs to collect views.
@@ -51,7 +45,6 @@ pub(crate) struct Collector {
     pub(crate) read_failures: ReadFailures,
     pub(crate) refusals: Arc<RecentRefusals>,
     pub(crate) returned: Progress,
-    peers: Peers,
     mode: Mode,
     cache: Cache<ClusterView>,
     ring: std::sync::Mutex<RingChange>,
@@ -69,7 +62,7 @@ enum RingChange {
 }
 
 impl Collector {
-    pub(crate) fn new(settings: &Config, files: &Files, peers: Peers) -> Self {
+    pub(crate) fn new(settings: &Config, files: &Files, peers: &Peers) -> Self {
         let mode = peers.sessions().map_or(Mode::Off, |sessions| sessions.security().mode());
         let max_skew_ms = settings.control().skew_ms_max;
         Self {
@@ -79,7 +72,6 @@ impl Collector {
             read_failures: ReadFailures::default(),
             refusals: Arc::default(),
             returned: Progress::new(&settings.node.data),
-            peers,
             mode,
             cache: Cache::default(),
             ring: RingChange::Never.into(),
@@ -98,13 +90,8 @@ impl Collector {
         }
     }
 
-    /// Every build that speaks TLS answers calls.
-    async fn answers_calls(&self, peer: NodeId) -> bool {
-        self.peers.is_encrypted(peer) || self.calls.is_supported(peer).await
-    }
-
     fn forget_departed(&self, view: &ClusterView) {
-        self.calls.keep_vitals(|id| {
+        self.calls.keep_reports(|id| {
             view.nodes.iter().any(|it| it.member().node_id.parse().is_ok_and(|listed| id == listed))
         });
     }
@@ -131,58 +118,22 @@ pub(crate) async fn view(
     }
 }
 
-/// A view for which no connection is opened: only the peers that answer calls are queried.
+/// A view for which no connection is opened: only the connected peers are queried.
 pub(crate) async fn connected_view(node: &impl LocalNode) -> ClusterView {
-    let mut view = ClusterView::pending(cluster::status(node));
-    for peer in &mut view.nodes {
-        peer.direct = match peer.member().node_id.parse() {
-            Ok(id) => node.id() != id && !node.collector().answers_calls(id).await,
-            Err(_) => true,
-        };
-    }
-    let wanted = |peer: &NodeView| peer.member().reachable && !peer.direct;
+    let mut view = ClusterView::pending(node.status());
+    let wanted = |peer: &NodeView| peer.member().reachable;
     let query = |member| ask(node.clone(), member, CollectRequest::default());
     health::collect(&mut view, wanted, query).await;
     node.collector().forget_departed(&view);
     view
 }
 
-/// Implements `Administration::permissive_nodes`.
-pub(crate) fn permissive_nodes(node: &impl LocalNode) -> Vec<String> {
-    let own = (node.collector().mode == Mode::Permissive).then(|| node.id());
-    node.collector().calls.permissive().into_iter().chain(own).map(|id| id.to_string()).collect()
-}
-
-/// Implements `ClusterState::vitals`.
-pub(crate) fn vitals(node: &impl LocalNode) -> BTreeMap<String, Vitals> {
-    let Collector { calls, peers, .. } = node.collector();
-    let mut all = calls.vitals();
-    // An older build reports no posture, but only a secured node speaks TLS.
-    let permissive = calls.permissive();
-    for (id, vitals) in &mut all {
-        if peers.is_encrypted(*id) || permissive.contains(id) {
-            vitals.security.get_or_insert_default();
-        }
-    }
-    let all = all.into_iter().chain([(node.id(), node.own_vitals())]);
-    all.map(|(id, vitals)| (id.to_string(), vitals)).insert_all()
-}
-
 async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView {
-    let mut view = ClusterView::pending(cluster::status(node));
+    let mut view = ClusterView::pending(node.status());
     view.max_skew_ms = node.collector().max_skew_ms;
     health::collect(&mut view, |_| true, |member| ask(node.clone(), member, request.clone())).await;
     node.collector().forget_departed(&view);
     view.since_change_ms = node.collector().since_change_ms();
-    // Older builds do not report their clock, but every control message carries it.
-    if view.nodes.iter().any(|peer| peer.direct && peer.member().reachable)
-        && let Ok(gossip) = serde_json::from_value::<GossipReport>(node.gossip())
-    {
-        for peer in view.nodes.iter_mut().filter(|peer| peer.direct && peer.member().reachable) {
-            let seen = gossip.members.iter().find(|seen| seen.id == peer.member().node_id);
-            peer.clock_offset_ms = seen.and_then(|seen| seen.clock_ahead_ms);
-        }
-    }
     // Of two clocks, the median is the one with the smaller offset. That must not be a wrong local one.
     let lead_ms = health::now_ms().cast_signed().saturating_sub_unsigned(node.cluster_time().0);
     if lead_ms.unsigned_abs() > TOLERANCE_MS {
@@ -200,36 +151,40 @@ async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest
             direct: false,
             report: links::report(&node, calls, node.outlet(), request).await,
         },
-        Ok(id) if member.reachable && node.collector().answers_calls(id).await => {
+        Ok(id) if member.reachable => {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }
-        // This call is plaintext. A permissive node makes it only to a plaintext peer.
-        _ if *mode == Mode::Off || (*mode == Mode::Permissive && member.reachable) => {
+        // This call is plaintext.
+        _ if *mode == Mode::Off => {
             let _permit = queries.acquire().await;
-            Reply { direct: true, report: ask_directly(&member, &request, calls).await }
+            let report = ask_directly(&member.client_address, request).await;
+            Reply { direct: true, report }
         }
         _ => Reply { direct: false, report: Err("it is not connected".to_owned()) },
     }
 }
 
-async fn ask_directly(
-    member: &MemberStatus,
-    request: &CollectRequest,
-    calls: &PeerCalls,
-) -> Result<NodeReport, String> {
-    let address = &member.client_address;
+async fn ask_directly(address: &str, request: CollectRequest) -> Result<NodeReport, String> {
     let options = Options { timeout: ANSWER_WITHIN, pinned: true, ..Options::default() };
-    let client = Client::connect([address.clone()], options);
+    let client = Client::connect([address.to_owned()], options);
     let client = client.map_err(|_| "its address is unknown".to_owned())?;
-    let report = client.node_report(address, &member.node_id, request).await?;
-    let (id, vitals) = client.vitals(address).await.map_err(|it| it.message().to_owned())?;
-    if report.status.as_ref().is_some_and(|status| status.node_id != id) {
-        return Err("several nodes responded at its address".to_owned());
-    }
-    if id == member.node_id
-        && let (Ok(id), Some(vitals)) = (id.parse(), vitals)
-    {
-        calls.set_vitals(id, vitals);
-    }
-    Ok(report)
+    let report = match client.report(address, request.clone()).await {
+        Err(error) if error.code() == tonic::Code::Unimplemented => {
+            ask_previous_release(&client, address, &request).await
+        }
+        report => report,
+    };
+    report.map_err(|error| error.message().to_owned())
+}
+
+/// The part of a report that a node of release 0.1.5 gives at its client address.
+async fn ask_previous_release(
+    client: &Client,
+    address: &str,
+    request: &CollectRequest,
+) -> Result<NodeReport, Error> {
+    let mut status = client.status(address).await?;
+    previous_release::add_cause(&mut status);
+    let hints = if request.hints { Some(client.hints(address).await?) } else { None };
+    Ok(NodeReport { status: Some(status), hints, ..NodeReport::default() })
 }

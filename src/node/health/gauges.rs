@@ -1,17 +1,15 @@
 //! The partition counts of the last collection, and whether they still apply.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use crate::health::vitals::Vitals;
-use crate::health::{Availability, Counts, ZoneTolerance};
-use crate::proto::{ClusterView, StatusResponse};
+use crate::health::Judgement;
+use crate::proto::{PartitionCounts, StatusResponse, ZoneTolerance};
 use crate::sync::lock;
 
 /// What a scrape exports.
 #[derive(Clone)]
 pub(crate) struct Gauges {
-    pub(crate) cluster: Counts,
+    pub(crate) cluster: PartitionCounts,
     /// The partitions that are unavailable through this node.
     pub(crate) without_quorum: usize,
     pub(crate) zones: Option<ZoneTolerance>,
@@ -44,14 +42,10 @@ impl LastGauges {
 }
 
 impl Gauges {
-    pub(crate) fn new(
-        view: &ClusterView,
-        availability: &Availability,
-        vitals: &BTreeMap<String, Vitals>,
-    ) -> Option<Self> {
-        let without_quorum = availability.unavailable_through(&view.asked().name).len();
-        let zones = ZoneTolerance::new(view, availability, vitals);
-        Some(Self { cluster: availability.counts()?, without_quorum, zones })
+    /// `None` if the placement is unknown.
+    pub(crate) fn new(Judgement { health, availability }: &Judgement) -> Option<Self> {
+        let without_quorum = availability.unavailable_through(&health.view().asked().name).len();
+        Some(Self { cluster: health.partitions?, without_quorum, zones: health.zones.clone() })
     }
 }
 

@@ -16,14 +16,15 @@ pub(super) async fn report(
     outlet: &impl Outlet,
     request: CollectRequest,
 ) -> Result<NodeReport, String> {
+    let reason = |status: tonic::Status| status.message().to_owned();
     if request != CollectRequest::replicas() {
-        return cluster::report(node, request).await;
+        return cluster::report(node, request).await.map_err(reason);
     }
-    let reachable = cluster::status(node).members.into_iter().filter(|member| member.reachable);
+    let reachable = node.status().members.into_iter().filter(|member| member.reachable);
     let peers: Vec<_> = reachable.filter_map(|member| member.node_id.parse().ok()).collect();
     let check = calls.silent(|peer, probe| outlet.send(peer, probe), &peers);
     let (report, silent) = tokio::join!(cluster::report(node, request), check);
-    let mut report = report?;
+    let mut report = report.map_err(reason)?;
     for member in report.status.iter_mut().flat_map(|status| &mut status.members) {
         member.reachable &= !member.node_id.parse().is_ok_and(|id| silent.contains(&id));
     }

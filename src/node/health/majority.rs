@@ -4,9 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::api::backend::MemberStatus;
 use crate::collections::SmallSet;
-use crate::health::vitals::Vitals;
+use crate::proto::{MemberStatus, NodeReport};
 use crate::protocol::control::Control;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Member, Placement};
@@ -14,7 +13,7 @@ use crate::protocol::quorum::majority;
 use crate::sync::lock;
 use crate::types::{NodeId, Partition};
 
-/// Vitals are costly to decode, and are collected at most once a second.
+/// Reports are collected at most once a second.
 const CACHED_FOR: Duration = Duration::from_millis(250);
 
 /// Whether this process has ever reached a majority of the members while it was ready.
@@ -60,7 +59,7 @@ impl QuorumCache {
         &self,
         live: &[Arc<Placement>],
         members: Vec<MemberStatus>,
-        vitals: impl FnOnce() -> Vec<(NodeId, Vitals)>,
+        reports: impl FnOnce() -> Vec<(NodeId, NodeReport)>,
     ) -> bool {
         let reach = reach(live, &members);
         let (mut up, down): (Vec<_>, Vec<_>) =
@@ -69,7 +68,7 @@ impl QuorumCache {
         cached.take_if(|(before, at, _)| *before != reach || at.elapsed() > CACHED_FOR);
         let compute = || {
             // A replica that restarts during an outage has no vote until a majority confirms it.
-            for (id, reported) in vitals() {
+            for (id, reported) in reports() {
                 if !down.is_empty() && reported.replica.is_some_and(|it| !it.is_confirmed) {
                     let id = id.to_string();
                     up.retain(|member| member.node_id != id);

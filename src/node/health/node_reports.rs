@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::collector::{self, LocalNode};
 use crate::collections::SmallMap;
 use crate::node::lifecycle::wires::Switchboard;
+use crate::proto::{self, NodeView};
 use crate::protocol::control::{ControlInput, NodeReport};
 use crate::sync::lock;
 use crate::types::NodeId;
@@ -35,10 +36,10 @@ pub(crate) async fn refresh(node: &impl LocalNode, wires: &Switchboard) {
 }
 
 /// Asks this node and every connected one, whether it is a member or not.
-pub(crate) async fn collect(node: &impl LocalNode) -> SmallMap<NodeId, NodeReport> {
+async fn collect(node: &impl LocalNode) -> SmallMap<NodeId, NodeReport> {
     let view = collector::connected_view(node).await;
-    // The vitals of a node that has not answered just now are from an earlier call.
-    let vitals = collector::vitals(node);
-    let answered = view.statuses().map(|status| &status.node_id);
-    answered.filter_map(|id| Some((id.parse().ok()?, vitals.get(id)?.report()))).collect()
+    let of = |(node, own): (&NodeView, &proto::NodeReport)| {
+        Some((node.member().node_id.parse().ok()?, own.for_control()))
+    };
+    view.reports().filter_map(of).collect()
 }

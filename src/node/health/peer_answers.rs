@@ -43,7 +43,7 @@ pub(crate) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
                 };
                 // After that, the caller has given up.
                 if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
-                    node.collector().calls.answer(node.outlet(), &call, report, &node.own_vitals());
+                    node.collector().calls.answer(node.outlet(), &call, report, || node.report());
                 }
                 drop(permit);
             };

@@ -1,8 +1,8 @@
 //! Calls for a peer's report, over the streams between nodes.
 //!
 //! ```text
-//!   a stream is accepted:  probe ───────────▶   older builds drop it silently
-//!                          ◀─── empty frame     "I answer calls"
+//!   a stream is accepted:  probe ───────────▶
+//!                          ◀─── empty frame
 //!   from then on:          frame{request} ──▶
 //!                          ◀─── frame{report or error}
 //! ```
@@ -21,12 +21,11 @@ use prost::Message as _;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::collections::SmallMap;
+use crate::collections::{SmallMap, SmallSet};
 use crate::gossip::Outlet;
-use crate::health::ANSWER_WITHIN;
 use crate::health::top::report::NodeTop;
-use crate::health::vitals::Vitals;
-use crate::proto::{CollectRequest, NodeReport, RegisterReplica};
+use crate::health::{ANSWER_WITHIN, previous_release};
+use crate::proto::{CollectRequest, NodeReport, RegisterReplica, StatusResponse};
 use crate::protocol::control::peer_call_probe;
 use crate::redis::Announcement;
 use crate::sync::lock;
@@ -36,8 +35,7 @@ use crate::types::NodeId;
 const TAG: u8 = 0xff;
 /// Calls that wait to be answered. More are dropped, and time out at the caller.
 const QUEUED_MAX: usize = 256;
-/// A peer that has not answered its probe in this time is taken for an older build. A direct query
-/// then still fits into the same collection.
+/// A link on which a probe is not answered in this time has failed.
 const PROBE_WITHIN: Duration = Duration::from_secs(1);
 
 /// A link that carried a frame this recently is not tested.
@@ -63,22 +61,24 @@ struct Frame {
     /// Whether the `security.mode` of the sender is permissive.
     #[prost(bool, tag = "5")]
     permissive: bool,
-    /// The sender's [`Vitals`], with each answer.
+    /// With each answer from or to release 0.1.5. See [`previous_release`].
     #[prost(bytes = "bytes", tag = "6")]
     vitals: Bytes,
-    /// With a request, asks for the register with this stored key. Needs feature level 3.
+    /// With a request, asks for the register with this stored key.
     #[prost(bytes = "bytes", optional, tag = "7")]
     register: Option<Bytes>,
     #[prost(message, optional, tag = "8")]
     replica: Option<RegisterReplica>,
-    /// Needs feature level 5.
     #[prost(message, optional, tag = "9")]
     announcement: Option<Announcement>,
-    /// An empty one with a request asks for the node's own. Needs feature level 5.
+    /// An empty one with a request asks for the node's own.
     #[prost(message, optional, tag = "10")]
     top: Option<NodeTop>,
     #[prost(bool, tag = "11")]
     is_redis_closed: bool,
+    /// With a request, says that the caller needs no `vitals`.
+    #[prost(bool, tag = "12")]
+    reads_whole_report: bool,
 }
 
 /// What a node tells its peers about its Redis ports.
@@ -104,6 +104,7 @@ pub(crate) struct Call {
     pub(crate) request: CollectRequest,
     pub(crate) register: Option<Bytes>,
     pub(crate) wants_top: bool,
+    reads_whole_report: bool,
 }
 
 /// The calls between this node and its peers.
@@ -118,22 +119,12 @@ pub(crate) struct PeerCalls {
     queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
 }
 
-/// Whether a peer answers calls on its newest stream.
-#[derive(Clone, Copy, PartialEq)]
-enum Support {
-    /// It has sent no frame yet. The answer to its probe is due at this time.
-    Probed(Instant),
-    Proven {
-        is_permissive: bool,
-    },
-}
-
 #[derive(Default)]
 struct State {
-    support: SmallMap<NodeId, Support>,
-    /// From each peer's last answer, as JSON. They outlast its stream, because the report that they came
-    /// with may not have been judged yet.
-    vitals: SmallMap<NodeId, Bytes>,
+    /// Those that have had a stream.
+    peers: SmallSet<NodeId>,
+    /// The [`kept_part`] of each peer's last report.
+    reports: SmallMap<NodeId, NodeReport>,
     waiting: SmallMap<(NodeId, u64), oneshot::Sender<Frame>>,
     /// When the last frame of each peer arrived.
     heard: SmallMap<NodeId, Instant>,
@@ -155,35 +146,10 @@ impl PeerCalls {
         }
     }
 
-    /// Probes a peer whose stream was just accepted. It may have restarted with another build.
+    /// Probes a peer whose stream was just accepted.
     pub(crate) fn connected(&self, outlet: &impl Outlet, peer: NodeId) {
-        self.begin_probe(peer);
+        lock(&self.state).peers.insert(peer);
         outlet.send(peer, self.probe.clone());
-    }
-
-    fn begin_probe(&self, peer: NodeId) {
-        lock(&self.state).support.insert(peer, Support::Probed(Instant::now() + PROBE_WITHIN));
-    }
-
-    fn end_probe(&self, peer: NodeId, is_permissive: bool) {
-        lock(&self.state).support.insert(peer, Support::Proven { is_permissive });
-        self.probe_answered.notify_waiters();
-    }
-
-    /// Whether a peer answers calls. Waits for a probe in flight, because a peer that is mistaken for an
-    /// older build is queried at its client address, where it tells less.
-    pub(crate) async fn is_supported(&self, peer: NodeId) -> bool {
-        loop {
-            let answered = self.probe_answered.notified();
-            let support = lock(&self.state).support.get(&peer).copied();
-            match support {
-                Some(Support::Probed(due)) if Instant::now() < due => {
-                    let _ = timeout_at(due, answered).await;
-                }
-                Some(Support::Probed(_)) | None => return false,
-                Some(Support::Proven { .. }) => return true,
-            }
-        }
     }
 
     /// Probes those of `peers` that were not heard recently, and returns those that do not answer.
@@ -208,34 +174,22 @@ impl PeerCalls {
         }
     }
 
-    /// The peers that have said that they run in permissive mode.
-    pub(crate) fn permissive(&self) -> Vec<NodeId> {
-        let (state, permissive) = (lock(&self.state), Support::Proven { is_permissive: true });
-        state.support.iter().filter(|(_, it)| **it == permissive).map(|(id, _)| *id).collect()
-    }
-
-    /// The vitals that came with each peer's last answer.
-    pub(crate) fn vitals(&self) -> Vec<(NodeId, Vitals)> {
-        let encoded: Vec<_> = {
-            let state = lock(&self.state);
-            let is_closed = |id| state.redis.get(id) == Some(&RedisPorts::Closed);
-            state.vitals.iter().map(|(id, json)| (*id, json.clone(), is_closed(id))).collect()
+    /// The readiness, replicas and ports in each peer's last report.
+    pub(crate) fn last_reports(&self) -> Vec<(NodeId, NodeReport)> {
+        let state = lock(&self.state);
+        let current = |(id, report): (&NodeId, &NodeReport)| {
+            let mut report = report.clone();
+            report.ports.get_or_insert_default().is_redis_closed =
+                state.redis.get(id) == Some(&RedisPorts::Closed);
+            (*id, report)
         };
-        let decode = |(id, json, is_redis_closed): (NodeId, Bytes, bool)| {
-            Some((id, Vitals { is_redis_closed, ..serde_json::from_slice(&json).ok()? }))
-        };
-        encoded.into_iter().filter_map(decode).collect()
+        state.reports.iter().map(current).collect()
     }
 
-    /// Keeps the vitals that came with a direct query.
-    pub(crate) fn set_vitals(&self, peer: NodeId, vitals: Bytes) {
-        lock(&self.state).vitals.insert(peer, vitals);
-    }
-
-    /// Forgets the vitals of all other peers.
-    pub(crate) fn keep_vitals(&self, keep: impl Fn(NodeId) -> bool) {
+    /// Forgets all other peers.
+    pub(crate) fn keep_reports(&self, keep: impl Fn(NodeId) -> bool) {
         let mut state = lock(&self.state);
-        state.vitals.retain(|id, _| keep(*id));
+        state.reports.retain(|id, _| keep(*id));
         state.heard.retain(|id, _| keep(*id));
     }
 
@@ -259,7 +213,7 @@ impl PeerCalls {
         if *own != ports && *own != RedisPorts::Closed {
             *own = ports;
             drop(own);
-            let peers: Vec<NodeId> = lock(&self.state).support.keys().copied().collect();
+            let peers: Vec<NodeId> = lock(&self.state).peers.iter().copied().collect();
             peers.into_iter().for_each(|peer| self.send(outlet, peer, Frame::default()));
         }
     }
@@ -267,7 +221,7 @@ impl PeerCalls {
     /// Tells every peer again, and probes it for its own announcement. The sender of a lost one may
     /// see no disagreement.
     pub(crate) fn repeat_announcements(&self, outlet: &impl Outlet) {
-        let peers: Vec<NodeId> = lock(&self.state).support.keys().copied().collect();
+        let peers: Vec<NodeId> = lock(&self.state).peers.iter().copied().collect();
         for peer in peers {
             self.send(outlet, peer, Frame::default());
             outlet.send(peer, self.probe.clone());
@@ -283,9 +237,10 @@ impl PeerCalls {
         let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
         let Some(mut frame) = frame else { return false };
         let id = frame.id;
-        lock(&self.state).heard.insert(from, Instant::now());
-        self.end_probe(from, frame.permissive);
         let mut state = lock(&self.state);
+        state.peers.insert(from);
+        state.heard.insert(from, Instant::now());
+        self.probe_answered.notify_waiters();
         match frame.announcement.take() {
             Some(announcement) => state.redis.insert(from, RedisPorts::Announced(announcement)),
             None if frame.is_redis_closed => state.redis.insert(from, RedisPorts::Closed),
@@ -293,9 +248,10 @@ impl PeerCalls {
         };
         if let Some(request) = frame.request {
             let (register, wants_top) = (frame.register, frame.top.is_some());
-            let _ = self.incoming.try_send(Call { from, id, request, register, wants_top });
+            let reads_whole_report = frame.reads_whole_report;
+            let call = Call { from, id, request, register, wants_top, reads_whole_report };
+            let _ = self.incoming.try_send(call);
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
-            state.vitals.insert(from, std::mem::take(&mut frame.vitals));
             let _ = caller.send(frame);
         }
         true
@@ -310,7 +266,12 @@ impl PeerCalls {
     ) -> Result<NodeReport, String> {
         let frame = Frame { request: Some(request), ..Frame::default() };
         let answer = self.exchange(outlet, peer, frame).await?;
-        answer.report.ok_or(answer.error)
+        let mut report = answer.report.ok_or(answer.error)?;
+        if !answer.vitals.is_empty() {
+            previous_release::add_vitals(&mut report, &answer.vitals, answer.permissive)?;
+        }
+        lock(&self.state).reports.insert(peer, kept_part(&report));
+        Ok(report)
     }
 
     /// Asks a peer what it stores for a register.
@@ -335,7 +296,7 @@ impl PeerCalls {
         let (request, top) = (Some(CollectRequest::default()), Some(NodeTop::default()));
         let answer =
             self.exchange(outlet, peer, Frame { request, top, ..Frame::default() }).await?;
-        answer.top.ok_or_else(|| "older build".to_owned())
+        answer.top.ok_or(answer.error)
     }
 
     async fn exchange(
@@ -352,7 +313,7 @@ impl PeerCalls {
             state.waiting.retain(|_, caller| !caller.is_closed());
             state.waiting.insert((peer, id), sender);
         }
-        self.send(outlet, peer, Frame { id, ..frame });
+        self.send(outlet, peer, Frame { id, reads_whole_report: true, ..frame });
         match tokio::time::timeout(ANSWER_WITHIN, receiver).await {
             Ok(Ok(answer)) => Ok(answer),
             _ => Err(format!("no response within {:.1} s", ANSWER_WITHIN.as_secs_f64())),
@@ -370,7 +331,7 @@ impl PeerCalls {
         outlet: &impl Outlet,
         call: &Call,
         answer: Result<Answer, String>,
-        vitals: &Vitals,
+        own_report: impl FnOnce() -> NodeReport,
     ) {
         let frame = match answer {
             Ok(Answer::Report(report)) => Frame { report: Some(*report), ..Frame::default() },
@@ -378,7 +339,11 @@ impl PeerCalls {
             Ok(Answer::Top(top)) => Frame { top: Some(top), ..Frame::default() },
             Err(error) => Frame { error, ..Frame::default() },
         };
-        let vitals = serde_json::to_vec(vitals).unwrap_or_default().into();
+        let vitals = match &frame.report {
+            _ if call.reads_whole_report => Bytes::new(),
+            Some(report) => previous_release::vitals(report).into(),
+            None => previous_release::vitals(&own_report()).into(),
+        };
         self.send(outlet, call.from, Frame { id: call.id, vitals, ..frame });
     }
 
@@ -391,29 +356,20 @@ impl PeerCalls {
     }
 }
 
+/// What routing and readiness need between two collections. A whole report lists every member.
+fn kept_part(report: &NodeReport) -> NodeReport {
+    let status = report.status.as_ref().map(|it| StatusResponse {
+        ready: it.ready,
+        not_ready_cause: it.not_ready_cause,
+        ..StatusResponse::default()
+    });
+    let (replica, ports) = (report.replica.clone(), report.ports.clone());
+    NodeReport { status, replica, ports, ..NodeReport::default() }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
-    use futures_util::FutureExt as _;
-
     use super::*;
-
-    #[tokio::test]
-    async fn a_new_stream_neither_drops_a_peers_vitals_nor_makes_it_an_older_build() {
-        let (calls, peer) = (PeerCalls::new(false), NodeId(2));
-        let vitals = serde_json::to_vec(&Vitals::default()).unwrap();
-        lock(&calls.state).vitals.insert(peer, vitals.into());
-        calls.begin_probe(peer);
-        let mut verdict = pin!(calls.is_supported(peer));
-        assert_eq!(verdict.as_mut().now_or_never(), None);
-        assert_eq!(calls.vitals().len(), 1);
-        calls.end_probe(peer, false);
-        assert_eq!(verdict.now_or_never(), Some(true));
-
-        calls.begin_probe(peer);
-        assert!(!calls.is_supported(peer).await, "an older build never answers");
-    }
 
     #[tokio::test]
     async fn only_idle_links_are_tested_and_those_that_do_not_answer_are_silent() {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::collector::LocalNode as _;
-use crate::api::backend::MemberStatus;
 use crate::collections::SmallMap;
 use crate::health::refusals::RecentRefusals;
 use crate::node::handle::NodeHandle;
+use crate::proto::MemberStatus;
 use crate::redis::{Announcement, Host};
 use crate::types::NodeId;
 

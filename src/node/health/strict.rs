@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use crate::api::backend::MemberStatus;
-use crate::health::vitals::Vitals;
+use crate::proto::{MemberStatus, NodeReport};
 use crate::sync::lock;
 use crate::types::NodeId;
 
@@ -50,20 +49,19 @@ impl CutOff {
 pub(crate) fn has_intact_peer(
     me: NodeId,
     members: &[MemberStatus],
-    vitals: &[(NodeId, Vitals)],
+    reports: &[(NodeId, NodeReport)],
 ) -> bool {
-    let rebuilds = |it: &Vitals| it.replica.as_ref().is_some_and(|it| !it.rebuilding.is_empty());
     members
         .iter()
         .filter(|it| it.home && it.reachable)
         .filter_map(|it| it.node_id.parse::<NodeId>().ok())
-        .any(|peer| peer != me && !vitals.iter().any(|(id, it)| *id == peer && rebuilds(it)))
+        .any(|peer| peer != me && !reports.iter().any(|(id, it)| *id == peer && it.is_rebuilding()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::vitals::ReplicaState;
+    use crate::proto::ReplicaState;
 
     #[test]
     fn only_an_unbroken_cut_counts_and_it_disconnects_clients_repeatedly() {
@@ -85,9 +83,9 @@ mod tests {
             ..MemberStatus::default()
         });
         let replica = Some(ReplicaState { rebuilding: vec![7], ..ReplicaState::default() });
-        let vitals = [(NodeId(2), Vitals { replica, ..Vitals::default() })];
+        let reports = [(NodeId(2), NodeReport { replica, ..NodeReport::default() })];
         assert!(has_intact_peer(NodeId(1), &members, &[]));
-        assert!(!has_intact_peer(NodeId(1), &members, &vitals));
+        assert!(!has_intact_peer(NodeId(1), &members, &reports));
         assert!(!has_intact_peer(NodeId(1), &members[..1], &[]));
     }
 }

@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use crate::node::health::collector::{self, LocalNode};
+use crate::proto::NotReadyCause;
 use crate::proto::{ClusterView, NodeView};
-use crate::protocol::control::Cause;
 
 /// The grace period of manifests that do not state theirs.
 const GRACE_DEFAULT: Duration = Duration::from_secs(3630);
@@ -54,7 +54,7 @@ fn rebuilding_peer<'a>(
         && 2 * members().filter(|it| it.reachable).count() > ring_size;
     let rebuilds = |peer: &NodeView| match peer.status() {
         Some(it) if peer.member().home && !it.rebuilding.is_empty() => true,
-        Some(it) => Cause::parse(&it.name, &it.not_ready_because) == Cause::Replacing,
+        Some(it) => it.not_ready_cause() == NotReadyCause::Replacing,
         None => peer.member().reachable && awaited == Some(peer.member().name.as_str()),
     };
     view.nodes.iter().find(|peer| can_help && rebuilds(peer)).map(|it| it.member().name.as_str())
@@ -73,7 +73,7 @@ mod tests {
             let mut status = StatusResponse { node_id: node_id.clone(), ..Default::default() };
             match state {
                 'r' => status.rebuilding.push_str("1 of 8 partitions"),
-                'w' => status.not_ready_because.push_str("waiting to replace it"),
+                'w' => status.set_not_ready_cause(NotReadyCause::Replacing),
                 _ => {}
             }
             let (home, reachable) = (state != 'w', state != 'd');

@@ -156,7 +156,7 @@ impl Node {
             committer,
             mailbox: mailbox.clone(),
             orders: Orders::default(),
-            collector: Collector::new(settings, &budget.files, peers.clone()),
+            collector: Collector::new(settings, &budget.files, &peers),
             notes: AtomicU64::new(1),
             news,
             synced: Arc::default(),

@@ -28,10 +28,10 @@ use anyhow::{Context as _, ensure};
 use self::thread::on_thread;
 use super::handle::NodeHandle;
 use super::health::collector::{self, LocalNode as _};
-use super::health::node_reports;
 use crate::backup::undelivered::{self, Undelivered};
 use crate::consistency::majority;
-use crate::health::vitals::Vitals;
+use crate::proto;
+use crate::protocol::capacity::DiskUse;
 use crate::protocol::control::{Departure, StoredCluster};
 use crate::store::removed::{self, Stage};
 use crate::store::{self, DataFolder};
@@ -217,26 +217,26 @@ fn save(
 
 /// Whether the cluster can do without an old engine.
 async fn is_replicated(handle: &NodeHandle) -> bool {
-    let reports = node_reports::collect(handle).await;
+    let view = collector::connected_view(handle).await;
     let mut members = handle.members();
     members.retain(|member| member.home);
-    let vitals = collector::vitals(handle);
     let standing = |node_id: &String| {
         let Ok(id) = node_id.parse::<NodeId>() else { return Standing::Behind };
-        match reports.get(&id) {
-            Some(report) if report.is_in_sync => Standing::InSync,
+        let node = view.nodes.iter().find(|it| it.member().node_id == *node_id);
+        match node.and_then(|it| it.report.as_ref()) {
+            Some(report) if report.for_control().is_in_sync => Standing::InSync,
             _ if id == handle.id() && handle.is_disk_low() => Standing::NeedsOwnSpace,
-            Some(_) if vitals.get(node_id).is_some_and(needs_relief) => Standing::NeedsRelief,
+            Some(report) if needs_relief(report) => Standing::NeedsRelief,
             Some(_) | None => Standing::Behind,
         }
     };
     allows_deletion(&members.iter().map(|it| standing(&it.node_id)).collect::<Vec<_>>())
 }
 
-fn needs_relief(vitals: &Vitals) -> bool {
+fn needs_relief(report: &proto::NodeReport) -> bool {
     let is_rebuilding =
-        vitals.replica.as_ref().is_some_and(|it| it.is_sound() && !it.rebuilding.is_empty());
-    is_rebuilding && vitals.disk.is_some_and(|it| it.usage().is_low())
+        report.replica.as_ref().is_some_and(|it| it.is_sound() && !it.rebuilding.is_empty());
+    is_rebuilding && report.disk.is_some_and(|it| DiskUse::from(it).is_low())
 }
 
 fn allows_deletion(members: &[Standing]) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use super::thread::on_thread;
 use crate::backup::Backup;
-use crate::health::vitals::Returned;
+use crate::proto::{QuarantinedDirectory, ReturnedData};
 use crate::store::quarantined_engines;
 use crate::store::removed::{self, Stage};
 use crate::sync::lock;
@@ -15,7 +15,7 @@ pub(crate) struct Progress {
     directory: PathBuf,
     /// The engines that the node had to deliver or delete when it started, oldest first.
     unfinished: Vec<(PathBuf, Stage)>,
-    state: Mutex<Returned>,
+    state: Mutex<ReturnedData>,
     /// Held during a refresh, so that an older listing never replaces a newer one.
     listed: tokio::sync::Mutex<Listing>,
 }
@@ -39,7 +39,7 @@ impl Progress {
         let unfinished: Vec<_> = staged.filter(|(_, stage)| *stage != Stage::Kept).collect();
         let is_delivering = unfinished.iter().any(|(_, stage)| *stage == Stage::Undelivered);
         let holds_join = !unfinished.is_empty() || !removed::remains(directory).is_empty();
-        let mut state = Returned { is_delivering, holds_join, ..Returned::default() };
+        let mut state = ReturnedData { is_delivering, holds_join, ..ReturnedData::default() };
         listing.show_in(&mut state);
         Self {
             directory: directory.into(),
@@ -50,7 +50,7 @@ impl Progress {
     }
 
     /// `None` if there is nothing that an operator should know.
-    pub(crate) fn report(&self) -> Option<Returned> {
+    pub(crate) fn report(&self) -> Option<ReturnedData> {
         let state = lock(&self.state);
         let has_files = state.refused_path.is_some() || !state.quarantined.is_empty();
         (state.is_delivering || state.holds_join || has_files).then(|| state.clone())
@@ -103,12 +103,16 @@ impl Listing {
     }
 
     /// Of several backups it names the first, and then the next once that one is gone.
-    fn show_in(&self, report: &mut Returned) {
+    fn show_in(&self, report: &mut ReturnedData) {
         let named = |(path, number): &(PathBuf, u64)| (path.display().to_string(), *number);
         let (path, keys) = self.backups.first().map(named).unzip();
         (report.refused_path, report.refused) = (path, keys.unwrap_or(0));
-        report.quarantined = self.engines.iter().map(named).collect();
-        report.deletable = self.delivered.iter().map(|it| it.display().to_string()).collect();
+        let directory = |(path, bytes): &(PathBuf, u64)| QuarantinedDirectory {
+            path: path.display().to_string(),
+            bytes: *bytes,
+            is_deletable: self.delivered.contains(path),
+        };
+        report.quarantined = self.engines.iter().map(directory).collect();
     }
 }
 
@@ -141,8 +145,12 @@ mod tests {
 
         let progress = Progress::new(directory.path());
         let report = progress.report().unwrap();
-        assert!(!report.is_delivering && !report.holds_join && report.deletable.is_empty());
-        assert_eq!(report.quarantined, [(engine.display().to_string(), 100)]);
+        assert!(!report.is_delivering && !report.holds_join);
+        let path = engine.display().to_string();
+        assert_eq!(
+            report.quarantined,
+            [QuarantinedDirectory { path, bytes: 100, is_deletable: false }]
+        );
         fs::remove_dir_all(engine).unwrap();
         progress.refresh().await;
         assert!(progress.report().is_none());
@@ -159,9 +167,9 @@ mod tests {
         assert!(progress.report().unwrap().holds_join);
         progress.release_join();
         let report = progress.report().unwrap();
-        assert!(report.is_delivering && !report.holds_join && report.deletable.is_empty());
+        assert!(report.is_delivering && !report.holds_join && !report.quarantined[0].is_deletable);
         removed::end_delivery(&engine, true).unwrap();
         progress.refresh().await;
-        assert_eq!(progress.report().unwrap().deletable, [engine.display().to_string()]);
+        assert!(progress.report().unwrap().quarantined[0].is_deletable);
     }
 }

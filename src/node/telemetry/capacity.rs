@@ -1,26 +1,30 @@
 //! Metrics about disk headroom and healing. They come from this node's own state.
 
 use crate::health::capacity::needed_after_loss;
-use crate::health::vitals::Vitals;
 use crate::metrics::{Kind, Page};
+use crate::proto::NodeReport;
+use crate::protocol::capacity::DiskUse;
 use crate::protocol::placement::View;
 
 /// Exported as the limit of a log that has none, so that existing alert rules stay quiet.
 const NO_LIMIT: u64 = 1 << 53;
 
-pub(crate) fn write(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
-    disk(vitals, view, page);
-    healing(vitals, page);
+pub(crate) fn write(report: &NodeReport, view: Option<&View>, page: &mut Page) {
+    disk(report, view, page);
+    healing(report, page);
+}
+
+pub(crate) fn membership(changes: usize, page: &mut Page) {
     let help =
         "Joins, disk replacements, departures and removals since the cluster was bootstrapped.";
-    page.gauge("coterie_membership_changes", help, vitals.membership_changes);
+    page.gauge("coterie_membership_changes", help, changes);
     let help = "Limit on the membership changes in a cluster's life, or 2^53 if there is none.";
     page.gauge("coterie_membership_changes_max", help, NO_LIMIT);
 }
 
-fn disk(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
-    let Some(disk) = vitals.disk else { return };
-    let disk = disk.usage();
+fn disk(report: &NodeReport, view: Option<&View>, page: &mut Page) {
+    let Some(disk) = report.disk else { return };
+    let disk = DiskUse::from(disk);
     let help = "Size of this node's data in bytes: its tables and memtables.";
     page.gauge("coterie_store_data_bytes", help, disk.data);
     let help = "Free bytes below which this node refuses writes.";
@@ -32,10 +36,10 @@ fn disk(vitals: &Vitals, view: Option<&View>, page: &mut Page) {
     page.gauge("coterie_store_headroom_needed_bytes", help, needed);
 }
 
-fn healing(vitals: &Vitals, page: &mut Page) {
-    let healing = vitals.healing.clone().unwrap_or_default();
+fn healing(report: &NodeReport, page: &mut Page) {
+    let healing = report.healing.clone().unwrap_or_default();
     let labels = match &healing.activity {
-        Some(activity) => [("state", activity.state.name()), ("guard", activity.guard.as_str())],
+        Some(activity) => [("state", activity.state.as_str()), ("guard", activity.guard.as_str())],
         None => [("state", "idle"), ("guard", "")],
     };
     let help = "1 for what healing is doing, and the guard that blocks it. Only the membership \
@@ -49,32 +53,36 @@ fn healing(vitals: &Vitals, page: &mut Page) {
     page.gauge("coterie_healing_removed_members", help, healing.removed.len());
     let help = "Writes from before this node's removal that could not be delivered, while their \
          backup exists. At least 1 if the count was lost in a restart.";
-    let kept = vitals.returned.as_ref().filter(|it| it.refused_path.is_some());
+    let kept = report.returned.as_ref().filter(|it| it.refused_path.is_some());
     page.gauge("coterie_healing_refused_writes", help, kept.map_or(0, |it| it.refused.max(1)));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::vitals::Returned;
     use crate::metrics;
-    use crate::protocol::control::{Activity, HealingState, HealingStatus};
+    use crate::proto::{HealingActivity, HealingProgress, ReturnedData};
 
     #[test]
     fn a_guard_a_hold_and_refused_writes_are_exported() {
-        let activity = Some(Activity {
-            state: HealingState::Blocked,
+        let activity = Some(HealingActivity {
+            state: "blocked".into(),
             guard: "hold".into(),
             text: String::new(),
         });
         let refused_path = Some("refused".to_owned());
-        let vitals = Vitals {
-            healing: Some(HealingStatus { hold_ms: 1_500, activity, ..HealingStatus::default() }),
-            returned: Some(Returned { refused: 7, refused_path, ..Returned::default() }),
-            ..Vitals::default()
+        let report = NodeReport {
+            healing: Some(HealingProgress {
+                hold_ms: 1_500,
+                activity,
+                ..HealingProgress::default()
+            }),
+            returned: Some(ReturnedData { refused: 7, refused_path, ..ReturnedData::default() }),
+            ..NodeReport::default()
         };
         let mut page = Page::default();
-        write(&vitals, None, &mut page);
+        write(&report, None, &mut page);
+        membership(0, &mut page);
         let text = metrics::text(&page);
         for line in [
             "coterie_healing_state{state=\"blocked\",guard=\"hold\"} 1",

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::collections::{SmallMap, SmallSet};
 use crate::health::now_ms;
-use crate::health::vitals::Event;
+use crate::proto::MembershipEvent;
 use crate::protocol::placement::View;
 use crate::protocol::step::Reach;
 use crate::sync::lock;
@@ -32,7 +32,7 @@ pub(crate) struct MembershipLog {
 
 /// The most recent changes, oldest first. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Timeline(Arc<Mutex<VecDeque<Event>>>);
+pub(crate) struct Timeline(Arc<Mutex<VecDeque<MembershipEvent>>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
@@ -53,7 +53,7 @@ impl Timeline {
         timeline
     }
 
-    pub(crate) fn events(&self) -> Vec<Event> {
+    pub(crate) fn events(&self) -> Vec<MembershipEvent> {
         lock(&self.0).iter().cloned().collect()
     }
 
@@ -62,7 +62,11 @@ impl Timeline {
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
-        events.push_back(Event { at_ms: now_ms(), member: member.to_string(), kind: kind.into() });
+        events.push_back(MembershipEvent {
+            at_ms: now_ms(),
+            member: member.to_string(),
+            kind: kind.into(),
+        });
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::api::calls::Calls;
 use crate::gossip;
 use crate::metrics::{Kind, Page};
 use crate::node::health::gauges::Gauges;
 use crate::peers;
+use crate::proto::{MemberStatus, StatusResponse};
 use crate::protocol::control::ChangeReport;
 use crate::protocol::placement::View;
 use crate::protocol::progress::Waiting;
@@ -63,7 +63,7 @@ pub(crate) fn registers(stats: RegisterStats, page: &mut Page) {
 }
 
 /// Who this is, and whether it serves.
-pub(crate) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
+pub(crate) fn node(status: &StatusResponse, stuck: bool, page: &mut Page) {
     let version = env!("CARGO_PKG_VERSION");
     page.resource = telemetry::resource(&status.node_id, &status.name, &status.cluster_name);
     let info = [
@@ -76,7 +76,7 @@ pub(crate) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
     page.family("coterie_build_info", Kind::Gauge, help).sample(&info, 1_u8);
     let uptime = status.uptime_ms as f64 / 1e3;
     page.gauge("coterie_uptime_seconds", "How long this process has been running.", uptime);
-    let ready = u8::from(status.not_ready.is_none());
+    let ready = u8::from(status.ready);
     page.gauge(
         "coterie_ready",
         "1 if the node is ready to serve requests; otherwise /readyz gives the reason.",
@@ -91,7 +91,7 @@ pub(crate) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
 }
 
 /// Which cluster this node belongs to.
-pub(crate) fn cluster(status: &NodeStatus, view: Option<&View>, page: &mut Page) {
+pub(crate) fn cluster(status: &StatusResponse, view: Option<&View>, page: &mut Page) {
     // The first 12 digits are short enough to read, and enough to tell clusters apart.
     let fingerprint = view.and_then(View::fingerprint).map(|it| format!("{:012x}", it >> 80));
     let labels = [

@@ -108,9 +108,12 @@ async fn observe(modes: [Mode; 2]) -> (Arc<Capture>, usize) {
     assert!(matches!(written, Outcome::Written(_)), "{written:?}");
     assert_eq!(get(handles[1], KEY).await, Some(VALUE.into()));
     let request = CollectRequest { key: KEY.into(), ..CollectRequest::default() };
-    let view = handles[0].cluster_view(request, None).await.unwrap();
+    let view = handles[0].cluster_view(request, None).await;
     assert!(view.nodes.iter().all(|node| node.report.is_some() && !node.direct), "{view:?}");
-    let permissive = handles[0].permissive_nodes().len();
+    let permissive = view
+        .reports()
+        .filter(|(_, it)| it.security.as_ref().is_some_and(|it| it.is_permissive))
+        .count();
     stop.cancel();
     for node in nodes {
         tokio::task::spawn_blocking(move || node.stop()).await.unwrap();

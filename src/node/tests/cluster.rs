@@ -89,11 +89,11 @@ async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
         let written = set(&b.handle, &format!("key {i}"), "after").await;
         assert!(matches!(written, Outcome::Written(_)), "{written:?}");
     }
-    until("hints", &[&b.handle], |handle| handle.status().stats.hints_held > 0).await;
+    until("hints", &[&b.handle], |handle| handle.status().counters.unwrap().hints_held > 0).await;
 
     let c = start_node(&settings[2]);
     until("ready again", &[&c.handle], ready).await;
-    let no_hints = |handle: &NodeHandle| handle.status().stats.hints_held == 0;
+    let no_hints = |handle: &NodeHandle| handle.status().counters.unwrap().hints_held == 0;
     until("hints replayed", &[&a.handle, &b.handle, &c.handle], no_hints).await;
     for i in 0..50 {
         assert_eq!(get(&c.handle, &format!("key {i}")).await, Some("after".into()));

@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
-use crate::api::backend::MemberStatus;
 use crate::api::cache::Cache;
 use crate::health::top::merge::Reports;
 use crate::health::top::report::NodeTop;
 use crate::node::health::collector::LocalNode;
-use crate::proto::LargeKey;
+use crate::proto::{LargeKey, MemberStatus};
 
 /// How long a node reads its store for one report.
 const MEASURE_FOR: Duration = Duration::from_millis(800);

@@ -6,8 +6,8 @@ use super::hello::Client;
 use super::login::Login;
 use super::node::Node;
 use super::plan::{Plan, Shape};
-use crate::health::refusals::Refusal;
 use crate::metrics::Reason;
+use crate::proto::RedisRefusal;
 use crate::redis::reply::Error;
 use crate::text::printable;
 
@@ -37,7 +37,7 @@ pub(super) fn report<B>(
         (plan.counted.map_or("", |it| it.0.name).to_owned(), error.why().to_owned())
     };
     let [name, library] = client.names().map(|it| printable(it, NAME_BYTES_MAX));
-    let refusal = Refusal {
+    let refusal = RedisRefusal {
         reason: reason.label().to_owned(),
         command,
         message: printable(message.as_bytes(), MESSAGE_BYTES_MAX),
@@ -47,11 +47,11 @@ pub(super) fn report<B>(
         library,
         user: printable(login.user().unwrap_or_default().as_bytes(), NAME_BYTES_MAX),
         is_probe: reason == Reason::UnknownCommand,
-        ..Refusal::default()
+        ..RedisRefusal::default()
     };
     let is_new = node.refusals.add(refusal.clone());
     if let Some(suppressed) = node.meters.refused(reason).or(is_new.then_some(0)) {
-        let Refusal { reason, command, message, setting, client, name, library, user, .. } =
+        let RedisRefusal { reason, command, message, setting, client, name, library, user, .. } =
             refusal;
         let [command, name, library, user] =
             [command, name, library, user].map(|it| Some(it).filter(|it| !it.is_empty()));

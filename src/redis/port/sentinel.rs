@@ -11,7 +11,6 @@ use bytes::Bytes;
 use super::hello::Client;
 use super::node::Node;
 use crate::api::node::NodeApi;
-use crate::protocol::control::Cause;
 use crate::redis::reply::{Error, Outcome, Reply, is};
 
 /// A node that has reported an open Redis port.
@@ -94,17 +93,17 @@ fn sentinels<B: NodeApi>(node: &Node<B>) -> Vec<Reply> {
 }
 
 fn all_sentinels<B: NodeApi>(node: &Node<B>) -> Vec<Sentinel> {
-    let (status, mut vitals) = (node.backend.status(), node.backend.vitals());
+    let (status, mut reports) = (node.backend.status(), node.backend.last_reports());
     let all = status.members.into_iter().filter_map(|member| {
         let (reported, is_own) =
-            (vitals.remove(&member.node_id)?, member.node_id == status.node_id);
+            (reports.remove(&member.node_id)?, member.node_id == status.node_id);
         Some(Sentinel {
             name: member.name,
             id: member.node_id,
-            address: reported.redis?,
+            address: reported.redis_address()?,
             is_own,
-            is_up: (is_own || member.reachable) && !reported.is_redis_closed,
-            is_ready: reported.not_ready.is_none_or(|it| it.cause == Cause::DiskFull),
+            is_up: (is_own || member.reachable) && !reported.is_redis_closed(),
+            is_ready: reported.is_up(),
         })
     });
     all.collect()

@@ -66,22 +66,28 @@ impl SlotMap {
         has_one_master: bool,
     ) -> Option<Self> {
         let view = backend.view()?;
-        let (status, vitals) = (backend.status(), backend.vitals());
+        let (status, reports) = (backend.status(), backend.last_reports());
         let mut servers = vec![Server { id: padded(&status.node_id), host, port }];
         let mut candidates = SmallMap::new();
         for member in
             status.members.iter().filter(|it| it.reachable || it.node_id == status.node_id)
         {
             let id = &member.node_id;
-            let Some(reported) = vitals.get(id).filter(|it| !it.is_redis_closed) else { continue };
-            let Some((host, port)) = reported.redis.clone() else { continue };
+            let Some(reported) = reports.get(id).filter(|it| !it.is_redis_closed()) else {
+                continue;
+            };
+            let Some((host, port)) = reported.redis_address() else { continue };
             let known = servers.iter().position(|it| it.host == host && it.port == port);
             let server = known.unwrap_or_else(|| {
                 servers.push(Server { id: padded(id), host, port });
                 servers.len() - 1
             });
-            let has_fault = reported.replica.as_ref().is_some_and(|it| it.disk.is_some());
-            let is_slow = vitals.get(&status.node_id).is_some_and(|own| own.slow.contains(id));
+            let has_fault = reported
+                .replica
+                .as_ref()
+                .is_some_and(|it| it.is_disk_full || it.is_disk_unreadable);
+            let is_slow =
+                reports.get(&status.node_id).is_some_and(|own| own.peers().slow.contains(id));
             candidates.insert(member.name.as_str(), ((has_fault, is_slow), server));
         }
         let proposer = |partition: Partition| {

@@ -12,11 +12,11 @@ use super::hello::Client;
 use super::login::Login;
 use super::plan::Plan;
 use crate::api::timer::outcome;
-use crate::health::top::details::Details;
 use crate::health::top::origin::Origin;
 use crate::health::top::slow_log::{Asked, SlowLog};
 use crate::health::top::subject::Subject;
 use crate::metrics::RequestResult;
+use crate::proto::RequestDetails;
 use crate::redis::reply::is;
 use crate::redis::table::{Command, Run};
 
@@ -143,7 +143,8 @@ impl<'a> Timing<'a> {
         client: &Client,
         login: &Login,
     ) {
-        let details = || Details::of_client(origin.client, login.user().as_deref(), client.names());
+        let details =
+            || RequestDetails::of_client(origin.client, login.user().as_deref(), client.names());
         self.log.record(origin, asked, took, outcome(result), details);
     }
 }

@@ -6,7 +6,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::cluster::{Cluster, HEAL_AFTER};
 use super::follow::Operator;
-use crate::health::advice::Act;
+use crate::proto::Act;
 use crate::protocol::control::{Order, PolicyChange};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Change;

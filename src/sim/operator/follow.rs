@@ -5,7 +5,7 @@ use rand::seq::IndexedRandom;
 
 use super::cluster::Cluster;
 use super::status::Status;
-use crate::health::advice::{Act, Advice, Problem, WayOut};
+use crate::proto::{Act, Advice, Problem, WayOut};
 use crate::protocol::control::{Consent, Order, Refusal};
 use crate::protocol::placement::Change;
 use crate::protocol::quorum::majority;
@@ -70,7 +70,7 @@ impl Operator {
                 && cluster.outsiders().is_empty()
                 && cluster.world.observer.live().len() == 1;
             let way = if is_done {
-                let is_needed = |it: &&Advice| it.problem == Problem::FewCopies;
+                let is_needed = |it: &&Advice| it.problem() == Problem::FewCopies;
                 let optional =
                     status.advice.first().filter(|_| std::mem::take(&mut self.is_diligent));
                 let advice = status.advice.iter().find(is_needed).or(optional);
@@ -83,8 +83,8 @@ impl Operator {
                 self.choose(cluster, status, steady)
             };
             let Some(way) = way else { continue };
-            totals.cover(way.act.name());
-            match way.act {
+            totals.cover(way.act().as_str_name());
+            match way.act() {
                 Act::Salvage => return Ok(Outcome::Salvaged),
                 Act::Wait => self.waits = Some(way),
                 _ => {
@@ -98,7 +98,7 @@ impl Operator {
     }
 
     fn choose(&mut self, cluster: &mut Cluster, status: &Status, steady: usize) -> Option<WayOut> {
-        let urgent = || status.advice.iter().filter(|it| !it.problem.can_wait());
+        let urgent = || status.advice.iter().filter(|it| !it.problem().can_wait());
         self.waits.take_if(|way| urgent().all(|it| !it.ways_out.contains(way)));
         if steady < STEADY_LOOKS {
             return None;
@@ -111,7 +111,7 @@ impl Operator {
             return safe;
         }
         // Nobody gives up data, or a cluster, while a host that has it is being repaired.
-        let is_last_resort = urgent().flat_map(|it| &it.ways_out).any(|way| is_lossy(way.act));
+        let is_last_resort = urgent().flat_map(|it| &it.ways_out).any(|way| is_lossy(way.act()));
         let repaired = cluster.members().into_iter().find(|at| cluster.hosts.away.contains(at));
         if let Some(at) = repaired.filter(|_| is_last_resort) {
             cluster.return_host(at);
@@ -123,29 +123,31 @@ impl Operator {
     fn pick(&self, cluster: &mut Cluster, advice: &Advice, is_desperate: bool) -> Option<WayOut> {
         let is_unable = |way: &WayOut| {
             let waits_instead =
-                way.act != Act::Remove || advice.ways_out.iter().any(|it| it.act == Act::Wait);
-            self.unable.contains(&way.act) && advice.problem != Problem::Joining && waits_instead
+                way.act() != Act::Remove || advice.ways_out.iter().any(|it| it.act() == Act::Wait);
+            self.unable.contains(&way.act())
+                && advice.problem() != Problem::Joining
+                && waits_instead
         };
         let ways = advice
             .ways_out
             .iter()
-            .filter(|way| is_lossy(way.act) == is_desperate && !is_unable(way));
+            .filter(|way| is_lossy(way.act()) == is_desperate && !is_unable(way));
         let ways: Vec<&WayOut> = ways.filter(|way| cluster.is_possible(way)).collect();
         ways.choose(&mut cluster.rng).copied().cloned()
     }
 
     fn follow(&mut self, cluster: &mut Cluster, way: WayOut) -> Result<(), String> {
         // New nodes are other nodes each time, and a disk can fill again.
-        let can_repeat = matches!(way.act, Act::AddNodes | Act::FreeSpace);
+        let can_repeat = matches!(way.act(), Act::AddNodes | Act::FreeSpace);
         if self.done.contains(&way) && !can_repeat {
             return Err(format!("the advice goes round in a circle: {}", way.text));
         }
         if self.done.len() == ACTS_MAX {
-            let acts: Vec<Act> = self.done.iter().map(|it| it.act).collect();
+            let acts: Vec<Act> = self.done.iter().map(|it| it.act()).collect();
             return Err(format!("the operator gives up after {acts:?}"));
         }
         cluster.say(|| format!("the operator follows: {}", way.text));
-        cluster.world.observer.has_accepted_loss |= is_lossy(way.act);
+        cluster.world.observer.has_accepted_loss |= is_lossy(way.act());
         (cluster.world.orders.is_pending, cluster.world.orders.refusal) = (false, None);
         cluster.perform(&way)?;
         // A command is answered or refused within its timeout.
@@ -188,14 +190,14 @@ impl Cluster {
     fn is_possible(&self, way: &WayOut) -> bool {
         let named = self.named(way);
         let is_gone = |at: &usize| self.hosts.away.contains(at) || self.hosts.lost.contains(at);
-        match way.act {
+        match way.act() {
             Act::Start => named.iter().any(|&at| self.can_start(at) || self.is_current(at)),
             Act::Replace => named.iter().any(is_gone),
             Act::Remove | Act::RemoveAcceptingLoss | Act::AcceptLoss => {
                 !named.iter().any(|&at| self.can_start(at))
             }
             Act::AddNodes => {
-                way.new_nodes.as_ref().is_some_and(|it| it.count <= self.unused_hosts())
+                way.new_nodes.as_ref().is_some_and(|it| it.count as usize <= self.unused_hosts())
             }
             Act::Salvage => {
                 let members = self.members();
@@ -218,7 +220,7 @@ impl Cluster {
 
     fn perform(&mut self, way: &WayOut) -> Result<(), String> {
         let named = self.named(way);
-        match way.act {
+        match way.act() {
             Act::Start => {
                 for at in named {
                     if self.can_start(at) {
@@ -241,12 +243,12 @@ impl Cluster {
             Act::EnableHealing => self.turn_on_healing()?,
             Act::Resume => self.change_policy(None, Some(0))?,
             Act::Remove | Act::RemoveAcceptingLoss => {
-                self.remove(named[0], way.act == Act::RemoveAcceptingLoss)?;
+                self.remove(named[0], way.act() == Act::RemoveAcceptingLoss)?;
             }
             Act::AddNodes => {
                 let (new, is_frugal) =
                     (way.new_nodes.clone().unwrap_or_default(), self.rng.random_ratio(1, 2));
-                for at in 0..new.count {
+                for at in 0..new.count as usize {
                     let zone = new.zones.get(at % new.zones.len().max(1)).cloned();
                     self.add_node(zone, new.weight, way.bytes.filter(|_| is_frugal));
                 }
@@ -316,7 +318,7 @@ fn is_lossy(act: Act) -> bool {
 /// What stays the same while only sizes and times change.
 fn gist(status: &Status) -> impl PartialEq {
     let ways = status.advice.iter().flat_map(|it| &it.ways_out);
-    (status.summary.clone(), ways.map(|way| (way.act, way.nodes.clone())).collect::<Vec<_>>())
+    (status.summary.clone(), ways.map(|way| (way.act(), way.nodes.clone())).collect::<Vec<_>>())
 }
 
 fn describe(status: &Status) -> String {

@@ -3,11 +3,8 @@
 use rand::seq::IndexedRandom;
 
 use super::cluster::Cluster;
-use crate::api::operator::admin;
-use crate::health::advice::Advice;
-use crate::health::capacity::Capacity;
-use crate::health::judge;
-use crate::health::vitals::{Disk, DiskFault, Returned};
+use crate::health::{capacity, from_core};
+use crate::proto::{Advice, ReturnedData};
 use crate::protocol::step::RepairReport;
 use crate::sim::verdict::reports::{Access, Report, Reports};
 use crate::sim::world::state::World;
@@ -38,44 +35,39 @@ impl Cluster {
             .0
             .iter()
             .find(|it| asked.map_or(self.is_member(it.node), |at| at == it.node))?;
-        let collected = reports.collect(report, Access::Connected);
+        let mut verdict = reports.collect(report, Access::Connected).judgement.health;
         let ring = self.world.nodes[report.node].control()?.view();
-        let capacity = Capacity::new(&collected.view, ring.map(AsRef::as_ref), &collected.vitals);
-        let verdict = judge(collected.view, &collected.availability);
+        verdict.capacity = Some(capacity::assess(verdict.view(), ring.map(AsRef::as_ref)));
         Some(Status {
             asked: report.node,
             is_ok: verdict.healthy,
+            notes: capacity::notes(&verdict),
             summary: verdict.summary,
-            notes: capacity.notes(),
-            advice: capacity.advice().to_vec(),
+            advice: verdict.capacity.unwrap_or_default().advice,
         })
     }
 }
 
 /// Adds what a driver reports about disk space, rebuilds and healing.
-fn complete(world: &mut World, Report { node: at, status, vitals, .. }: &mut Report) {
+fn complete(world: &mut World, Report { node: at, status, rest, .. }: &mut Report) {
     let mut repair = RepairReport::default();
     for worker in world.nodes[*at].process.iter_mut().flat_map(|it| &mut it.workers) {
         repair.add(&worker.repair_report());
     }
-    status.repair = Some(admin::repair(&repair));
+    status.repair = Some((&repair).into());
     let (node, is_delivering) = (&world.nodes[*at], world.is_delivering(*at));
     let (Some(control), Some(own)) = (node.control(), world.report_of(node, is_delivering)) else {
         return;
     };
-    vitals.add_control(control, node.clock.now(world.time));
-    vitals.copied = own.copied.map(|tag| (tag.number, tag.hash));
-    vitals.returned =
-        is_delivering.then(|| Returned { is_delivering, holds_join: true, ..Returned::default() });
-    vitals.disk = own.disk.map(|it| Disk {
-        used: it.used,
-        free: it.free,
-        tables: it.data,
-        data: it.data,
-        min_free: it.min_free,
-        file_system: None,
+    from_core::add_control(rest, control, node.clock.now(world.time));
+    rest.returned = is_delivering.then(|| ReturnedData {
+        is_delivering,
+        holds_join: true,
+        ..ReturnedData::default()
     });
-    if let Some(replica) = &mut vitals.replica {
-        replica.disk = node.disk.pressure().0.then_some(DiskFault::Full);
+    rest.disk = own.disk.map(Into::into);
+    if let Some(replica) = &mut rest.replica {
+        replica.copied = own.copied.map(Into::into);
+        replica.is_disk_full = node.disk.pressure().0;
     }
 }

@@ -1,4 +1,4 @@
-use crate::health::advice::Act;
+use crate::proto::Act;
 use crate::protocol::defect::SeededDefect;
 use crate::sim::Preset;
 use crate::sim::batch::assert_hold;
@@ -6,10 +6,10 @@ use crate::sim::defects::assert_caught;
 
 #[test]
 fn every_kind_of_advice_is_followed_and_leads_out() {
-    let mut missed = Act::ALL.to_vec();
+    let mut missed: Vec<Act> = (1..).map_while(|number| Act::try_from(number).ok()).collect();
     for first in (0..400).step_by(10) {
         let totals = assert_hold(first..first + 10, Preset::Operator);
-        missed.retain(|act| !totals.covered.contains_key(act.name()));
+        missed.retain(|act| !totals.covered.contains_key(act.as_str_name()));
         if missed.is_empty() {
             return;
         }

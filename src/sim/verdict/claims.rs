@@ -1,7 +1,7 @@
 //! What `coterie status` and `coterie can-restart` answer, for scripted scenarios.
 
 use super::reports::{Access, Collected, Reports};
-use crate::health;
+use crate::health::Scope;
 use crate::sim::world::state::World;
 
 /// The answers of one node.
@@ -17,13 +17,14 @@ pub(crate) struct Claims {
 /// Asks every running node for the status, and whether the node `restarted` can stop.
 pub(crate) fn claims(world: &World, restarted: usize) -> Vec<Claims> {
     let name = world.nodes[restarted].name.as_str();
-    let answers = |Collected { view, availability, .. }| {
-        let status = health::judge(view.clone(), &availability);
+    let answers = |Collected { judgement, .. }| {
+        let can_restart = judgement.can_stop(Scope::Node(name)).can_restart;
+        let status = judgement.health;
         Claims {
             summary: status.summary,
             is_healthy: status.healthy,
             warnings: status.nodes.into_iter().map(|node| node.warnings).collect(),
-            can_restart: health::can_restart(name, view, &availability).can_restart,
+            can_restart,
         }
     };
     let reports = Reports::of(world);

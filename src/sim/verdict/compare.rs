@@ -4,13 +4,15 @@
 //! report its own failed reads, and must not allow a restart that harms the nodes that it knows of.
 
 use super::probe::{Failures, Kind};
-use super::reports::{Access, Collected};
+use super::reports::Collected;
 use crate::collections::SmallSet;
-use crate::health::{self, Health, PartitionState};
+use crate::health::{Judgement, PartitionState, Scope};
+use crate::proto::Verdict;
 
 /// Returns the case that was covered, or the disagreement.
 pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'static str, String> {
-    let Collected { view, availability, .. } = collected;
+    let Judgement { health, availability } = &collected.judgement;
+    let view = health.view();
     let states = availability.states().iter().enumerate();
     let unavailable = states.filter(|(_, state)| **state == PartitionState::Unavailable);
     let unavailable: SmallSet<usize> = unavailable.map(|(partition, _)| partition).collect();
@@ -37,16 +39,11 @@ pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'sta
             return Err(format!("{} misses that {name} fails in {partition}", who(collected)));
         }
     }
-    let health = Health::new(
-        health::judge(view.clone(), availability),
-        availability.counts(),
-        &health::Commits::default(),
-    );
-    match (health.verdict.as_str(), failed.is_empty()) {
-        ("unavailable", false) => Ok("status is UNAVAILABLE"),
-        ("degraded", true) => Ok("status is DEGRADED"),
-        ("ok" | "changing", true) => Ok("status is OK or CHANGING"),
-        _ => Err(format!("{} says {}, but {failed:?} fail", who(collected), health.headline())),
+    match (health.verdict(), failed.is_empty()) {
+        (Verdict::Unavailable, false) => Ok("status is UNAVAILABLE"),
+        (Verdict::Degraded, true) => Ok("status is DEGRADED"),
+        (Verdict::Ok | Verdict::Changing, true) => Ok("status is OK or CHANGING"),
+        _ => Err(format!("{} says {}, but {failed:?} fail", who(collected), health.summary)),
     }
 }
 
@@ -56,13 +53,12 @@ pub(super) fn restart(
     name: &str,
     failures: &Failures,
 ) -> Result<&'static str, String> {
-    let Collected { view, availability, .. } = collected;
-    let answer = health::can_restart(name, view.clone(), availability);
-    // A peer at its client address does not report which partitions it rebuilds.
-    let is_informed = collected.is_complete || collected.access == Access::Connected;
+    let Judgement { health, availability } = &collected.judgement;
+    let view = health.view();
+    let answer = collected.judgement.can_stop(Scope::Node(name));
     // A ring change may be the only reason for a no.
     let waits = !answer.changing.is_empty() && !answer.can_restart;
-    if !is_informed || !collected.knows_ring || !answer.is_member || waits {
+    if !collected.knows_ring || !answer.is_member || waits {
         return Ok("can-restart not compared for some view");
     }
     let short: SmallSet<usize> = availability.short_without(name).into_iter().collect();
@@ -87,5 +83,5 @@ pub(super) fn restart(
 }
 
 fn who(collected: &Collected) -> String {
-    format!("{} ({:?})", collected.view.asked().name, collected.access)
+    format!("{} ({:?})", collected.judgement.health.view().asked().name, collected.access)
 }

@@ -3,14 +3,11 @@
 //! The cores provide the facts, and the API's own conversions build the messages. Only the calls
 //! between nodes and the measurement of free disk space are modelled here.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::api::operator::admin;
-use crate::health::Availability;
-use crate::health::vitals::{DiskFault, ReplicaState, Vitals};
-use crate::proto::{ClusterView, NodeReport, StatusResponse};
+use crate::health::{Judgement, from_core, judge};
+use crate::proto::{ClusterView, NodeReport, ReplicaState, StatusResponse};
 use crate::protocol::control::NotReady;
 use crate::protocol::placement::Placement;
 use crate::protocol::worker::Worker;
@@ -21,7 +18,8 @@ use crate::sim::world::state::World;
 pub(in crate::sim) struct Report {
     pub(in crate::sim) node: usize,
     pub(in crate::sim) status: StatusResponse,
-    pub(in crate::sim) vitals: Vitals,
+    /// Its report without the status.
+    pub(in crate::sim) rest: NodeReport,
     pub(in crate::sim) placements: Vec<Arc<Placement>>,
 }
 
@@ -33,16 +31,14 @@ pub(in crate::sim) struct Reports(pub(in crate::sim) Vec<Report>);
 pub(in crate::sim) enum Access {
     /// Only those that it is connected to, as in a secured cluster.
     Connected,
-    /// Also the others, at their client addresses. They send brief vitals.
+    /// Also the others, at their client addresses.
     Direct,
 }
 
 /// What one node has collected and computed.
 pub(in crate::sim) struct Collected {
     pub(in crate::sim) access: Access,
-    pub(in crate::sim) view: ClusterView,
-    pub(in crate::sim) vitals: BTreeMap<String, Vitals>,
-    pub(in crate::sim) availability: Availability,
+    pub(in crate::sim) judgement: Judgement,
     /// Whether the node knows the placement versions that the ready nodes use.
     pub(in crate::sim) knows_ring: bool,
     /// Whether it also has everything that the members could have told it.
@@ -60,29 +56,28 @@ impl Report {
         let is_loading = || !process.workers.iter().all(Worker::serves);
         let not_ready =
             control.why_not_ready().or_else(|| is_loading().then(|| NotReady::other("loading")));
-        let status = admin::status(NodeStatus {
+        let status = StatusResponse {
             node_id: node.id.to_string(),
             name: node.name.to_string(),
             placement_number: newest.map_or(0, |it| it.tag.number),
             placement_hash: newest.map(|it| format!("{:016x}", it.tag.hash)).unwrap_or_default(),
-            not_ready: not_ready.as_ref().map(|why| why.text.clone()),
-            members: control.members(now).into_iter().map(MemberStatus::new).collect(),
-            stats: node.stats(),
-            change: control.change_report(now),
-            ..NodeStatus::default()
-        });
+            members: control.members(now).into_iter().map(Into::into).collect(),
+            counters: Some((&node.stats()).into()),
+            change: Some(control.change_report(now).into()),
+            ..from_core::readiness(not_ready)
+        };
         let rebuilding = process.workers.iter().flat_map(Worker::incomplete_partitions);
         let replica = ReplicaState {
-            rebuilding: rebuilding.map(|partition| partition.0).collect(),
+            rebuilding: rebuilding.map(|partition| partition.0.into()).collect(),
             is_confirmed: control.conditions().confirmed,
-            disk: node.disk.full.then_some(DiskFault::Full),
+            is_disk_full: node.disk.full,
+            ..ReplicaState::default()
         };
-        let mut vitals = Vitals { replica: Some(replica), not_ready, ..Vitals::default() };
-        for (target, count, _) in process.workers.iter().flat_map(Worker::hint_usage) {
-            vitals.hints.entry(target.to_string()).or_default().count += count;
-        }
-        vitals.add_replica_lag(world.replica_lag(at));
-        Some(Self { node: at, status, vitals, placements: control.live_placements() })
+        let hints = process.workers.iter().flat_map(Worker::hint_usage);
+        let hints = hints.map(|(target, count, bytes)| (target.clone(), count, bytes)).collect();
+        let peers = Some(from_core::observations(hints, world.replica_lag(at)));
+        let rest = NodeReport { replica: Some(replica), peers, ..NodeReport::default() };
+        Some(Self { node: at, status, rest, placements: control.live_placements() })
     }
 
     /// Everything that affects requests, except the link to the node `ignored`.
@@ -90,12 +85,7 @@ impl Report {
         let links = self.status.members.iter().filter(|it| it.reachable && it.name != ignored);
         let links: Vec<_> = links.map(|it| (it.node_id.clone(), it.home)).collect();
         let versions = self.status.change.clone().map(|change| (change.live, change.reads));
-        (self.node, self.status.ready, links, versions, self.vitals.replica.clone())
-    }
-
-    /// Whether its brief vitals say all that affects requests.
-    fn is_plain(&self) -> bool {
-        self.vitals.replica.as_ref().is_some_and(|state| state.rebuilding.is_empty())
+        (self.node, self.status.ready, links, versions, self.rest.replica.clone())
     }
 }
 
@@ -128,7 +118,7 @@ impl Reports {
     }
 
     pub(in crate::sim) fn collect(&self, asked: &Report, access: Access) -> Collected {
-        let (mut view, mut vitals) = (ClusterView::pending(asked.status.clone()), BTreeMap::new());
+        let mut view = ClusterView::pending(asked.status.clone());
         let newest = asked.placements.last();
         view.ring = newest.map(|it| admin::ring(asked.status.name.clone(), it));
         for node in &mut view.nodes {
@@ -137,15 +127,13 @@ impl Reports {
             let peer = self.0.iter().find(|it| it.status.node_id == id);
             if let Some(peer) = peer.filter(|_| is_connected || node.direct) {
                 let status = Some(peer.status.clone());
-                node.report = Some(NodeReport { status, ..NodeReport::default() });
-                let sent = peer.vitals.clone();
-                vitals.insert(id, if node.direct { sent.brief() } else { sent });
+                node.report = Some(NodeReport { status, ..peer.rest.clone() });
             }
         }
         let is_heard = |peer: &Report| {
             let node = view.ring_member(&peer.status.name);
             let node = node.filter(|it| it.member().node_id == peer.status.node_id);
-            node.is_some_and(|it| it.report.is_some() && (!it.direct || peer.is_plain()))
+            node.is_some_and(|it| it.report.is_some())
         };
         let is_member = |peer: &&Report| {
             peer.status.members.iter().any(|it| it.home && it.node_id == peer.status.node_id)
@@ -153,15 +141,16 @@ impl Reports {
         let mut ready = self.0.iter().filter(|it| it.status.ready);
         let knows_ring =
             ready.all(|it| it.placements.iter().all(|it| asked.placements.contains(it)));
-        let lag = vitals.values().flat_map(|it| it.replica_lag.values());
+        let lag = view.nodes.iter().filter_map(|it| it.report.as_ref()?.peers.as_ref());
+        let missed = lag
+            .flat_map(|it| &it.lag)
+            .flat_map(|it| it.missed_registers.iter().chain(&it.missed_keys));
         Collected {
             access,
-            missed: lag.flat_map(|it| &it.missed).map(|&it| it.into()).collect(),
+            missed: missed.map(|&it| it as usize).collect(),
             is_complete: knows_ring && self.0.iter().filter(is_member).all(is_heard),
             knows_ring,
-            availability: Availability::with_placements(&view, &asked.placements, &vitals),
-            view,
-            vitals,
+            judgement: judge(view, &asked.placements),
         }
     }
 }

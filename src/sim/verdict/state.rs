@@ -130,15 +130,15 @@ pub(super) fn cases(world: &World, reports: &Reports) -> impl Iterator<Item = &'
     let live = || reports.0.iter();
     let pairs = || live().flat_map(|a| live().map(|b| (a.node, b.node)));
     let is_cut = |(a, b)| (world.network.is_cut(a, b), world.network.is_cut(b, a));
-    let states = || live().filter_map(|it| it.vitals.replica.as_ref());
-    let is_waiting = live().flat_map(|it| &it.vitals.not_ready).any(|it| it.cause.is_replacement());
+    let states = || live().filter_map(|it| it.rest.replica.as_ref());
+    let is_waiting = live().any(|it| it.status.is_replacement());
     let cases = [
         ("a dead node", world.nodes[..world.config.founders].iter().any(|it| !it.is_live())),
         ("a cut link", pairs().any(|pair| is_cut(pair) == (true, true))),
         ("a one-way cut", pairs().any(|pair| is_cut(pair) == (true, false))),
         ("a waiting replacement", is_waiting),
         ("a rebuild", states().any(|state| !state.rebuilding.is_empty())),
-        ("a full disk", states().any(|state| state.disk.is_some())),
+        ("a full disk", states().any(|state| state.is_disk_full)),
         ("a ring change", live().any(|it| it.placements.len() > 1)),
     ];
     cases.into_iter().filter_map(|(case, applies)| applies.then_some(case))

@@ -68,7 +68,7 @@ fn a_verdict_that_ignores_cut_links_is_caught() {
 #[test]
 fn a_verdict_that_counts_rebuilding_replicas_is_caught() {
     let found = disagreement(|report| {
-        report.vitals.replica.iter_mut().for_each(|state| state.rebuilding.clear());
+        report.rest.replica.iter_mut().for_each(|state| state.rebuilding.clear());
     });
     assert!(found.contains("fail"), "{found}");
 }
@@ -76,7 +76,7 @@ fn a_verdict_that_counts_rebuilding_replicas_is_caught() {
 #[test]
 fn a_verdict_that_is_too_pessimistic_is_caught() {
     let found = disagreement(|report| {
-        report.vitals.replica.iter_mut().for_each(|state| state.rebuilding.push(0));
+        report.rest.replica.iter_mut().for_each(|state| state.rebuilding.push(0));
     });
     assert!(found.contains("every request succeeded"), "{found}");
 }

@@ -9,7 +9,7 @@ use coterie::proto::stored_sibling::Kind;
 
 use super::power::disks_of;
 use crate::cluster::{Cluster, until_logged};
-use crate::common::{PATIENCE, eventually, wait_until};
+use crate::common::{PATIENCE, eventually, unwrapped, wait_until};
 use crate::metrics::Scrape;
 use crate::process::coterie;
 use crate::turn;
@@ -85,7 +85,7 @@ async fn two_nodes_report_that_they_refuse_ttls_until_their_clocks_are_close() {
     let is_reported = async || {
         let said = status().await;
         said.code == Some(4)
-            && said.out.contains("no majority of clocks agrees")
+            && unwrapped(&said.out).contains("no majority of clocks agrees")
             && set().await.code != Some(0)
     };
     wait_until(PATIENCE, "the refusal is not reported", is_reported).await;

@@ -2,7 +2,7 @@
 
 use super::{LONG, connect, start};
 use crate::cluster::{http_get, until_logged};
-use crate::common::wait_until;
+use crate::common::{unwrapped, wait_until};
 use crate::process::coterie;
 
 #[tokio::test]
@@ -71,7 +71,7 @@ async fn the_operator_sees_each_refusal_once_in_the_log_the_metrics_and_status()
     let parts = ["redis.allow_non_atomic", "limits.value_bytes", "filter", "lib?[2J", "DB index"];
     let log = until_logged(cluster.place(1), &[&parts[..], &["unknown_command"]].concat()).await;
     let status = ["status", "--exit-when-healthy", "--addr", &cluster.address(0)];
-    let text = coterie(&status).await.exits(0).out;
+    let text = unwrapped(&coterie(&status).await.exits(0).out);
     assert!(parts.iter().all(|it| text.contains(it)) && text.contains("2 RPUSH"), "{text}");
     assert!(text.contains("Only 8 kinds") && !text.contains("unknown_command"), "{text}");
     let json = coterie(&[&status[..], &["-o", "json"]].concat()).await.exits(0).out;

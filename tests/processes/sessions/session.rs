@@ -30,7 +30,7 @@ const FILTERS: &[(&str, &str)] = &[
     (r#""context":( ?)"[^"]*""#, r#""context":$1"[context]""#),
     (r#""seconds": [\d.e-]+"#, r#""seconds": [seconds]"#),
     // The commit of the build, which may be unknown.
-    (r"\([0-9a-f]{7}(-dirty)?, levels", "(levels"),
+    (r"(\d\.\d+\.\d+) \([0-9a-f]{7}(-dirty)?\)", "$1"),
     (r#""commit": ("[^"]*"|null)"#, r#""commit": [commit]"#),
     // Dots, ids of disks and requests, hashes, and ids as tables shorten them.
     (r"\b[0-9a-f]{16}@\d+\.\d+", "[dot]"),
@@ -61,7 +61,7 @@ const FILTERS: &[(&str, &str)] = &[
         r#""${1}_bytes": [n]"#,
     ),
     (r#""bytes": \d{9,}"#, r#""bytes": [n]"#),
-    (r"(?m)^Healing: .*\n", ""),
+    (r"(?m)^Healing: .*\n(  [^ -].*\n)*", ""),
     (r#"(?ms)^  "healing": \{$.*?^  \},\n"#, ""),
     // Ages, and counters of requests that any node may have served.
     (r"(?m)^( node-\d .*?) \d+[smhd]\b", "$1 [age]"),

@@ -1,7 +1,7 @@
 // The nodes that are down, and the advice of `coterie status`.
 
 import { h } from "./dom.js";
-import { brief, byName, duration } from "./format.js";
+import { byName, duration } from "./format.js";
 import { badge, card, table } from "./parts.js";
 
 /** @import { ClusterNode, Content, State } from "./types" */
@@ -20,7 +20,7 @@ export function downNodes(state) {
 /** @type {(state: State) => Content} */
 export function waysOut({ advice }) {
   const items = advice.map(({ goal, ways_out }) => [
-    h("p", {}, brief(goal), ways_out.length > 1 ? ", do one of these:" : ":"),
+    h("p", {}, goal, ways_out.length > 1 ? ", do one of these:" : ":"),
     h("ul", { class: "findings" }, ways_out.map(({ text }) => h("li", {}, withCode(text)))),
   ]);
   return items.length > 0 && card("What to do", items);
@@ -28,7 +28,7 @@ export function waysOut({ advice }) {
 
 /** A text whose commands are in backticks. @type {(text: string) => Content} */
 export function withCode(text) {
-  return brief(text).split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
+  return text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
 }
 
 /** @type {(node: ClusterNode) => string} */

@@ -45,8 +45,5 @@ export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "
 /** @type {(all: string[]) => string} */
 export const names = (all) => (all.length > 4 ? `${all.slice(0, 3).join(", ")} and ${all.length - 3} others` : all.join(", "));
 
-/** Cuts each long list of names in a sentence from a node. @type {(sentence: string) => string} */
-export const brief = (sentence) => sentence.replace(/(?:[^\s,]+, ){6,}(?!so )[^\s,;]*[^\s,;.:]/g, (list) => names(list.split(", ")));
-
 /** @type {(a: string, b: string) => number} */
 export const byName = new Intl.Collator("en", { numeric: true }).compare;

@@ -2,8 +2,8 @@
 
 import { h } from "./dom.js";
 import { downNodes, waysOut, withCode } from "./down.js";
-import { UNKNOWN, brief, bytes, duration, latency, number } from "./format.js";
-import { badge, bar, byAttention, card, muted, table, tile, verdict } from "./parts.js";
+import { UNKNOWN, bytes, duration, latency, names, number } from "./format.js";
+import { answer, badge, bar, byAttention, card, muted, table, tile, verdict } from "./parts.js";
 
 /** @import { History, Kind } from "./history.js" */
 /** @import { ClusterNode, Content, State, Tone } from "./types" */
@@ -23,10 +23,10 @@ export function overview(state, history) {
     h(
       "div",
       { class: "columns" },
-      card("Status", verdict(state.summary)),
-      card("Can another node be lost?", verdict(state.tolerance)),
-      state.zones && card("Can a zone be lost?", verdict(state.zones.availability)),
-      state.zones && card("Must quorum writes reach two zones?", verdict(state.zones.durability)),
+      card("Status", verdict(state)),
+      card("Can another node be lost?", answer(state.can_lose_another, state.tolerance)),
+      state.zones && card("Can a zone be lost?", answer(state.zones.can_lose_zone, state.zones.availability)),
+      state.zones && card("Must quorum writes reach two zones?", answer(state.zones.min_zones_enforced, state.zones.durability)),
     ),
     downNodes(state),
     waysOut(state),
@@ -55,17 +55,14 @@ function capacity({ capacity_notes }) {
 
 /** These do not change the verdict. @type {(state: State) => Content} */
 function security({ security_warnings }) {
-  const items = security_warnings.map(({ nodes, message }) => h("li", {}, badge("warn", "warning"), " ", nodes.length > 0 && h("strong", {}, `${brief(nodes.join(", "))}: `), message));
+  const items = security_warnings.map(({ nodes, message }) => h("li", {}, badge("warn", "warning"), " ", nodes.length > 0 && h("strong", {}, `${names(nodes)}: `), message));
   return items.length > 0 && card("Security", h("ul", { class: "findings" }, items));
 }
 
 /** @type {(node: ClusterNode, history: History) => Content[]} */
 function row(node, history) {
   const { name, zone, grade, warnings, note, report, vitals } = node;
-  // In a large cluster, every other node can add such a warning.
-  const links = warnings.filter((it) => it.endsWith(" cannot reach it"));
-  const remarks = [...warnings, note].map((it) => (links.length > 2 && links.includes(it) ? `${links.length} nodes cannot reach it` : brief(it)));
-  const shown = [...new Set(remarks)].filter(Boolean);
+  const shown = [...warnings, note].filter(Boolean);
   const disk = vitals?.disk;
   return [
     name,

@@ -1,7 +1,7 @@
 // The pieces that the views share. Each state has a symbol and a word as well as a colour.
 
 import { h } from "./dom.js";
-import { brief, byName, duration, number } from "./format.js";
+import { byName, duration, number } from "./format.js";
 import { CHART_WINDOW_MS } from "./history.js";
 
 /** @import { Point } from "./history.js" */
@@ -26,14 +26,19 @@ export const byAttention = (a, b) =>
 export const badge = (tone, text) =>
   h("span", { class: `badge ${tone}` }, h("span", { "aria-hidden": "true" }, SYMBOLS[tone]), " ", text);
 
-/** The tones of the verdicts, and of the answers to "Can another node be lost?". @type {Record<string, Tone>} */
-const VERDICTS = { OK: "good", Yes: "good", CHANGING: "busy", UNAVAILABLE: "bad", No: "bad" };
+/** @type {Record<string, Tone>} */
+const VERDICTS = { ok: "good", changing: "busy", unavailable: "bad" };
 
-/** Shows "WORD: reason" as a badge and a sentence. @type {(sentence: string) => Content} */
-export function verdict(sentence) {
-  const [word = "", ...reason] = brief(sentence).split(": ");
-  if (!reason.length) return h("p", {}, word);
-  return h("p", { class: "verdict" }, badge(VERDICTS[word] ?? "warn", word), " ", h("span", {}, reason.join(": ")));
+/** The first line of `coterie status`. @type {(state: { verdict: string, summary: string }) => Content} */
+export const verdict = (state) => statement(VERDICTS[state.verdict] ?? "warn", state.summary);
+
+/** The answer to a question such as "Can another node be lost?". @type {(isYes: boolean, sentence: string) => Content} */
+export const answer = (isYes, sentence) => statement(isYes ? "good" : "bad", sentence);
+
+/** Shows the label before the colon as a badge. @type {(tone: Tone, sentence: string) => Content} */
+function statement(tone, sentence) {
+  const [label = "", ...rest] = sentence.split(": ");
+  return h("p", { class: "verdict" }, badge(tone, label), " ", h("span", {}, rest.join(": ")));
 }
 
 /** @type {(title: string, ...content: Content[]) => Element} */

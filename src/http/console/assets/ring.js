@@ -27,7 +27,7 @@ export function ring(state, history) {
       : null,
   );
   return [
-    card("Status", verdict(state.summary)),
+    card("Status", verdict(state)),
     partitions(ring, nodes),
     downNodes(state),
     waysOut(state),

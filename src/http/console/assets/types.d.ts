@@ -3,9 +3,11 @@
 export interface State {
   served_by: string;
   cluster: string;
+  verdict: string;
   summary: string;
+  can_lose_another: boolean;
   tolerance: string;
-  zones?: { availability: string; durability: string };
+  zones?: { can_lose_zone: boolean; availability: string; min_zones_enforced: boolean; durability: string };
   security_warnings: { nodes: string[]; message: string }[];
   capacity_notes: string[];
   advice: { goal: string; ways_out: { text: string }[] }[];
@@ -140,7 +142,7 @@ export interface Top {
     /** What `key` is. */
     scope: "key" | "prefix" | "pattern" | "channel" | "none";
     batch_size: number;
-    /** The client's address. A node of an older build names no client. */
+    /** The client's address. */
     client: string | null;
     client_name: string | null;
     library: string | null;

@@ -5,7 +5,6 @@ use std::ops::Range;
 
 use super::net::{Index, Snapshot, World, name};
 use super::ring::{give, settles};
-use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::{Consent, ControlInput, Order, forget};
 use crate::types::{NodeId, Partition, Wall};
 
@@ -40,8 +39,7 @@ pub(super) fn all_serve(world: &World) -> bool {
 #[track_caller]
 pub(super) fn assert_waits(world: &World, index: Index, parts: &[&str]) {
     assert!(!is_admitted(world, index));
-    let NotReady { cause, text: why } = world.control(index).why_not_ready().unwrap();
-    assert_eq!(Cause::parse("", &why), cause, "older builds see only the text: {why}");
+    let why = world.control(index).why_not_ready().unwrap().text;
     assert!(parts.iter().all(|part| why.contains(part)), "{why}");
 }
 

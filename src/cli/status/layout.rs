@@ -1,14 +1,15 @@
-//! Keeps the text of `status` to one screen in a large cluster. The JSON is always complete.
+//! Keeps the text of `status` within one screen. The JSON is always complete.
 
 use std::cmp::Reverse;
 
 use crate::collections::ColdSort as _;
-use crate::health::{CANNOT_REACH, Grade, Row};
+use crate::health::{Grade, Row};
 use crate::text::count;
 
+const COLUMNS: usize = 100;
 /// With more nodes, the table has only those that need attention, and no more than this.
 const ROWS_MAX: usize = 20;
-/// A longer list of names or of lines is cut.
+/// A longer list of lines is cut.
 const LISTED_MAX: usize = 6;
 /// How much is left of such a list.
 const LISTED: usize = 3;
@@ -39,22 +40,8 @@ pub(super) fn rows(members: &[Row], all: bool) -> (Vec<&Row>, Option<String>) {
     (rows, Some(format!("Not shown: {kinds}. To list every node, add --all.")))
 }
 
-/// A node's warnings. If many nodes cannot reach it, they share one.
-pub(super) fn troubles(all: &[String]) -> Vec<String> {
-    let observers: Vec<&str> = all.iter().filter_map(|it| it.strip_suffix(CANNOT_REACH)).collect();
-    if observers.len() <= LISTED_MAX {
-        return all.to_vec();
-    }
-    let shared = format!("{}{CANNOT_REACH}", count(observers.len() as u64, "node"));
-    let merged = all.iter().map(|it| if it.ends_with(CANNOT_REACH) { &shared } else { it });
-    let mut merged: Vec<String> = merged.cloned().collect();
-    merged.dedup();
-    merged
-}
-
 /// The first few of these lines.
-pub(super) fn lines(all: impl IntoIterator<Item = String>) -> Vec<String> {
-    let mut lines: Vec<String> = all.into_iter().map(|line| sentence(&line)).collect();
+pub(super) fn first_few(mut lines: Vec<String>) -> Vec<String> {
     if lines.len() > LISTED_MAX {
         let rest = lines.split_off(LISTED).len();
         lines.push(format!("{rest} more (see -o json)"));
@@ -62,31 +49,37 @@ pub(super) fn lines(all: impl IntoIterator<Item = String>) -> Vec<String> {
     lines
 }
 
-/// Cuts each long list of names in a text, which may come from a node of any build.
-pub(super) fn sentence(text: &str) -> String {
-    let words: Vec<&str> = text.split(' ').collect();
-    let shorten = |list: &[&str]| match list {
-        // A comma can also end the list, as in "node-9, so work has moved".
-        [names @ .., "so"] if !names.is_empty() => format!("{} so", cut(names)),
-        names => cut(names),
+/// Breaks a paragraph into lines, and indents all but the first. A command in backticks stays whole.
+pub(super) fn wrapped(paragraph: &str) -> String {
+    let body = paragraph.trim_start_matches(' ');
+    let (mut text, indent) = {
+        let margin = &paragraph[..paragraph.len() - body.len()];
+        (margin.to_owned(), format!("{margin}  "))
     };
-    words.split_inclusive(|word| !word.ends_with(',')).map(shorten).collect::<Vec<_>>().join(" ")
-}
-
-/// Each of `names` is followed by its punctuation.
-fn cut(names: &[&str]) -> String {
-    if names.len() <= LISTED_MAX {
-        return names.join(" ");
+    let (mut width, mut is_quoted) = (text.len(), false);
+    let words = body.split(move |it| {
+        is_quoted ^= it == '`';
+        it == ' ' && !is_quoted
+    });
+    for (at, word) in words.enumerate() {
+        let length = word.chars().count();
+        if at > 0 && width + 1 + length > COLUMNS {
+            text.extend(["\n", &indent]);
+            width = indent.len();
+        } else if at > 0 {
+            text.push(' ');
+            width += 1;
+        }
+        text.push_str(word);
+        width += length;
     }
-    let (first, last) = (names[..LISTED].join(" "), names[names.len() - 1]);
-    let punctuation = &last[last.trim_end_matches([',', ';', ':', '.', ')']).len()..];
-    format!("{} and {} others{punctuation}", first.trim_end_matches(','), names.len() - LISTED)
+    text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::{Commits, Health};
+    use crate::health::Health;
     use crate::proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, node_health};
 
     fn names(count: usize) -> Vec<String> {
@@ -107,7 +100,7 @@ mod tests {
         let view =
             Some(ClusterView { nodes: vec![NodeView::default(); size], ..Default::default() });
         let verdict = ClusterHealth { nodes, view, ..ClusterHealth::default() };
-        let health = Health::new(verdict, None, &Commits::default());
+        let health = Health::new(&verdict);
         let (rows, rest) = rows(&health.members, all);
         (rows.iter().map(|row| row.name.clone()).collect(), rest)
     }
@@ -126,17 +119,17 @@ mod tests {
 
     #[test]
     fn only_long_lists_are_cut() {
-        for (before, after) in [("down: ", "; slow: a, b"), ("by ", ", so it waits"), ("", ".")] {
-            let text = |size| format!("{before}{}{after}", names(size).join(", "));
-            assert_eq!(sentence(&text(6)), text(6));
-            let short = format!("{before}node-0, node-1, node-2 and 30 others{after}");
-            assert_eq!(sentence(&text(33)), short);
-        }
-        let mut all: Vec<String> =
-            names(99).iter().map(|it| format!("{it}{CANNOT_REACH}")).collect();
-        assert_eq!(troubles(&all[..6]), all[..6]);
-        all.push("does not answer".to_owned());
-        assert_eq!(troubles(&all), ["99 nodes cannot reach it", "does not answer"]);
-        assert_eq!(lines(names(99))[2..], ["node-2", "96 more (see -o json)"]);
+        assert_eq!(first_few(names(6)), names(6));
+        assert_eq!(first_few(names(99))[2..], ["node-2", "96 more (see -o json)"]);
+    }
+
+    #[test]
+    fn a_paragraph_is_broken_between_words_but_not_within_a_command() {
+        let start = format!("  - {}", "x".repeat(80));
+        assert_eq!(wrapped(&format!("{start} run it")), format!("{start} run it"));
+        assert_eq!(
+            wrapped(&format!("{start} run `coterie remove a --force`, or wait")),
+            format!("{start} run\n    `coterie remove a --force`, or wait")
+        );
     }
 }
