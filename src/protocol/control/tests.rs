@@ -19,6 +19,8 @@ mod zones;
 
 use self::net::{World, address, name};
 use super::MemberState;
+use super::bootstrap::PROMISE_KEY;
+use super::cluster::FOUNDED_KEY;
 use crate::protocol::step::Conditions;
 use crate::types::{NodeId, Partition};
 
@@ -78,7 +80,10 @@ fn nothing_is_founded_while_a_founder_is_missing() {
     world.start(0);
     world.start(1);
     world.run_ms(60_000);
-    assert!(world.nodes.iter().all(|node| node.view.is_none() && node.disk.len() < 3));
+    for node in &world.nodes {
+        assert!(node.view.is_none());
+        assert!(![PROMISE_KEY, FOUNDED_KEY].iter().any(|key| node.disk.contains_key(*key)));
+    }
     let waits = world.control(0).not_ready();
     assert_eq!(waits.as_deref(), Some("waiting for initial members node-2"));
     assert_eq!(world.report(0).cluster_id, "");
