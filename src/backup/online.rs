@@ -33,7 +33,7 @@ pub(super) struct Page {
     pub(super) partitions_done: u32,
     /// Where a scan can resume after this page. Empty if no page follows.
     position: Vec<u8>,
-    /// The highest among its registers, for a cluster that is too old to report its own.
+    /// The highest among its registers, in case the user may not ask for the cluster's.
     ballot: Ballot,
 }
 

@@ -1,6 +1,5 @@
 //! Drives the broadcast core on a task of its own, so that no stream waits for subscribers.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -35,7 +34,6 @@ struct Shared {
     queue: Mutex<Option<mpsc::UnboundedReceiver<Input<Ticket>>>>,
     window: Arc<Semaphore>,
     listener: OnceLock<Box<dyn Listener>>,
-    is_causal: AtomicBool,
 }
 
 impl Bus {
@@ -46,13 +44,7 @@ impl Bus {
             queue: Mutex::new(Some(queue)),
             window: Arc::new(Semaphore::new(WINDOW as usize)),
             listener: OnceLock::new(),
-            is_causal: AtomicBool::new(false),
         }))
-    }
-
-    /// From now on, messages name their causes. Needs `Capability::CausalMessages`.
-    pub(crate) fn name_causes(&self) {
-        self.0.is_causal.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn listen(&self, listener: Box<dyn Listener>) {
@@ -63,13 +55,13 @@ impl Bus {
         let _ = self.0.inputs.send(input);
     }
 
-    /// Calls every node, and returns this one's answer last. `None` if this node is ending. Needs feature level 4.
+    /// Calls every node, and returns this one's answer last. `None` if this node is ending.
     pub(crate) async fn call(&self, verb: Verb, args: Vec<Bytes>) -> Option<Vec<Counts>> {
         let share = u32::try_from(weight(verb, &args)).unwrap_or(WINDOW).min(WINDOW);
         let permit = self.0.window.clone().acquire_many_owned(share).await.ok()?;
         let (sender, answers) = oneshot::channel();
         let others = (sender, Some(permit));
-        let own = if verb == Verb::Publish && self.0.is_causal.load(Ordering::Relaxed) {
+        let own = if verb == Verb::Publish {
             // The task delivers it, so that it cannot overtake what this node has received.
             let (sender, own) = oneshot::channel();
             self.input(Input::Publish { others, own: (sender, None), args });

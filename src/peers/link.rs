@@ -183,13 +183,12 @@ impl Link {
     }
 
     /// Encodes a message straight into the queue.
-    pub(super) fn send(self: &Arc<Self>, packet: &Packet, may_share: bool) -> Queued {
+    pub(super) fn send(self: &Arc<Self>, packet: &Packet) -> Queued {
         if let Some(bound) = self.account.reached_bound() {
             Limit::PeerQueue.reached(bound);
             return Queued::Dropped;
         }
-        let (was_empty, pushed) =
-            self.enqueue(|queue| (queue.size() == 0, queue.push(packet, may_share)));
+        let (was_empty, pushed) = self.enqueue(|queue| (queue.size() == 0, queue.push(packet)));
         match pushed {
             Ok(()) if was_empty => Queued::First(Wake(self.clone())),
             Ok(()) => {

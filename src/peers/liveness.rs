@@ -3,12 +3,8 @@
 //! Whoever reads a message acknowledges it within [`ACK_WITHIN`], with a ping unless it has a message to
 //! send. Pings are not acknowledged. A stream is dead once a message has gone unanswered for
 //! [`SILENCE_MAX`]. The end of a killed process shows at once, because its kernel closes the stream.
-//!
-//! Builds below feature level 5 close every stream that is silent for 9 s. Until the cluster has left
-//! them behind, each write therefore schedules a ping as a keep-alive.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -22,8 +18,6 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// What the reader and the writer of one stream know about it.
 #[derive(Debug)]
 pub(super) struct Liveness {
-    /// Shared by all streams of the node.
-    keeps_alive: Arc<AtomicBool>,
     deadlines: Mutex<Deadlines>,
 }
 
@@ -37,11 +31,11 @@ struct Deadlines {
 }
 
 impl Liveness {
-    /// A new stream owes a ping, which keeps it alive even if nothing else is ever written.
-    pub(super) fn new(keeps_alive: Arc<AtomicBool>) -> Self {
+    /// A new stream owes a ping, as if the peer's hello were a message.
+    pub(super) fn new() -> Self {
         let now = Instant::now();
         let deadlines = Deadlines { last_read: now, ping: Some(now + ACK_WITHIN), answer: None };
-        Self { keeps_alive, deadlines: Mutex::new(deadlines) }
+        Self { deadlines: Mutex::new(deadlines) }
     }
 
     /// Records that bytes have arrived. Returns whether the writer has a new deadline.
@@ -57,9 +51,8 @@ impl Liveness {
 
     /// Records that a write begins or goes on.
     pub(super) fn on_write(&self, is_message: bool) {
-        let keeps_alive = self.keeps_alive.load(Ordering::Relaxed);
         let mut deadlines = lock(&self.deadlines);
-        deadlines.ping = keeps_alive.then(|| Instant::now() + ACK_WITHIN);
+        deadlines.ping = None;
         if is_message {
             deadlines.answer.get_or_insert_with(|| Instant::now() + SILENCE_MAX);
         }

@@ -29,12 +29,12 @@
 //! takes all of it at once and writes it in one go. While it writes, the next batch gathers.
 
 pub(crate) mod bus;
-#[cfg(test)]
-mod compat_tests;
 mod counters;
 pub mod frame;
 #[cfg(test)]
 pub(crate) mod free_ports;
+#[cfg(test)]
+mod golden_tests;
 mod handshakes;
 mod inbox;
 mod link;

@@ -1,6 +1,6 @@
 //! The bytes that wait to be written to one stream.
 //!
-//! From feature level 2, consecutive data messages share a frame, its checksum and the header of
+//! Consecutive data messages share a frame, its checksum and the header of
 //! their envelope. The reads or writes of a batch then travel together. Nothing waits for that: the
 //! writer takes the queue as it is.
 
@@ -27,8 +27,8 @@ impl Queue {
     }
 
     /// Appends a message. If it is too large, it is dropped with those that share its frame.
-    pub(super) fn push(&mut self, packet: &Packet, may_share: bool) -> Result<(), MessageTooLarge> {
-        let header = (may_share && packet.partition().is_some()).then_some(packet.header);
+    pub(super) fn push(&mut self, packet: &Packet) -> Result<(), MessageTooLarge> {
+        let header = packet.partition().map(|_| packet.header);
         let start = match self.open {
             Some((start, open)) if Some(open) == header => {
                 packet.encode_body(&mut self.bytes);
@@ -77,10 +77,10 @@ mod tests {
     }
 
     /// Checks that the messages arrive as they were sent, and returns how many each frame held.
-    fn frame_sizes(sent: &[Packet], may_share: bool) -> Vec<usize> {
+    fn frame_sizes(sent: &[Packet]) -> Vec<usize> {
         let mut queue = Queue::default();
         queue.frames().extend_from_slice(&PREAMBLE);
-        sent.iter().for_each(|packet| queue.push(packet, may_share).unwrap());
+        sent.iter().for_each(|packet| queue.push(packet).unwrap());
         let (mut decoder, mut received, mut sizes) = (Decoder::default(), vec![], vec![]);
         decoder.trust();
         while let Some(Frame::Message(bytes)) = decoder.next(queue.frames()).unwrap() {
@@ -98,13 +98,12 @@ mod tests {
         let mut later = write(8);
         later.header.synced = CommitNumber(1);
         let sent = [write(8), write(9), control.clone(), control, write(8), later.clone(), later];
-        assert_eq!(frame_sizes(&sent, true), [2, 1, 1, 1, 2]);
-        assert_eq!(frame_sizes(&sent, false), [1; 7]);
+        assert_eq!(frame_sizes(&sent), [2, 1, 1, 1, 2]);
     }
 
     #[test]
     fn a_full_frame_takes_no_more_and_a_large_one_is_chunked() {
         let sent = [8, SHARED_BYTES_MAX, 8, 3 << 20, 8].map(write);
-        assert_eq!(frame_sizes(&sent, true), [2, 2, 1]);
+        assert_eq!(frame_sizes(&sent), [2, 2, 1]);
     }
 }

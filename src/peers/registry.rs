@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
@@ -95,10 +95,6 @@ struct Inner {
     /// The stream to send on, for each peer that has one.
     routes: RwLock<SmallMap<NodeId, Arc<Link>>>,
     next_conn: AtomicU64,
-    /// Whether every peer reads several messages from one frame.
-    shares_frames: AtomicBool,
-    /// Whether some peer may close an idle stream.
-    keeps_alive: Arc<AtomicBool>,
     stop: CancellationToken,
     /// Present on a secured node.
     sessions: Option<Arc<Sessions>>,
@@ -141,8 +137,6 @@ impl Peers {
             streams: Mutex::default(),
             routes: RwLock::default(),
             next_conn: AtomicU64::new(1),
-            shares_frames: AtomicBool::new(false),
-            keeps_alive: Arc::new(true.into()),
             stop: CancellationToken::new(),
             sessions: security.map(|security| Arc::new(Sessions::new(security))),
             recheck: Notify::new(),
@@ -239,22 +233,11 @@ impl Peers {
         }
     }
 
-    /// Lets messages share frames from now on. The cluster must be at feature level 2.
-    pub(crate) fn share_frames(&self) {
-        self.0.shares_frames.store(true, Ordering::Relaxed);
-    }
-
-    /// Leaves idle streams silent from now on. The cluster must be at feature level 5.
-    pub(crate) fn stop_keep_alives(&self) {
-        self.0.keeps_alive.store(false, Ordering::Relaxed);
-    }
-
     /// Queues a message for a peer. The writer must be woken if this says so.
     pub(crate) fn send(&self, to: NodeId, packet: &Packet) -> Option<Wake> {
         let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
         let counters = &self.0.counters;
-        let may_share = self.0.shares_frames.load(Ordering::Relaxed);
-        let count = match routes.get(&to).map(|link| link.send(packet, may_share)) {
+        let count = match routes.get(&to).map(|link| link.send(packet)) {
             Some(Queued::First(wake)) => {
                 counters.sent.fetch_add(1, Ordering::Relaxed);
                 return Some(wake);
@@ -481,7 +464,7 @@ impl Peers {
             tls.map(|Tls { own, peer }| (Presented { certificate: own, outdated }, peer)).unzip();
         let id = ConnId(self.0.next_conn.fetch_add(1, Ordering::Relaxed));
         let account = self.0.pool.open();
-        let liveness = Liveness::new(self.0.keeps_alive.clone());
+        let liveness = Liveness::new();
         let link = Arc::new(Link::new(id, remote, dialled, account, closing, presented, liveness));
         let mut read = ReadHalf::new(read);
         let forget = Forget { peers: self, link: &link };

@@ -373,11 +373,8 @@ async fn messages_of_an_unknown_format_are_counted_and_told_once_and_the_stream_
 }
 
 /// A node with two streams from a peer that has sent its hello and one ping, and then freezes.
-async fn with_frozen_peer(keeps_alive: bool) -> (Arc<Toy>, [TcpStream; 2]) {
+async fn with_frozen_peer() -> (Arc<Toy>, [TcpStream; 2]) {
     let (toy, _) = Toy::start(1, "127.0.0.1:0").await;
-    if !keeps_alive {
-        toy.peers.stop_keep_alives();
-    }
     let connect = async || {
         let (mut stream, mut bytes) =
             (TcpStream::connect(toy.address).await.unwrap(), bytes::BytesMut::new());
@@ -394,20 +391,17 @@ async fn with_frozen_peer(keeps_alive: bool) -> (Arc<Toy>, [TcpStream; 2]) {
 }
 
 #[tokio::test]
-async fn an_idle_stream_stays_open_and_carries_keep_alives_only_for_older_builds() {
-    let pings = async |keeps_alive| {
-        let (toy, _streams) = with_frozen_peer(keeps_alive).await;
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        let before = toy.peers.report().bytes_out;
-        tokio::time::sleep(Duration::from_secs(6)).await;
-        (toy.peers.report().streams, toy.peers.report().bytes_out > before)
-    };
-    assert_eq!(tokio::join!(pings(true), pings(false)), ((2, true), (2, false)));
+async fn an_idle_stream_stays_open_and_silent() {
+    let (toy, _streams) = with_frozen_peer().await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let before = toy.peers.report().bytes_out;
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!((toy.peers.report().streams, toy.peers.report().bytes_out), (2, before));
 }
 
 #[tokio::test]
 async fn one_unanswered_message_closes_all_idle_streams_of_its_peer() {
-    let (toy, _streams) = with_frozen_peer(false).await;
+    let (toy, _streams) = with_frozen_peer().await;
     until("both pings", || toy.peers.report().bytes_in == 18).await;
     toy.send(2, "anybody there?");
     until("the end of both streams", || toy.peers.report().streams == 0).await;
@@ -417,8 +411,6 @@ async fn one_unanswered_message_closes_all_idle_streams_of_its_peer() {
 async fn messages_that_get_no_reply_are_acknowledged() {
     let (a, _at_a) = Toy::start(1, "127.0.0.1:0").await;
     let (b, _at_b) = Toy::start(2, "127.0.0.1:0").await;
-    a.peers.stop_keep_alives();
-    b.peers.stop_keep_alives();
     a.dial(&[&b]);
     until("the first ping", || b.peers.report().bytes_in > 0).await;
     a.send(2, "no reply");

@@ -25,16 +25,15 @@ mod clock_probes;
 mod clocks;
 mod cluster;
 mod command;
-#[cfg(test)]
-mod compat_tests;
 mod connections;
 mod dispatch;
 mod env;
 mod failure_detection;
+#[cfg(test)]
+mod golden_tests;
 mod healing;
 mod interface;
 mod level_floor;
-mod log_usage;
 mod membership;
 mod node_reports;
 mod not_ready;
@@ -73,7 +72,6 @@ pub(crate) use self::healing::status::{
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };
-pub(crate) use self::log_usage::LogUsage;
 pub(crate) use self::membership::joins::SPARE_VERSIONS;
 pub(crate) use self::membership::report::MembershipReport;
 pub(crate) use self::node_reports::NodeReport;

@@ -43,7 +43,6 @@ impl<B: Administration> Healing for HealingService<B> {
 
 fn refusal(why: PolicyRefused) -> Status {
     let (reason, code) = match why {
-        PolicyRefused::UpgradeRequired => ("UPGRADE_REQUIRED", Code::FailedPrecondition),
         PolicyRefused::NoMajority => ("NO_MAJORITY", Code::Unavailable),
         PolicyRefused::NotConfirmed | PolicyRefused::NoClusterTime => {
             ("NOT_READY", Code::Unavailable)

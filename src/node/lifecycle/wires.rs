@@ -27,7 +27,6 @@ use crate::peers::bus::Bus;
 use crate::peers::{Inbox, Peers};
 use crate::protocol::broadcast;
 use crate::protocol::control::{Agreed, ConnId, Control, ControlInput, OrderId, Refusal};
-use crate::protocol::feature::Capability;
 use crate::protocol::message::{Body, Header, Packet};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, CommitId, Conditions, Reach};
@@ -302,15 +301,6 @@ impl Outlet for Switchboard {
 
     fn view(&self, view: Arc<View>) {
         self.collector.note_ring(view.is_changing());
-        if view.supports(Capability::SharedFrames) {
-            self.peers.share_frames();
-        }
-        if view.supports(Capability::SilentStreams) {
-            self.peers.stop_keep_alives();
-        }
-        if view.supports(Capability::CausalMessages) {
-            self.bus.name_causes();
-        }
         let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());
         self.bus.input(broadcast::Input::Members(members.collect()));
         let _ = self.news.send(News::View(view));

@@ -32,7 +32,7 @@ pub(crate) struct Interval {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
     pub(crate) wall: Interval,
-    /// From feature level 4, if the peer knows it.
+    /// Present if the peer knows it.
     pub(crate) cluster_time: Option<Interval>,
     pub(crate) trip_ms: u64,
     received: Mono,

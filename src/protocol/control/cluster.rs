@@ -8,13 +8,11 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::absences::{Absences, Departure};
 use super::interface::{ControlError, Identity};
-use super::log_usage::LogUsage;
 use super::wire::admission::{ADMISSIONS_PAGE, Admission, NOBODY};
 use super::wire::encoding::{put, whole};
 use super::wire::messages::{Founded, Push};
 use crate::collections::{SmallMap, SmallSet};
 use crate::protocol::codec::Write;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
 use crate::protocol::step::Change;
@@ -96,15 +94,14 @@ impl Cluster {
     }
 
     /// The message that carries the bootstrap record and the log.
-    pub(crate) fn to_push(&self, level: FeatureLevel) -> Push {
-        Push { founded: Some(self.record.clone()), ..self.log_to_push(level) }
+    pub(crate) fn to_push(&self) -> Push {
+        Push { founded: Some(self.record.clone()), ..self.log_to_push() }
     }
 
     /// The message that carries the log, or the end of a long one.
-    pub(crate) fn log_to_push(&self, level: FeatureLevel) -> Push {
+    pub(crate) fn log_to_push(&self) -> Push {
         let length = self.admissions.len();
-        let is_paged = level.supports(Capability::LogPages) && length > ADMISSIONS_PAGE;
-        let first = if is_paged { length - PUSHED_ENTRIES } else { 0 };
+        let first = if length > ADMISSIONS_PAGE { length - PUSHED_ENTRIES } else { 0 };
         Push { admissions: Some(self.admissions[first..].to_vec()), ..Push::default() }
     }
 
@@ -172,11 +169,6 @@ impl Cluster {
     /// The number of the next admission.
     pub(crate) fn next_number(&self) -> u64 {
         self.admissions.len() as u64 + 1
-    }
-
-    /// `None` if the log has no limit.
-    pub(crate) fn log_usage(&self, level: FeatureLevel) -> Option<LogUsage> {
-        (!level.supports(Capability::LogPages)).then_some(LogUsage(self.admissions.len()))
     }
 
     /// Whether an admission can be appended. It must name the current ID as its predecessor, reuse

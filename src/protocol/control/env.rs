@@ -10,11 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::interface::{ControlConfig, ControlEffect, Identity, Level};
 use super::persistence::{Pending, Persistence};
 use super::rejection::Strangers;
-use super::wire::features::Steps;
 use super::wire::gossip_id::{GossipId, SwimTimer};
 use super::wire::messages::{Descriptor, PeerRecord};
 use crate::protocol::defect::Defects;
-use crate::protocol::feature::{Capability, FeatureLevel};
 use crate::protocol::step::{Change, Conditions};
 use crate::protocol::timers::Timers;
 use crate::types::{ClusterId, Mono, NodeName, Now};
@@ -76,8 +74,6 @@ pub(crate) struct Env {
     pub(crate) identity: Identity,
     /// Known once the cluster is bootstrapped. Every message carries it.
     pub(crate) cluster_id: Option<ClusterId>,
-    /// The active feature level, once it is durable.
-    pub(crate) level: FeatureLevel,
     pub(crate) now: Now,
     /// Since when peers can connect to this process.
     pub(crate) started_at: Mono,
@@ -100,7 +96,6 @@ impl Env {
             identity,
             zones_are_detected: false,
             cluster_id: None,
-            level: Steps::NONE.active,
             now,
             started_at: now.mono,
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -146,10 +141,6 @@ impl Env {
     /// Whether `at` is less than `micros` ago.
     pub(crate) fn is_within(&self, at: Mono, micros: u64) -> bool {
         self.now.mono.micros_since(at) < micros
-    }
-
-    pub(crate) fn supports(&self, capability: Capability) -> bool {
-        self.level.supports(capability)
     }
 
     pub(crate) fn is_initial_member(&self, name: &NodeName) -> bool {

@@ -228,7 +228,6 @@ impl Upgrade {
         steps: Steps,
     ) -> bool {
         let before = std::mem::replace(&mut self.durable, steps);
-        env.level = steps.active;
         if steps.committed > before.committed {
             disconnect_unprepared(env, peers, cluster, steps.committed);
         }

@@ -16,7 +16,7 @@ use super::ring::Ring;
 use super::table::Placement;
 use crate::collections::{InsertAll as _, SmallMap, SmallSet};
 use crate::protocol::expiry::ExpiryClock;
-use crate::protocol::feature::{Capability, FeatureLevel};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::types::{Boot, ClusterId, NodeId, NodeName, Partition, Wall};
 
@@ -261,11 +261,6 @@ impl View {
     /// The level whose formats this node may write. It can read every level that it supports.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         self.feature_level
-    }
-
-    /// Whether every node of the cluster supports `capability`.
-    pub(crate) fn supports(&self, capability: Capability) -> bool {
-        self.feature_level.supports(capability)
     }
 
     /// The same view, of the cluster with this fingerprint.

@@ -49,7 +49,7 @@ impl Acceptor {
         let (cluster, admission) = (topology.cluster()?, &claim.admission);
         let verdict = |ruling| Verdict { number: admission.number, ballot: claim.ballot, ruling };
         if admission.number < cluster.next_number() {
-            peers.push(env, from, cluster.to_push(env.level));
+            peers.push(env, from, cluster.to_push());
             return None;
         }
         if admission.number > cluster.next_number() {

@@ -21,12 +21,11 @@ use crate::protocol::control::recovery::lost_majority::advice_without_majority;
 use crate::protocol::control::rejection::STOP_ONE;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{
-    ADMISSIONS_MAX, Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
+    Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
 };
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::messages::ControlMessage;
 use crate::protocol::control::wire::note::Note;
-use crate::protocol::feature::Capability;
 use crate::types::{Mono, NodeId, NodeName};
 
 /// The interval between attempts. A random part of the spread keeps proposers from duelling.
@@ -44,7 +43,7 @@ const OBJECTION_MICROS: u64 = 10_000_000;
 /// A node that learns of an admission forwards it to this many random peers.
 const FORWARDED_TO: usize = 3;
 /// A rolled-back disk that votes for its predecessor starts its ballots here. No other proposer
-/// counts this far, so peers can tell it from an empty disk. To older builds it is a normal ballot.
+/// counts this far, so peers can tell it from an empty disk.
 const STAND_IN_ROUND: u64 = 1 << 32;
 
 #[derive(Default)]
@@ -134,7 +133,7 @@ impl Admissions {
         self.propose_noted(env, name, id, predecessor, None);
     }
 
-    /// Proposes any entry. Below feature level 6, its note is dropped.
+    /// Proposes any entry.
     pub(crate) fn propose_noted(
         &mut self,
         env: &mut Env,
@@ -143,7 +142,6 @@ impl Admissions {
         predecessor: NodeId,
         note: Option<Note>,
     ) {
-        let note = note.filter(|_| env.supports(Capability::Healing));
         let is_new = self.proposals.insert(name, Proposal { id, predecessor, note }).is_none();
         if is_new && self.proposals.len() == 1 {
             self.restart_round(env);
@@ -255,9 +253,6 @@ impl Admissions {
         }
         let cluster = topology.cluster()?;
         let number = cluster.next_number();
-        if cluster.log_usage(env.level).is_some_and(|usage| usage.0 >= ADMISSIONS_MAX) {
-            return None;
-        }
         match topology.standing()? {
             Standing::Claimant(predecessor) => {
                 let claim = Proposal { id: env.identity.id, predecessor, note: None };

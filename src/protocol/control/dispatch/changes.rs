@@ -114,8 +114,7 @@ impl Control {
                 self.discovery.save_later(admission.name);
             }
         }
-        let log =
-            topology.cluster().map(|cluster| cluster.log_to_push(env.level)).unwrap_or_default();
+        let log = topology.cluster().map(Cluster::log_to_push).unwrap_or_default();
         for id in recipients {
             peers.push(env, id, log.clone());
         }

@@ -14,7 +14,6 @@ use crate::protocol::control::node_reports::NodeReport;
 use crate::protocol::control::topology::report::joins_by_itself;
 use crate::protocol::control::wire::note::Policy;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::types::{Mono, NodeId, NodeName, Now, Wall};
 
 impl Control {
@@ -100,9 +99,6 @@ impl Control {
         now: Now,
         change: PolicyChange,
     ) -> Result<Policy, PolicyRefused> {
-        if self.topology.cluster().is_some() && !self.env.supports(Capability::Healing) {
-            return Err(PolicyRefused::UpgradeRequired);
-        }
         if !self.topology.is_voter() {
             return Err(PolicyRefused::NotConfirmed);
         }
@@ -139,10 +135,5 @@ impl Control {
     pub(crate) fn may_need_disk_of(&self, old: NodeId) -> bool {
         !self.env.defects.has(SeededDefect::DeleteEngineAfterLoss)
             && self.topology.cluster().is_none_or(|cluster| cluster.has_lost_disk_since(old))
-    }
-
-    /// Whether the membership log is limited to [`LogUsage::MAX`](crate::protocol::control::LogUsage) entries.
-    pub(crate) fn has_log_limit(&self) -> bool {
-        !self.env.supports(Capability::LogPages)
     }
 }

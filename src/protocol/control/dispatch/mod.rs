@@ -26,7 +26,6 @@ use super::topology::planner::Planner;
 use super::topology::state::Topology;
 use super::topology::view::{LocalState, ViewPublisher};
 use super::upgrade::Upgrade;
-use crate::protocol::feature::Capability;
 use crate::protocol::step::Conditions;
 use crate::types::Now;
 
@@ -181,10 +180,6 @@ impl Control {
         self.upgrade.advance(&mut self.env, &self.peers, self.topology.cluster());
         self.advance_bootstrap();
         self.advance_ring();
-        // Older builds take a member that a view omits for unknown, and not for healthy.
-        let has_older_builds = self.env.cluster_id.is_some()
-            && !self.upgrade.level().supports(Capability::SparseMembership);
-        self.detector.list_healthy_members(has_older_builds);
         self.detector.update_peers(&mut self.env, &mut self.peers);
         self.compare_clocks();
         self.expire_consent();

@@ -134,7 +134,6 @@ impl Control {
                 starts = whole(&value, Starts::decode).ok_or_else(damaged)?;
             } else if key == FEATURE_KEY {
                 self.upgrade.restore(whole(&value, Steps::decode).ok_or_else(damaged)?)?;
-                env.level = self.upgrade.level();
             } else if key == HEALS_KEY {
                 self.membership.healer.policy.restore_new_cluster();
             } else if key == LOCATION_KEY {

@@ -23,7 +23,6 @@ use crate::protocol::control::recovery::fencing::{Rejecter, concerns_other_prede
 use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
 use crate::protocol::control::upgrade::PROBE;
 use crate::protocol::control::wire::messages::{ControlMessage, Hello, Push};
-use crate::protocol::feature::Capability;
 use crate::types::{Boot, CommitNumber, NodeId, NodeName, Wall};
 
 impl Control {
@@ -202,8 +201,7 @@ impl Control {
     }
 
     fn on_challenge(&mut self, from: NodeId, process: Boot, by: Boot) {
-        let wants_time = sent_at(process, by).is_some()
-            && self.upgrade.level().supports(Capability::ClusterTime);
+        let wants_time = sent_at(process, by).is_some();
         let time = self.clocks.cluster_time(self.env.now).filter(|_| wants_time);
         let answer =
             time.map_or(ControlMessage::Alive(by), |time| ControlMessage::ClusterTime(by, time));
@@ -335,13 +333,6 @@ impl Control {
     fn sections(&self) -> Sections<'_> {
         let (own_record, promises) = (self.env.own_record(), self.bootstrap.promises());
         let Self { peers, topology, detector, .. } = self;
-        Sections {
-            own_record,
-            promises,
-            peers,
-            topology,
-            views: detector.views(),
-            level: self.env.level,
-        }
+        Sections { own_record, promises, peers, topology, views: detector.views() }
     }
 }

@@ -65,10 +65,6 @@ impl FailureDetector {
         &self.views
     }
 
-    pub(crate) fn list_healthy_members(&mut self, is_needed: bool) {
-        self.views.lists_healthy = is_needed;
-    }
-
     pub(crate) fn on_views(&mut self, peers: &Peers, views: Vec<NodeView>, now: Mono) {
         for view in views {
             let is_known = peers.get(view.version.observer).is_some();

@@ -2,6 +2,5 @@
 
 pub(super) mod detector;
 mod link_check;
-mod oversized;
 pub(super) mod swim;
 pub(super) mod views;

@@ -27,7 +27,6 @@ use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::oversized;
 use crate::collections::ColdSort as _;
 use crate::protocol::codec::{DecodeError, Reader};
 use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
@@ -43,8 +42,6 @@ const HEADER_BYTES: usize = 4 + 1 + 8 + 16 + 16 + 8 + 8;
 /// No network fragments a datagram that fits the smallest MTU of IPv6, which is 1,280 bytes. The IPv6
 /// and UDP headers take 48 of them, and encryption 60.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 48 - 60;
-/// What older builds send.
-const RECEIVED_BYTES_MAX: usize = 1400;
 const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES;
 /// A member is told of a change at least so often; foca's own figure is 2 for three nodes.
 const TRANSMISSIONS_MIN: u8 = 5;
@@ -187,16 +184,6 @@ impl Swim {
     /// end. So such a message is not answered by another; the next probe or announcement is.
     pub(crate) fn datagram(&mut self, payload: &[u8]) {
         self.told_dead_by = told_dead(payload);
-        if payload.len() > PAYLOAD_BYTES_MAX
-            && let Some(parts) = oversized::split(payload, PAYLOAD_BYTES_MAX)
-        {
-            parts.iter().for_each(|part| self.handle(part));
-        } else {
-            self.handle(payload);
-        }
-    }
-
-    fn handle(&mut self, payload: &[u8]) {
         let result = self.foca.handle_data(payload, &mut self.runtime);
         self.refused += u64::from(result.is_err());
     }
@@ -381,7 +368,7 @@ impl DatagramHeader {
 
     /// The header and foca's part, whose checksum holds.
     pub(crate) fn unwrap(datagram: Bytes) -> Result<(Self, Bytes), DecodeError> {
-        if datagram.len() > RECEIVED_BYTES_MAX {
+        if datagram.len() > DATAGRAM_BYTES_MAX {
             return Err(DecodeError::Malformed("datagram"));
         }
         let mut r = Reader::new(datagram);
@@ -486,29 +473,6 @@ mod tests {
         }
         assert!((1100..=1172).contains(&largest), "{largest}");
         assert_eq!((listener.members().len(), listener.refused), (999, 0));
-    }
-
-    #[test]
-    fn the_largest_datagram_of_an_older_build_is_used_whole_and_answered_once() {
-        let mut swim = Swim::new(longest(0), 1);
-        let message = foca::Message::Ping(7);
-        let ping = foca::Header { src: longest(1), src_incarnation: 0, dst: swim.me(), message };
-        let mut payload = Vec::new();
-        PostcardCodec.encode_header(&ping, &mut payload).unwrap();
-        payload.put_u16(19);
-        for number in 2..21 {
-            PostcardCodec.encode_member(&Member::alive(longest(number)), &mut payload).unwrap();
-        }
-        let datagram = DatagramHeader::new("name", None, ping.src.id, Boot(1)).wrap(&payload);
-        assert!((1340..=1400).contains(&datagram.len()), "{}", datagram.len());
-
-        swim.datagram(&DatagramHeader::unwrap(datagram).unwrap().1);
-        assert_eq!((swim.members().len(), swim.refused), (20, 0));
-        let answers: Vec<_> =
-            sent(&mut swim).iter().map(|it| header(it).unwrap().message).collect();
-        assert_eq!(answers, [foca::Message::Ack(7)]);
-        swim.datagram(&payload[..payload.len() - 1]);
-        assert_eq!(swim.refused, 1);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A node's view is numbered: the number rises when what it sees changes. Nodes compare a hash
 //! of all numbers, then the numbers, then send what is newer.
 //!
-//! From feature level 5, a view omits the members that are alive and reachable. Its size then follows
+//! A view omits the members that are alive and reachable. Its size then follows
 //! the number of faults, and not that of the members.
 
 use std::collections::BTreeSet;
@@ -24,7 +24,6 @@ pub(crate) struct Views {
     mine: NodeView,
     /// What this node sees, including what its view omits. Sorted by ID.
     sights: Vec<Sight>,
-    pub(crate) lists_healthy: bool,
     others: SmallMap<NodeId, HeardView>,
 }
 
@@ -64,16 +63,12 @@ impl Views {
     pub(crate) fn new(observer: NodeId, generation: Generation) -> Self {
         let version = ViewVersion { observer, generation, count: 0 };
         let mine = NodeView { version, entries: Vec::new() };
-        Self { mine, sights: Vec::new(), lists_healthy: true, others: SmallMap::new() }
+        Self { mine, sights: Vec::new(), others: SmallMap::new() }
     }
 
     /// What this node sees now.
     pub(crate) fn see(&mut self, sights: Vec<Sight>) {
-        let is_listed = |it: &&Sight| match it.state {
-            MemberState::Alive => self.lists_healthy || !it.reachable,
-            MemberState::Unknown => !self.lists_healthy,
-            MemberState::Suspect | MemberState::Down => true,
-        };
+        let is_listed = |it: &&Sight| it.state != MemberState::Alive || !it.reachable;
         let entries: Vec<Sight> = sights.iter().filter(is_listed).copied().collect();
         self.sights = sights;
         if self.mine.entries != entries {
@@ -181,8 +176,8 @@ impl Views {
                 find(&self.sights).map_or((0, 0), |it| (it.incarnation, it.epoch));
             Sight { id, state: MemberState::Alive, incarnation, epoch, reachable: true }
         };
-        let sight = find(&view.entries).or_else(|| (!self.lists_healthy).then(healthy));
-        sight.filter(|it| it.state != MemberState::Unknown && id != view.version.observer)
+        let sight = find(&view.entries).unwrap_or_else(healthy);
+        (sight.state != MemberState::Unknown && id != view.version.observer).then_some(sight)
     }
 }
 

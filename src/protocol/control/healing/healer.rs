@@ -16,7 +16,6 @@ use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{Admission, NOBODY};
 use crate::protocol::control::wire::note::Note;
 use crate::protocol::defect::SeededDefect;
-use crate::protocol::feature::Capability;
 use crate::types::{Mono, NodeName, Wall};
 
 /// For how long tombstone GC waits for a removed member: a night, or a working day.
@@ -60,10 +59,7 @@ impl Healer {
         time: Option<Wall>,
     ) {
         self.activity = None;
-        let Some(cluster) = cx.topology.cluster().filter(|_| cx.env.supports(Capability::Healing))
-        else {
-            return;
-        };
+        let Some(cluster) = cx.topology.cluster() else { return };
         let step = self.next_step(cx, cluster, is_coordinator, time);
         let policy = self.policy.wanted(cx.env, cluster, is_coordinator);
         // A new hold takes precedence.

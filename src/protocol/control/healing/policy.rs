@@ -5,7 +5,6 @@ use crate::protocol::control::env::Env;
 use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::put;
 use crate::protocol::control::wire::note::{Note, Policy};
-use crate::protocol::feature::Capability;
 use crate::protocol::step::Change;
 use crate::types::{Mono, Wall};
 
@@ -40,10 +39,6 @@ impl PolicyChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyRefused {
     #[error(
-        "healing needs feature level 6: upgrade every node, and check upgrade.max_feature_level"
-    )]
-    UpgradeRequired,
-    #[error(
         "the policy cannot change, because this node reaches no majority of the members: start \
          the members that are down"
     )]
@@ -73,9 +68,7 @@ impl PolicyRequests {
 
     /// What must be stored together with the bootstrap record of `cluster`.
     pub(crate) fn on_bootstrap(&mut self, env: &Env, cluster: &Cluster) -> Option<Change> {
-        self.is_new_cluster = self.configured_ms > 0
-            && env.supports(Capability::Healing)
-            && cluster.is_voter(env.identity.id);
+        self.is_new_cluster = self.configured_ms > 0 && cluster.is_voter(env.identity.id);
         self.is_new_cluster.then(|| put(HEALS_KEY, |out| out.push(1)))
     }
 

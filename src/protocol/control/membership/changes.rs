@@ -23,7 +23,7 @@ pub(crate) struct ChangeContext<'a> {
 impl ChangeContext<'_> {
     /// The ring, with the disks in the fresh reports.
     pub(crate) fn situation(&self) -> Option<Situation> {
-        self.topology.situation(self.env, self.peers, self.reports.disks(self.env, self.peers))
+        self.topology.situation(self.peers, self.reports.disks(self.env, self.peers))
     }
 
     /// Whether a change may start, with `spare` more versions left for later.

@@ -12,7 +12,6 @@ use crate::protocol::control::wire::encoding::encode_tag;
 use crate::protocol::control::wire::messages::{
     Digests, PeerRecord, Promise, Push, encode_record, encode_trackers, section_hash,
 };
-use crate::protocol::feature::FeatureLevel;
 use crate::types::{ClusterId, NodeId};
 
 /// The interval between exchanges. A random part of the spread keeps nodes out of step.
@@ -26,7 +25,6 @@ pub(crate) struct Sections<'a> {
     pub(crate) peers: &'a Peers,
     pub(crate) topology: &'a Topology,
     pub(crate) views: &'a Views,
-    pub(crate) level: FeatureLevel,
 }
 
 impl Sections<'_> {
@@ -52,7 +50,7 @@ impl Sections<'_> {
                 Push { placements, ..Push::default() }
             }
             // A non-member may have an older log or another bootstrap record.
-            Some(cluster) => Push { placements, ..cluster.to_push(self.level) },
+            Some(cluster) => Push { placements, ..cluster.to_push() },
             // Each promise lists all initial members, so the others are left to their own authors.
             None => {
                 let is_own = |it: &Promise| it.id == self.own_record.descriptor.id;
@@ -96,7 +94,7 @@ impl Sections<'_> {
             promises: (mine.promises != theirs.promises).then(|| self.promises.clone()),
             trackers: (mine.trackers != theirs.trackers).then(|| self.topology.trackers()),
             placements: placements.unwrap_or_default(),
-            ..cluster.map(|cluster| cluster.to_push(self.level)).unwrap_or_default()
+            ..cluster.map(Cluster::to_push).unwrap_or_default()
         }
     }
 

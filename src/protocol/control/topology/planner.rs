@@ -156,7 +156,7 @@ impl Planner {
         );
         env.log(Level::Info, sentence);
         topology.add_own_version(version);
-        let (placements, admissions) = (topology.tags(), topology.log_for_versions(env));
+        let (placements, admissions) = (topology.tags(), topology.log_for_versions());
         peers.broadcast(env, &Push { admissions, placements, tables, ..Push::default() });
         if let Some(id) = command {
             env.emit(ControlEffect::Answer(id, Ok(Agreed { placement: Some(tag) })));

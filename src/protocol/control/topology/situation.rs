@@ -29,8 +29,6 @@ pub(crate) struct Situation {
     pub down: Vec<NodeName>,
     /// The members that have been removed, but are still in a live version.
     pub removed: Vec<NodeName>,
-    /// Whether the feature level lets one change start before another has ended.
-    pub may_overlap: bool,
     pub defects: Defects,
 }
 
@@ -56,7 +54,7 @@ impl Situation {
     /// A ring whose members are all up.
     pub(crate) fn new(live: Vec<Arc<Placement>>, reads: Arc<Placement>, disks: Disks) -> Self {
         let (down, removed, defects) = Default::default();
-        Self { live, reads, disks, down, removed, may_overlap: true, defects }
+        Self { live, reads, disks, down, removed, defects }
     }
 
     pub(crate) fn newest(&self) -> &Arc<Placement> {
@@ -101,8 +99,7 @@ impl Situation {
     /// Whether some change may start, with `spare` more versions left for later. It computes no placement.
     pub(crate) fn may_allow_change(&self, spare: usize) -> bool {
         let is_held_up = || !self.down.is_empty() || self.low_receivers().next().is_some();
-        !self.is_changing()
-            || self.may_overlap && self.live.len() + spare < LIVE_MAX && is_held_up()
+        !self.is_changing() || self.live.len() + spare < LIVE_MAX && is_held_up()
     }
 
     /// Changes run one at a time, unless the running one may never end. It may lack room on a receiver, or

@@ -16,13 +16,11 @@ use crate::protocol::control::command::Refusal;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
-use crate::protocol::control::log_usage::LogUsage;
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
 use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
 use crate::protocol::defect::{Defects, SeededDefect};
-use crate::protocol::feature::Capability;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{self, LIVE_MAX, Placement, PlanRefused};
 use crate::protocol::progress::{Progress, Waiting};
@@ -126,9 +124,6 @@ impl Topology {
         let mut ring = stored.ring(&cluster, &env.identity.name, env.identity.id)?;
         ring.defects = self.defects;
         env.cluster_id = Some(cluster.id);
-        if let Some(warning) = cluster.log_usage(env.level).and_then(LogUsage::warning) {
-            env.log(Level::Warn, warning);
-        }
         self.state = Some((cluster, ring));
         Some(())
     }
@@ -241,20 +236,10 @@ impl Topology {
     }
 
     /// The ring with these disks, once the cluster is bootstrapped.
-    pub(crate) fn situation(
-        &self,
-        env: &Env,
-        peers: &Peers,
-        disks: situation::Disks,
-    ) -> Option<Situation> {
+    pub(crate) fn situation(&self, peers: &Peers, disks: situation::Disks) -> Option<Situation> {
         let members = self.cluster()?.ids.keys();
         let down = members.filter(|it| !self.is_reachable(peers, it) && self.is_in_ring(it));
-        Some(Situation {
-            disks,
-            down: down.cloned().collect(),
-            may_overlap: env.supports(Capability::DeferredCopies),
-            ..self.ring_alone()?
-        })
+        Some(Situation { disks, down: down.cloned().collect(), ..self.ring_alone()? })
     }
 
     /// What follows from the log and the versions, whoever is reachable.
@@ -289,9 +274,6 @@ impl Topology {
             if is_loss { Level::Warn } else { Level::Info },
             admission.describe(env.identity.id),
         );
-        if let Some(warning) = cluster.log_usage(env.level).and_then(LogUsage::reminder) {
-            env.log(Level::Warn, warning);
-        }
         if !admission.reaffirms() {
             ring.heard.forget(&admission.name);
         }
@@ -315,11 +297,11 @@ impl Topology {
 
     /// The membership log, if it must travel with the live versions. A peer that knows of a member's
     /// removal, but not of its return, would not wait for that member.
-    pub(crate) fn log_for_versions(&self, env: &Env) -> Option<Vec<Admission>> {
+    pub(crate) fn log_for_versions(&self) -> Option<Vec<Admission>> {
         let cluster = self.cluster()?;
         let has_returned = |it: &Admission| it.removes() && self.is_in_ring(&it.name);
         let is_needed = cluster.admissions.iter().any(has_returned);
-        is_needed.then(|| cluster.log_to_push(env.level).admissions).flatten()
+        is_needed.then(|| cluster.log_to_push().admissions).flatten()
     }
 
     /// Takes the versions and trackers in a peer's message. Returns the ring's part of the reply.
@@ -355,7 +337,7 @@ impl Topology {
         let tables = push.wanted.iter().filter_map(|tag| chain.get(*tag)).chain(news);
         reply.tables = tables.take(LIVE_MAX).map(|version| version.encode().into()).collect();
         if !reply.tables.is_empty() {
-            reply.admissions = self.log_for_versions(env);
+            reply.admissions = self.log_for_versions();
         }
         reply
     }

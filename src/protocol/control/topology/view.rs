@@ -116,7 +116,7 @@ mod tests {
     fn a_view_is_published_only_when_it_changes() {
         let (env, peers, mut topology) =
             (&mut fixtures::env(), fixtures::peers(), fixtures::topology());
-        let (clock, level) = (ExpiryClock::Unverified, FeatureLevel::BASE);
+        let (clock, level) = (ExpiryClock::Unverified, FeatureLevel::NEWEST);
         let local =
             LocalState { is_replacement: false, has_old_data: false, clock, level, gc_pause_ms: 0 };
         let mut publisher = ViewPublisher::default();

@@ -6,7 +6,7 @@ use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::message::PlacementTag;
 use crate::types::{NodeId, NodeName};
 
-/// The most entries in a message. Below feature level 6, that limits the log, which is sent whole.
+/// The most entries in a message. A node of 0.1.5 sends its whole log until it has stored its level.
 pub(crate) const ADMISSIONS_MAX: usize = 4096;
 /// The entries in a page of a longer log: at most 60 KiB.
 pub(crate) const ADMISSIONS_PAGE: usize = 256;

@@ -120,9 +120,9 @@ pub(crate) enum ControlMessage {
     Verdict(Box<Verdict>),
     /// The sender's feature levels.
     Features(Announcement),
-    /// Replaces `Alive` in the answer to a clock probe, and adds the cluster time. Sent from feature level 4.
+    /// Replaces `Alive` in the answer to a clock probe, and adds the cluster time.
     ClusterTime(Boot, Wall),
-    /// Asks for the membership log from this number on. Sent from feature level 6.
+    /// Asks for the membership log from this number on.
     WantLog(u64),
     /// The answer, and the length of the whole log.
     LogPage { entries: Vec<Admission>, length: u64 },
@@ -154,7 +154,7 @@ pub(crate) struct Push {
     pub(crate) digests: Option<Digests>,
     pub(crate) records: Option<Vec<PeerRecord>>,
     pub(crate) founded: Option<Founded>,
-    /// In order of number. From feature level 6, a long log has only its last entries here.
+    /// In order of number. A long log has only its last entries here.
     pub(crate) admissions: Option<Vec<Admission>>,
     pub(crate) promises: Option<Vec<Promise>>,
     pub(crate) trackers: Option<Vec<Trackers>>,

@@ -1,4 +1,4 @@
-//! What an entry of the membership log says beyond node IDs. Notes exist from feature level 6.
+//! What an entry of the membership log says beyond node IDs. Entries from before release 0.1.4 have no note.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -1,4 +1,4 @@
-//! Streams between nodes are framed as in release 22ef933. See `protocol::golden_tests`.
+//! Golden bytes of the frames on streams between nodes, as release 22ef933 encoded them.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 

@@ -1,16 +1,19 @@
-//! Hellos, control messages and gossip datagrams have the same bytes as in release 22ef933. See
-//! `protocol::golden_tests`.
+//! Golden bytes of hellos, control messages and gossip datagrams. Each file is named for the release
+//! whose encoding it holds. If a test here fails, fix the encoding and leave the file alone.
 
 use bytes::Bytes;
 use foca::{Codec as _, PostcardCodec};
 
 use super::failure_detection::swim::DatagramHeader;
 use super::wire::admission::{Admission, Ballot, Claim, Ruling, Verdict};
+use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::gossip_id::GossipId;
 use super::wire::messages::{
     ControlMessage, Descriptor, Digests, Founded, Hello, Mark, MemberState, NodeView, PeerRecord,
     Promise, Push, Said, Sight, Trackers, ViewVersion,
 };
+use super::wire::note::{Note, Policy, Seat};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::golden_tests::assert_same_bytes;
 use crate::protocol::message::PlacementTag;
 use crate::types::{Boot, ClusterId, CommitNumber, Generation, NodeId, NodeName, Wall};
@@ -145,6 +148,55 @@ fn control_messages_are_encoded_as_in_22ef933() {
     assert_same_bytes(
         include_str!("../../../tests/fixtures/22ef933/wire/control.hex"),
         &samples,
+        Said::encode,
+        |bytes| Said::decode(bytes).unwrap(),
+    );
+}
+
+#[test]
+fn a_hello_with_a_requirement_is_encoded_as_in_bd75b339() {
+    let hello = Hello {
+        cluster_name: "coterie".into(),
+        cluster: Some(CLUSTER),
+        record: peer("[2001:db8::1]:7401"),
+        epoch: 12 << 16,
+        wall: WALL,
+        requirement: Some(Requirement { level: FeatureLevel(7), envelope: 8 }),
+    };
+    assert_same_bytes(
+        include_str!("../../../tests/fixtures/bd75b339/wire/hellos.hex"),
+        &[hello],
+        Hello::encode,
+        |bytes| Hello::decode(bytes).unwrap(),
+    );
+}
+
+/// The messages and the notes of log entries that came after 22ef933.
+#[test]
+fn later_control_messages_are_encoded_as_in_bd75b339() {
+    let [supported, offered, prepared, committed, active] = [11, 10, 9, 8, 7].map(FeatureLevel);
+    let steps = Steps { prepared, committed, active };
+    let member = descriptor().to_member();
+    let notes = [
+        Note::Policy(Policy { after_ms: 71, hold_until: Wall(72) }),
+        Note::Out(None),
+        Note::Out(Some(Seat::new(&member, None))),
+        Note::Forced(Seat::new(&member, Some(&member))),
+        Note::Healed { at: Wall(73), last_contact: Wall(74) },
+        Note::HandedOff,
+    ];
+    let entries = notes.map(|note| Admission { note: Some(note), ..admission() }).to_vec();
+    let messages = [
+        ControlMessage::Features(Announcement { supported, offered, steps }),
+        ControlMessage::Alive(super::upgrade::PROBE),
+        ControlMessage::ClusterTime(Boot(66), Wall(67)),
+        ControlMessage::WantLog(68),
+        ControlMessage::LogPage { entries, length: 69 },
+    ];
+    let said = |message| Said { boot: Boot(13), cluster: Some(CLUSTER), wall: WALL, message };
+    assert_same_bytes(
+        include_str!("../../../tests/fixtures/bd75b339/wire/control.hex"),
+        &messages.map(said),
         Said::encode,
         |bytes| Said::decode(bytes).unwrap(),
     );
