@@ -462,7 +462,7 @@ impl ClusterState for Fake {
 
 impl Readiness for Fake {
     fn not_ready(&self) -> Option<String> {
-        self.status().not_ready
+        self.state().not_ready.clone()
     }
 
     fn stuck(&self) -> Option<String> {

@@ -201,7 +201,7 @@ async fn the_status_tells_how_far_a_change_is() {
         reachable: false,
         remedy: "start node-3".to_owned(),
     };
-    node.state().status.as_mut().unwrap().change = ChangeReport {
+    let change = ChangeReport {
         live: vec!["1:aa".to_owned(), "2:ab".to_owned()],
         reads: "1:aa".to_owned(),
         all_acked: "2:ab".to_owned(),
@@ -214,6 +214,7 @@ async fn the_status_tells_how_far_a_change_is() {
         left: Waiting { ops: 1, reads: 2, exchanges: 3, hints: 4 },
         gave_way: None,
     };
+    node.state().status.as_mut().unwrap().change = Some(change.into());
     let (server, client) = node.serve_client().await;
     let change = client.status(&server.address).await.unwrap().change.unwrap();
     assert_eq!((change.live.len(), change.reads.as_str()), (2, "1:aa"));
@@ -232,7 +233,7 @@ async fn who_waits_for_an_order_that_was_given_up_is_told_why_at_once() {
     let given_up = Some("add nodes first".to_owned());
     let gave_way = Some(GaveWay { version: MADE.to_string(), over: true, given_up });
     let change = ChangeReport { gave_way, ..ChangeReport::default() };
-    node.state().status.as_mut().unwrap().change = change;
+    node.state().status.as_mut().unwrap().change = Some(change.into());
     let server = node.serve().await;
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_coterie"));
     command.args(["decommission", "node-3", "--wait", "--timeout", "30s"]);
