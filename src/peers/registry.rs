@@ -159,6 +159,7 @@ impl Peers {
     }
 
     /// Whether messages to a peer travel over TLS.
+    #[cfg(test)]
     pub(crate) fn is_encrypted(&self, peer: NodeId) -> bool {
         let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
         routes.get(&peer).is_some_and(|link| link.presented.is_some())

@@ -4,8 +4,6 @@
 //! members has confirmed its earliest end, so only that end expires, frees or collects a value. A new
 //! TTL counts from its latest end. The two are equal while the clocks agree.
 
-use serde::{Deserialize, Serialize};
-
 use super::record::Record;
 use crate::types::{Mono, Now, Wall};
 
@@ -46,15 +44,13 @@ pub(crate) struct Comparison {
 }
 
 /// Why a node refuses new TTLs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClockFault {
     /// No majority has answered since startup, or none promptly enough.
     Unconfirmed,
     /// The clock of the only member has just stepped forward.
     Stepped,
     /// The clocks are far apart, and no majority decides between them.
-    #[serde(other)]
     Disputed,
 }
 

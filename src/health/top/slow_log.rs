@@ -12,9 +12,8 @@ use std::time::{Duration, Instant};
 use super::origin::Origin;
 use super::report::Slow;
 use super::subject::Subject;
-use crate::proto::RequestDetails;
-use crate::proto::SlowRequest;
 use crate::proto::request_details::Scope;
+use crate::proto::{RequestDetails, SlowRequest};
 use crate::sync::lock;
 use crate::text::printable;
 

@@ -6,8 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::node::health::collector::{self, LocalNode};
-use crate::proto::NotReadyCause;
-use crate::proto::{ClusterView, NodeView};
+use crate::proto::{ClusterView, NodeView, NotReadyCause};
 
 /// The grace period of manifests that do not state theirs.
 const GRACE_DEFAULT: Duration = Duration::from_secs(3630);

@@ -1,12 +1,9 @@
 //! What operators are told about healing.
 
-use serde::{Deserialize, Serialize};
-
 use super::guards::{Guard, Verdict};
 use crate::types::NodeName;
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct HealingStatus {
     /// The delay. Zero if healing is off.
     pub(crate) after_ms: u64,
@@ -17,21 +14,18 @@ pub struct HealingStatus {
     /// Why new nodes do not join yet, a sentence for each. Only the membership coordinator knows.
     pub(crate) waiting_joins: Vec<String>,
     /// The members that healing has removed, until they return or an operator accepts it.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed: Vec<Removal>,
     /// How much longer tombstone GC waits for removed members.
     pub(crate) gc_pause_ms: u64,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Removal {
     pub name: String,
     pub ago_ms: u64,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Activity {
     pub state: HealingState,
     /// The name of the guard if it is blocked, and otherwise empty.
@@ -39,8 +33,7 @@ pub(crate) struct Activity {
     pub text: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HealingState {
     Off,
     Waiting,
@@ -48,10 +41,6 @@ pub(crate) enum HealingState {
     Copying,
     Removing,
     Returning,
-    /// Reported by a later build.
-    #[default]
-    #[serde(other)]
-    Unknown,
 }
 
 impl HealingState {
@@ -63,7 +52,6 @@ impl HealingState {
             Self::Copying => "copying",
             Self::Removing => "removing",
             Self::Returning => "returning",
-            Self::Unknown => "unknown",
         }
     }
 }
