@@ -17,8 +17,9 @@ WORKDIR /source
 # This layer builds the dependencies with empty sources, so it stays cached until a manifest changes.
 COPY Cargo.toml Cargo.lock ./
 COPY chaos/Cargo.toml chaos/
-RUN mkdir src chaos/src \
-    && touch src/lib.rs chaos/src/lib.rs \
+COPY sim/Cargo.toml sim/
+RUN mkdir src chaos/src sim/src \
+    && touch src/lib.rs chaos/src/lib.rs sim/src/lib.rs \
     && echo 'fn main() {}' | tee build.rs >src/main.rs \
     && cargo build --release --locked --package coterie
 COPY . .

@@ -8,7 +8,7 @@
 //! copy of the ratio, which a test compares.
 
 /// The most that a clock gains or loses on true time, in parts per million.
-pub(crate) const SLEW_PPM_MAX: i64 = 100_000;
+pub const SLEW_PPM_MAX: i64 = 100_000;
 
 /// The slowest clock counts this many units while the fastest counts [`FAST`]. The ratio is rounded down,
 /// which leaves about 1% for the error of each oscillator.

@@ -18,11 +18,11 @@ mod sort;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::small_map::SmallMap;
-pub(crate) use self::small_set::SmallSet;
-pub(crate) use self::sort::ColdSort;
+pub use self::small_map::SmallMap;
+pub use self::small_set::SmallSet;
+pub use self::sort::ColdSort;
 
-pub(crate) trait InsertAll: Iterator + Sized {
+pub trait InsertAll: Iterator + Sized {
     /// Collects by inserting each item. A B-tree's own `collect` sorts the items and builds the tree
     /// in bulk, which compiles anew for each type of iterator.
     fn insert_all<C: Default + Extend<Self::Item>>(self) -> C {

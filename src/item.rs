@@ -52,9 +52,9 @@ const ITEM_BITS: u64 = (1 << 36) - 1;
 
 /// The name of an item.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ItemName {
-    pub(crate) group: Bytes,
-    pub(crate) sort: Bytes,
+pub struct ItemName {
+    pub group: Bytes,
+    pub sort: Bytes,
 }
 
 /// One line for people, who never see the encoded key.
@@ -66,7 +66,7 @@ impl fmt::Display for ItemName {
 
 /// Why a group and a sort key name no item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum InvalidName {
+pub enum InvalidName {
     #[error("a group's name must not be empty")]
     EmptyGroup,
     #[error(
@@ -79,7 +79,7 @@ pub(crate) enum InvalidName {
 }
 
 /// The key of an item.
-pub(crate) fn encode(group: &[u8], sort: &[u8]) -> Result<Key, InvalidName> {
+pub fn encode(group: &[u8], sort: &[u8]) -> Result<Key, InvalidName> {
     if group.is_empty() {
         return Err(InvalidName::EmptyGroup);
     }
@@ -105,7 +105,7 @@ pub(crate) fn encode(group: &[u8], sort: &[u8]) -> Result<Key, InvalidName> {
 }
 
 /// The item that a key names. `None` for any key that [`encode`] does not produce.
-pub(crate) fn decode(key: &Bytes) -> Option<ItemName> {
+pub fn decode(key: &Bytes) -> Option<ItemName> {
     let mut rest = key.clone();
     let (group, sort) = (take_part(&mut rest)?, take_part(&mut rest)?);
     (encode(&group, &sort).ok()?.bytes() == key).then_some(ItemName { group, sort })
@@ -151,7 +151,7 @@ pub(crate) fn group_prefix_len(key: &[u8]) -> Option<usize> {
 }
 
 /// The keys of a group's items whose sort keys start with `prefix`.
-pub(crate) fn keys_with_prefix(group: &[u8], prefix: &[u8]) -> Range<Bytes> {
+pub fn keys_with_prefix(group: &[u8], prefix: &[u8]) -> Range<Bytes> {
     let mut start = group_prefix(group);
     escape(prefix, &mut start);
     let end = successor(start.clone());
@@ -159,7 +159,7 @@ pub(crate) fn keys_with_prefix(group: &[u8], prefix: &[u8]) -> Range<Bytes> {
 }
 
 /// The keys of a group's items whose sort keys lie within these bounds.
-pub(crate) fn keys_between(group: &[u8], low: Bound<&[u8]>, high: Bound<&[u8]>) -> Range<Bytes> {
+pub fn keys_between(group: &[u8], low: Bound<&[u8]>, high: Bound<&[u8]>) -> Range<Bytes> {
     let before = |sort| {
         let mut name = group_prefix(group);
         escape(sort, &mut name);

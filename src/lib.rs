@@ -36,17 +36,21 @@
 #![cfg_attr(internal_docs, allow(missing_docs))]
 
 pub mod client;
-mod clock_rate;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod clock_rate;
 mod codec;
-mod collections;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod collections;
 mod consistency;
 mod files;
-mod item;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod item;
 mod number;
 mod register_item;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod security;
-mod sync;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod sync;
 mod text;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod types;
@@ -80,7 +84,8 @@ pub mod http;
 #[cfg(feature = "server")]
 mod keepalive;
 #[cfg(feature = "server")]
-mod linearizability;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod linearizability;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod metrics;
@@ -96,15 +101,13 @@ pub mod protocol;
 mod redis;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
-pub mod sim;
-#[cfg(feature = "server")]
-#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod store;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod telemetry;
 #[cfg(feature = "server")]
-mod term;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod term;
 #[cfg(feature = "server")]
 mod transfer;
 

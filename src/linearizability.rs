@@ -67,7 +67,7 @@ pub enum Verdict {
 
 /// What is known of a register at one point of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct State {
+pub struct State {
     value: Option<Vec<u8>>,
     /// `None` after an unknown write, until a call shows it.
     version: Option<u64>,
@@ -228,21 +228,21 @@ impl Configurations {
 
 impl State {
     /// A register that has never existed.
-    pub(crate) fn unused() -> Self {
+    pub fn unused() -> Self {
         Self { version: Some(0), floor: Some(0), ..Self::default() }
     }
 
-    pub(crate) fn may_expire_by(&self, now: u64) -> bool {
+    pub fn may_expire_by(&self, now: u64) -> bool {
         self.expires.is_some_and(|at| at <= now)
     }
 
     /// Whether this state or a later one can have this version.
     #[allow(dead_code, reason = "only the simulator's checker of transactions looks ahead")]
-    pub(crate) fn may_reach(&self, version: u64) -> bool {
+    pub fn may_reach(&self, version: u64) -> bool {
         version == 0 || self.version == Some(version) || self.floor < Some(version)
     }
 
-    pub(crate) fn meets(&self, condition: &Condition) -> bool {
+    pub fn meets(&self, condition: &Condition) -> bool {
         match condition {
             Condition::Exists(exists) => self.value.is_some() == *exists,
             Condition::Version(version) => self.version == Some(*version),
@@ -252,17 +252,17 @@ impl State {
 
     /// Whether it is a counter within these bounds. An absent one is 0.
     #[allow(dead_code, reason = "the chaos harness shares this file")]
-    pub(crate) fn is_within(&self, least: i64, most: i64) -> bool {
+    pub fn is_within(&self, least: i64, most: i64) -> bool {
         let text = std::str::from_utf8(self.value.as_deref().unwrap_or(b"0"));
         text.ok().and_then(|it| it.parse().ok()).is_some_and(|it| (least..=most).contains(&it))
     }
 
-    pub(crate) fn absent(&self) -> Self {
+    pub fn absent(&self) -> Self {
         Self { value: None, version: Some(0), floor: self.floor, expires: None }
     }
 
     /// The state after a call, if it can take effect now with its output.
-    pub(crate) fn after(&self, call: &Call) -> Option<Self> {
+    pub fn after(&self, call: &Call) -> Option<Self> {
         match (self.written_by(call), &call.output) {
             (written, None) => written,
             (None, Some(Output::Saw { version, value })) => {

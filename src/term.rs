@@ -19,7 +19,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 pub(crate) use self::escape::Escaping;
 use self::escape::{Layout, escape};
 pub(crate) use crate::health::now_ms;
-pub(crate) use crate::text::{coarse, count, grouped};
+pub(crate) use crate::text::coarse;
+pub use crate::text::{count, grouped};
 
 /// Where there is no terminal, progress is a plain line this often.
 const PLAIN_EVERY: Duration = Duration::from_secs(5);

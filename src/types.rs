@@ -196,16 +196,16 @@ impl Partition {
     }
 
     /// The partition that holds the registers of this arc. It has the same replicas and lane.
-    pub(crate) fn registers(self) -> Self {
+    pub fn registers(self) -> Self {
         Self(self.0 | Self::REGISTERS)
     }
 
     /// The partition that holds the ordinary keys of this arc.
-    pub(crate) fn ordinary(self) -> Self {
+    pub fn ordinary(self) -> Self {
         Self(self.0 & !Self::REGISTERS)
     }
 
-    pub(crate) fn holds_registers(self) -> bool {
+    pub fn holds_registers(self) -> bool {
         self.0 & Self::REGISTERS != 0
     }
 

@@ -21,7 +21,7 @@ mod dispatch;
 pub(crate) mod error;
 pub mod node;
 mod node_clock;
-pub(crate) mod operator;
+pub mod operator;
 pub(crate) mod register_error;
 mod request;
 pub(crate) mod scan;

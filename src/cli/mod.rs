@@ -63,7 +63,6 @@ mod series;
 mod serve;
 mod settings;
 mod shutdown;
-mod sim;
 mod status;
 mod suggestion;
 mod top;
@@ -150,7 +149,6 @@ enum Command {
     Repair(repair::RepairArgs),
     Security(security::SecurityArgs),
     Config(settings::ConfigArgs),
-    Sim(sim::SimArgs),
     Bench(bench::BenchArgs),
     Completions(completions::CompletionsArgs),
     #[command(hide = true)]
@@ -187,7 +185,7 @@ pub fn main() -> ExitCode {
 
 fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
     let mut command = args::ignoring_case(Cli::command());
-    let matches = command.try_get_matches_from_mut(words).map_err(suggest_delete_for_rm)?;
+    let matches = command.try_get_matches_from_mut(words).map_err(suggest_command)?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
@@ -205,10 +203,23 @@ fn usage_error(error: clap::Error, words: &[OsString]) -> ExitCode {
     Exit::Usage.into()
 }
 
-/// By spelling, `rm` is closest to `remove`, which removes a node. The user wants to delete a key.
-fn suggest_delete_for_rm(mut error: clap::Error) -> clap::Error {
-    if error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String("rm".to_owned())) {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String("delete".to_owned()));
+/// Corrects clap's suggestion for an unknown command, where the closest spelling misleads.
+fn suggest_command(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) else {
+        return error;
+    };
+    match name.as_str() {
+        // `rm` is closest to `remove`, which removes a node. The user wants to delete a key.
+        "rm" => {
+            let delete = ContextValue::String("delete".to_owned());
+            error.insert(ContextKind::SuggestedSubcommand, delete);
+        }
+        "sim" => {
+            let tip = "in the source tree, run the simulator with `cargo run -p coterie-sim`";
+            error.remove(ContextKind::SuggestedSubcommand);
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        }
+        _ => {}
     }
     error
 }
@@ -253,7 +264,6 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Repair(args) => on_one_thread(repair::repair(args)),
         Command::Security(args) => security::security(&args),
         Command::Config(args) => settings::config(&args),
-        Command::Sim(args) => sim::sim(&args),
         Command::Bench(args) => bench::bench(args),
         Command::Completions(args) => completions::completions(&args, Cli::command()),
         Command::BenchEchoServe(args) => bench::echo_serve(&args),
@@ -282,10 +292,6 @@ mod tests {
             ("export --format TSV", "export --format tsv"),
             ("config show -oJSON", "config show -ojson"),
             ("completions Bash", "completions bash"),
-            (
-                "sim --seed 1 --story RIAK-1754 --faults None",
-                "sim --seed 1 --story riak-1754 --faults none",
-            ),
             ("bench --workload GET,Set --compare ECHO", "bench --workload get,set --compare echo"),
             (
                 "bench --value-bytes 4KiB --key-bytes 1k",
@@ -295,6 +301,12 @@ mod tests {
         ] {
             assert_eq!(parsed(&format!("coterie {typed}")), parsed(&format!("coterie {plain}")));
         }
+    }
+
+    #[test]
+    fn the_error_for_sim_names_the_simulator() {
+        let error = parse(&["coterie", "sim", "--seeds", "5"].map(OsString::from)).unwrap_err();
+        assert!(error.to_string().contains("cargo run -p coterie-sim"), "{error}");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 /// Stable sorts that share their code. They sort indexes through a function pointer, and then move
 /// the items, which costs an allocation and some speed.
-pub(crate) trait ColdSort<T> {
+pub trait ColdSort<T> {
     fn cold_sort_by(&mut self, compare: impl FnMut(&T, &T) -> Ordering);
 
     fn cold_sort_by_key<K: Ord>(&mut self, mut key: impl FnMut(&T) -> K) {

@@ -12,7 +12,7 @@
 //!   With `replication.min_zones = 2`, those replicas must also be in two zones.
 //!
 //! Hints are ignored. A request that is not strict may still succeed on a sloppy quorum.
-//! `coterie sim --verdict` compares this model with the core.
+//! `coterie-sim --verdict` compares this model with the core.
 
 use rustc_hash::FxHashMap;
 use serde::Serialize;
@@ -27,7 +27,7 @@ use crate::protocol::quorum::majority;
 /// The state of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PartitionState {
+pub enum PartitionState {
     /// Every replica is in sync, and reaches the others.
     FullyReplicated,
     /// A replica is missing, but every live node reaches a quorum.
@@ -38,7 +38,7 @@ pub(crate) enum PartitionState {
 
 /// The availability of every partition. It has no partitions if the placement is unknown.
 #[derive(Debug, Default)]
-pub(crate) struct Availability {
+pub struct Availability {
     nodes: Vec<Node>,
     versions: Vec<Version>,
     /// See [`alike_coordinators`].
@@ -90,7 +90,7 @@ impl Availability {
     }
 
     /// The state of each partition, in order.
-    pub(crate) fn states(&self) -> &[PartitionState] {
+    pub fn states(&self) -> &[PartitionState] {
         &self.states
     }
 
@@ -129,19 +129,19 @@ impl Availability {
     }
 
     /// The partitions for which quorum reads or strict writes may fail through the member `name`.
-    pub(crate) fn unavailable_through(&self, name: &str) -> Vec<usize> {
+    pub fn unavailable_through(&self, name: &str) -> Vec<usize> {
         let Some(node) = self.position(name) else { return Vec::new() };
         let short = self.quorums(Standard::Serving, &[]).filter(|it| it.spare_through(node) < 0);
         short.map(|it| it.partition).collect()
     }
 
     /// The nodes that take client requests.
-    pub(crate) fn coordinators(&self) -> impl Iterator<Item = &str> {
+    pub fn coordinators(&self) -> impl Iterator<Item = &str> {
         self.nodes.iter().filter(|node| node.takes_requests()).map(|node| node.name.as_str())
     }
 
     /// The partitions that would lack a quorum of in-sync replicas if the node `name` stopped.
-    pub(crate) fn short_without(&self, name: &str) -> Vec<usize> {
+    pub fn short_without(&self, name: &str) -> Vec<usize> {
         self.short_without_all(self.position(name).as_slice())
     }
 

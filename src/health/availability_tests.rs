@@ -1,4 +1,4 @@
-//! Named states of a cluster. `sim::verdict` checks random ones against the core.
+//! Named states of a cluster. `sim/src/verdict` checks random ones against the core.
 
 use super::judge::{Judgement, judge_layouts};
 use super::replicas::Layout;

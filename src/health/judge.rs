@@ -23,15 +23,15 @@ const HANDOFF_AFTER_CHANGE_MS: u64 = 10_000;
 const OBSERVERS_MAX: usize = 6;
 
 /// The verdict on a cluster, and the state of each partition that it rests on.
-pub(crate) struct Judgement {
+pub struct Judgement {
     /// Without its capacity, which is costly to compute and changes no verdict.
-    pub(crate) health: ClusterHealth,
-    pub(crate) availability: Availability,
+    pub health: ClusterHealth,
+    pub availability: Availability,
 }
 
 /// Judges a cluster by the reports of its nodes. `placements` are the versions that the collecting
 /// node knows, oldest first. They may be newer than the view.
-pub(crate) fn judge(view: ClusterView, placements: &[Arc<Placement>]) -> Judgement {
+pub fn judge(view: ClusterView, placements: &[Arc<Placement>]) -> Judgement {
     let layouts = Layout::live(&view, placements);
     judge_layouts(view, &layouts)
 }

@@ -16,12 +16,12 @@ mod availability;
 #[cfg(test)]
 mod availability_tests;
 mod builds;
-pub(crate) mod capacity;
+pub mod capacity;
 mod collect;
 pub(crate) mod console;
 mod document;
 pub(crate) mod explain;
-pub(crate) mod from_core;
+pub mod from_core;
 mod json;
 mod judge;
 #[cfg(test)]
@@ -45,14 +45,16 @@ mod verdict;
 mod view;
 mod zones;
 
-pub(crate) use availability::{Availability, PartitionState};
+pub(crate) use availability::Availability;
+pub use availability::PartitionState;
 pub(crate) use builds::Build;
 pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
 pub(crate) use document::{Grade, Health, Row};
-pub(crate) use judge::{Judgement, has_no_room, judge};
+pub(crate) use judge::has_no_room;
+pub use judge::{Judgement, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
 pub(crate) use report::OWN_COMMIT;
-pub(crate) use restart::Scope;
+pub use restart::Scope;
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;
 pub(crate) use view::Answer;

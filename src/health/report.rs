@@ -67,7 +67,8 @@ impl StatusResponse {
     }
 
     /// Whether the node waits to be admitted in place of a member.
-    pub(crate) fn is_replacement(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_replacement(&self) -> bool {
         self.not_ready_cause() == NotReadyCause::Replacing || self.needs_consent()
     }
 

@@ -11,7 +11,7 @@ use crate::types::Partition;
 
 /// What is to be stopped, by name.
 #[derive(Clone, Copy)]
-pub(crate) enum Scope<'a> {
+pub enum Scope<'a> {
     Node(&'a str),
     /// A majority of the members must remain too, or no other node could restart or be replaced.
     Zone(&'a str),
@@ -19,7 +19,7 @@ pub(crate) enum Scope<'a> {
 
 impl Judgement {
     /// The view must include the ring and the hints. The response does not repeat it.
-    pub(crate) fn can_stop(&self, scope: Scope<'_>) -> CanRestartResponse {
+    pub fn can_stop(&self, scope: Scope<'_>) -> CanRestartResponse {
         let (view, availability) = (self.health.view(), &self.availability);
         let includes = |name: &str, zone: &str| match scope {
             Scope::Node(it) => it == name,

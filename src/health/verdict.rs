@@ -45,7 +45,8 @@ impl ClusterHealth {
         )
     }
 
-    pub(crate) fn view(&self) -> &ClusterView {
+    #[doc(hidden)]
+    pub fn view(&self) -> &ClusterView {
         static ABSENT: LazyLock<ClusterView> = LazyLock::new(ClusterView::default);
         self.view.as_ref().unwrap_or(&ABSENT)
     }

@@ -14,7 +14,8 @@ pub(crate) struct Answer<T> {
 
 impl ClusterView {
     /// The view of the node with this status, before any node has been queried.
-    pub(crate) fn pending(status: StatusResponse) -> Self {
+    #[doc(hidden)]
+    pub fn pending(status: StatusResponse) -> Self {
         // After bootstrap, a node that is neither in the ring nor running is not missed.
         let is_present = |it: &MemberStatus| it.home || it.reachable || it.state == "alive";
         let members = status.members.iter();
@@ -28,13 +29,15 @@ impl ClusterView {
     }
 
     /// The status of the node that collected the view.
-    pub(crate) fn asked(&self) -> &StatusResponse {
+    #[doc(hidden)]
+    pub fn asked(&self) -> &StatusResponse {
         static ABSENT: LazyLock<StatusResponse> = LazyLock::new(StatusResponse::default);
         self.status.as_ref().unwrap_or(&ABSENT)
     }
 
     /// The statuses of the nodes that answered.
-    pub(crate) fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
+    #[doc(hidden)]
+    pub fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
         self.nodes.iter().filter_map(NodeView::status)
     }
 
@@ -50,7 +53,8 @@ impl ClusterView {
     }
 
     /// The ring member with this name. A replacement that is not admitted yet has the same name.
-    pub(crate) fn ring_member(&self, name: &str) -> Option<&NodeView> {
+    #[doc(hidden)]
+    pub fn ring_member(&self, name: &str) -> Option<&NodeView> {
         self.nodes.iter().find(|node| node.member().home && node.member().name == name)
     }
 
@@ -90,13 +94,15 @@ impl ClusterView {
 
 impl NodeView {
     /// The node as the collecting node sees it.
-    pub(crate) fn member(&self) -> &MemberStatus {
+    #[doc(hidden)]
+    pub fn member(&self) -> &MemberStatus {
         static ABSENT: LazyLock<MemberStatus> = LazyLock::new(MemberStatus::default);
         self.member.as_ref().unwrap_or(&ABSENT)
     }
 
     /// The node's own status, if it answered.
-    pub(crate) fn status(&self) -> Option<&StatusResponse> {
+    #[doc(hidden)]
+    pub fn status(&self) -> Option<&StatusResponse> {
         self.report.as_ref()?.status.as_ref()
     }
 

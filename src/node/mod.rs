@@ -27,7 +27,6 @@ mod telemetry;
 mod tests;
 mod top;
 
-pub(crate) use lifecycle::cores::seeded_defect;
 pub(crate) use lifecycle::ending::{ComesBack, Failed};
 pub(crate) use lifecycle::enforced;
 pub(crate) use lifecycle::ports::Reserved;

@@ -7,36 +7,36 @@
 
 /// The size of the largest record or result that a request may handle, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Allowance(pub(crate) u32);
+pub struct Allowance(pub u32);
 
 /// A request was not started, because it would move this many bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Oversized(pub(crate) u32);
+pub struct Oversized(pub u32);
 
 impl Allowance {
-    pub(crate) const UNLIMITED: Self = Self(u32::MAX);
+    pub const UNLIMITED: Self = Self(u32::MAX);
 
     pub(crate) fn of(bytes: usize) -> Self {
         Self(u32::try_from(bytes).unwrap_or(u32::MAX))
     }
 
-    pub(crate) fn bytes(self) -> usize {
+    pub fn bytes(self) -> usize {
         self.0 as usize
     }
 
-    pub(crate) fn check(self, bytes: usize) -> Result<(), Oversized> {
+    pub fn check(self, bytes: usize) -> Result<(), Oversized> {
         let needed = Self::of(bytes);
         if needed <= self { Ok(()) } else { Err(Oversized(needed.0)) }
     }
 }
 
 impl Oversized {
-    pub(crate) fn bytes(self) -> usize {
+    pub fn bytes(self) -> usize {
         self.0 as usize
     }
 
     /// The allowance of the next attempt. It is doubled, so that a growing value cannot outrun it.
-    pub(crate) fn next_allowance(self) -> Allowance {
+    pub fn next_allowance(self) -> Allowance {
         Allowance(self.0.saturating_mul(2))
     }
 }

@@ -18,7 +18,7 @@ const RESERVE_DIVISOR: u64 = 16;
 
 /// The file system of a node's data directory, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DiskUse {
+pub struct DiskUse {
     /// The node's tables and memtables.
     pub data: u64,
     pub used: u64,
@@ -57,7 +57,7 @@ struct Moved {
 
 impl DiskUse {
     /// Whether the disk is full, or nearly so.
-    pub(crate) fn is_low(self) -> bool {
+    pub fn is_low(self) -> bool {
         self.shortfall() > 0
     }
 
@@ -184,7 +184,7 @@ fn moved<'a>(from: &'a Placement, to: &'a Placement) -> SmallMap<&'a NodeName, M
 /// Whether these consecutive versions may send data even to members that gain no partition. Any replica
 /// may get a leaving member's hints, and with fewer replicas, each gets what it has missed. That holds
 /// even if a later version undoes the change.
-pub(crate) fn sends_to_all<'a>(versions: impl Iterator<Item = &'a Placement> + Clone) -> bool {
+pub fn sends_to_all<'a>(versions: impl Iterator<Item = &'a Placement> + Clone) -> bool {
     versions.clone().zip(versions.skip(1)).any(|(old, new)| {
         new.replicas < old.replicas || old.members.iter().any(|it| new.member(&it.name).is_none())
     })
@@ -202,7 +202,7 @@ pub(crate) fn receivers<'a>(
 }
 
 /// The [`receivers`] that are low on space.
-pub(crate) fn low_receivers<'a>(
+pub fn low_receivers<'a>(
     from: &'a Placement,
     to: &'a Placement,
     sends_to_all: bool,

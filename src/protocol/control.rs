@@ -56,7 +56,7 @@ use self::wire::messages::ControlMessage;
 use super::codec::DecodeError;
 use crate::types::{Boot, NodeName, Wall};
 
-pub(crate) use self::absences::Departure;
+pub use self::absences::Departure;
 pub use self::command::{Agreed, Order, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
@@ -66,27 +66,30 @@ pub(crate) use self::failure_detection::swim::DATAGRAM_BYTES_MAX;
 pub use self::failure_detection::views::{Difference, Says};
 pub(crate) use self::healing::guards;
 pub use self::healing::policy::{PolicyChange, PolicyRefused};
-pub(crate) use self::healing::status::{
-    Activity, HealingState, HealingStatus, explain as explain_guard,
-};
+pub use self::healing::status::{Activity, HealingState};
+pub(crate) use self::healing::status::{HealingStatus, explain as explain_guard};
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };
 pub(crate) use self::membership::joins::SPARE_VERSIONS;
 pub(crate) use self::membership::report::MembershipReport;
-pub(crate) use self::node_reports::NodeReport;
-pub(crate) use self::not_ready::{Cause, NotReady};
+pub use self::node_reports::NodeReport;
+pub(crate) use self::not_ready::Cause;
+pub use self::not_ready::NotReady;
 pub use self::persistence::META_PREFIX;
-pub(crate) use self::recovery::consent::{Consent, expired_consent};
+pub use self::recovery::consent::Consent;
+pub(crate) use self::recovery::consent::expired_consent;
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};
 pub(crate) use self::recovery::last_copy::may_be_last_copy;
+pub use self::recovery::past::Traces;
 pub(crate) use self::recovery::past::{
-    Recovered, Traces, has_consent_expired, is_consent_stale, knows_cluster, may_recover,
-    needs_recovery, own_fingerprint, predecessor, recovered_entries,
+    Recovered, has_consent_expired, is_consent_stale, knows_cluster, may_recover, needs_recovery,
+    own_fingerprint, predecessor, recovered_entries,
 };
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};
-pub(crate) use self::stored::{HealingStep, StoredCluster, healing_step};
+pub(crate) use self::stored::StoredCluster;
+pub use self::stored::{HealingStep, healing_step};
 pub use self::topology::report::{ChangeReport, GaveWay, Waits};
 pub(crate) use self::topology::situation::{Disks, Outlook, Room, Situation};
 pub use self::upgrade::FeatureReport;

@@ -1,18 +1,18 @@
 //! Seeded defects: deliberate bugs that test the checkers.
 //!
 //! Debug builds and builds with the feature `seeded-defects` can enable them. The simulator must catch
-//! each one (see `sim::defects`). In other builds, the compiler removes them.
+//! each one (see `sim/src/defects.rs`). In other builds, the compiler removes them.
 
 macro_rules! seeded_defects {
     ($($(#[$doc:meta])* $name:ident,)+) => {
         /// A deliberate bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum SeededDefect {
+        pub enum SeededDefect {
             $($(#[$doc])* $name,)+
         }
 
         impl SeededDefect {
-            pub(crate) const ALL: &[Self] = &[$(Self::$name),+];
+            pub const ALL: &[Self] = &[$(Self::$name),+];
         }
     };
 }
@@ -272,10 +272,15 @@ seeded_defects! {
 
 impl SeededDefect {
     /// Whether this build can enable defects.
-    pub(crate) const ENABLED: bool = cfg!(any(test, debug_assertions, feature = "seeded-defects"));
+    pub const ENABLED: bool = cfg!(any(test, debug_assertions, feature = "seeded-defects"));
+
+    /// The defect with this name, in any case.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|defect| format!("{defect:?}").eq_ignore_ascii_case(name))
+    }
 
     /// Whether it shows only while nodes join or leave.
-    pub(crate) fn is_of_the_ring(self) -> bool {
+    pub fn is_of_the_ring(self) -> bool {
         matches!(
             self,
             Self::SkipOlderVersion
@@ -290,12 +295,12 @@ impl SeededDefect {
     }
 
     /// Whether it shows only when a member dies for good.
-    pub(crate) fn is_of_healing(self) -> bool {
+    pub fn is_of_healing(self) -> bool {
         matches!(self, Self::HealWithTwoDown | Self::FenceBeforeCopy | Self::RelabelLateWrites)
     }
 
     /// Whether it is a mistake of the simulator's clients that delete ranges.
-    pub(crate) fn is_of_range_deletes(self) -> bool {
+    pub fn is_of_range_deletes(self) -> bool {
         matches!(self, Self::RepeatDeleteRange | Self::DeleteOnePage | Self::DeletePastRange)
     }
 
@@ -314,17 +319,17 @@ impl SeededDefect {
 
 /// The defects that are enabled in a state machine, one bit each.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Defects(u128);
+pub struct Defects(u128);
 
 const _: () = assert!(SeededDefect::ALL.len() <= u128::BITS as usize);
 
 impl Defects {
     #[inline]
-    pub(crate) fn has(self, defect: SeededDefect) -> bool {
+    pub fn has(self, defect: SeededDefect) -> bool {
         SeededDefect::ENABLED && self.0 & (1 << defect as u8) != 0
     }
 
-    pub(crate) fn insert(&mut self, defect: SeededDefect) {
+    pub fn insert(&mut self, defect: SeededDefect) {
         self.0 |= 1 << defect as u8;
         if defect.is_masked_by_loss_notices() {
             self.insert(SeededDefect::LossNoticeIgnored);

@@ -8,7 +8,7 @@ use super::worker::QUARANTINE_PREFIX;
 
 /// How much room a set of changes needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Demand {
+pub enum Demand {
     /// Removals and metadata.
     Nothing,
     /// Tombstones, small records with a freed value, entries of the due index, and quarantined records.
@@ -32,7 +32,7 @@ impl Demand {
     }
 
     /// Without promises, no proposer could take over, and so no register could be deleted.
-    pub fn of_record(record: &Record) -> Self {
+    pub(crate) fn of_record(record: &Record) -> Self {
         if is_register(record) {
             return match Purpose::of(record) {
                 Purpose::Promise => Self::Nothing,

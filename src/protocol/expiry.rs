@@ -8,7 +8,7 @@ use super::record::Record;
 use crate::types::{Mono, Now, Wall};
 
 /// Clocks this close to each other count as equal. Time synchronization does much better.
-pub(crate) const TOLERANCE_MS: u64 = 100;
+pub const TOLERANCE_MS: u64 = 100;
 /// How long a replica's time is used. Each checked write renews it.
 const PEER_TIME_LIFE_MS: u64 = 3_000;
 
@@ -59,7 +59,7 @@ pub enum ClockFault {
 pub struct TimeRange {
     pub(crate) earliest: Wall,
     /// Without a confirmed time, this is the fastest clock that the node knows.
-    pub(crate) latest: Wall,
+    pub latest: Wall,
 }
 
 /// The latest time in a replica's recent answer, if it was ahead of this node's. Only a peer can show

@@ -37,7 +37,7 @@ pub enum LateOutcome {
 }
 
 /// Picks every hint and every recent record of an old engine.
-pub(crate) struct Selection {
+pub struct Selection {
     gc: GcState,
     /// The node may have been cut off since this time.
     last_contact: Wall,
@@ -46,10 +46,10 @@ pub(crate) struct Selection {
 
 impl Selection {
     /// The metadata that [`Self::new`] reads.
-    pub(crate) const META_PREFIXES: &[&[u8]] = &[ROUNDS_PREFIX, LOST_PREFIX];
+    pub const META_PREFIXES: &[&[u8]] = &[ROUNDS_PREFIX, LOST_PREFIX];
 
     /// `clock` is the newest timestamp that the engine has stored.
-    pub(crate) fn new(meta: &[(Bytes, Bytes)], clock: Stamp, departure: Departure) -> Self {
+    pub fn new(meta: &[(Bytes, Bytes)], clock: Stamp, departure: Departure) -> Self {
         let mut gc = GcState::default();
         for (key, value) in meta {
             // A partition without a readable state is at round 0, which is always safe.
@@ -75,14 +75,14 @@ impl Selection {
 
     /// Takes an entry of the hints. All of them must precede the records, because a hint shows that
     /// the node could not reach a replica at that time.
-    pub(crate) fn hint(&mut self, key: &Bytes, value: Bytes) -> Option<LateWrite> {
+    pub fn hint(&mut self, key: &Bytes, value: Bytes) -> Option<LateWrite> {
         let (write, written) = self.open(RecordId::from_hint_key(key), value)?;
         self.last_contact = self.last_contact.min(written);
         Some(write)
     }
 
     /// Takes an entry of the records.
-    pub(crate) fn record(&mut self, key: &Bytes, value: Bytes) -> Option<LateWrite> {
+    pub fn record(&mut self, key: &Bytes, value: Bytes) -> Option<LateWrite> {
         let (write, written) = self.open(RecordId::from_record_key(key), value)?;
         (written.0.saturating_add(RECENT_MS) >= self.last_contact.0).then_some(write)
     }

@@ -18,7 +18,7 @@ use crate::types::{Partition, RoundNumber};
 /// What the keys begin with.
 pub const LOST_PREFIX: &[u8] = b"lost/";
 /// The same for register partitions. Builds without registers never read these keys.
-pub(crate) const LOST_REGISTERS_PREFIX: &[u8] = b"lost-registers/";
+pub const LOST_REGISTERS_PREFIX: &[u8] = b"lost-registers/";
 
 /// The key that marks a partition.
 #[must_use]

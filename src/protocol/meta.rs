@@ -8,7 +8,7 @@ use crate::types::Partition;
 pub(crate) const DUE_PREFIX: &[u8] = b"due/";
 
 /// The key for a partition under a prefix.
-pub(crate) fn partition_key(prefix: &[u8], partition: Partition) -> Bytes {
+pub fn partition_key(prefix: &[u8], partition: Partition) -> Bytes {
     let mut out = BytesMut::with_capacity(prefix.len() + 2);
     out.put_slice(prefix);
     out.put_u16(partition.0);
@@ -16,7 +16,7 @@ pub(crate) fn partition_key(prefix: &[u8], partition: Partition) -> Bytes {
 }
 
 /// The partition that a key under a prefix is for; none if it is not such a key.
-pub(crate) fn partition_of(prefix: &[u8], key: &[u8]) -> Option<Partition> {
+pub fn partition_of(prefix: &[u8], key: &[u8]) -> Option<Partition> {
     let partition = key.strip_prefix(prefix)?;
     Some(Partition(u16::from_be_bytes(partition.try_into().ok()?)))
 }

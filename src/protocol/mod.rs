@@ -14,34 +14,34 @@
 //!   bytes         codec · change_log · lost (marks of lost partitions) · meta (names of what is no record)
 //! ```
 //!
-//! Start with `worker/interface.rs`, then [`worker::Worker`]. Whoever carries effects out is in `node`, and in `sim`.
+//! Start with `worker/interface.rs`, then [`worker::Worker`]. Whoever carries effects out is in `node`, and in the simulator.
 
-pub(crate) mod allowance;
-pub(crate) mod broadcast;
-pub(crate) mod capacity;
+pub mod allowance;
+pub mod broadcast;
+pub mod capacity;
 pub(crate) mod change_log;
 pub mod clock;
 pub mod codec;
 pub mod context;
 pub mod control;
 pub mod defect;
-pub(crate) mod demand;
-pub(crate) mod expiry;
+pub mod demand;
+pub mod expiry;
 pub mod feature;
 #[cfg(test)]
 pub(crate) mod golden_tests;
-pub(crate) mod late;
+pub mod late;
 pub mod lost;
 pub mod message;
 #[cfg(test)]
 mod message_tests;
-pub(crate) mod meta;
+pub mod meta;
 pub mod op;
 pub mod placement;
 pub mod progress;
-pub(crate) mod query;
+pub mod query;
 pub mod quorum;
-pub(crate) mod range_delete;
+pub mod range_delete;
 pub mod record;
 pub mod register;
 pub mod rounds;
@@ -52,4 +52,4 @@ mod timers;
 pub mod tree;
 pub(crate) mod window;
 pub mod worker;
-pub(crate) mod zones;
+pub mod zones;

@@ -179,7 +179,7 @@ pub enum Reason {
 
 impl Action {
     /// Whether it can change what is stored.
-    pub(crate) fn is_write(&self) -> bool {
+    pub fn is_write(&self) -> bool {
         match self {
             Self::Get => false,
             Self::Put(_) => true,

@@ -29,7 +29,7 @@ const PAGE_GROWTH: u32 = 4;
 
 /// The reading of one response.
 #[derive(Clone, Debug)]
-pub(crate) struct Query {
+pub struct Query {
     range: Range<Bytes>,
     /// The next page. Its keys are those that have not been examined yet.
     page: RangeScan,
@@ -42,10 +42,10 @@ pub(crate) struct Query {
 /// A request for one page of a range of a partition. It repairs stale replicas.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {
-    pub(crate) partition: Partition,
-    pub(crate) scan: RangeScan,
-    pub(crate) consistency: Consistency,
-    pub(crate) allowance: Allowance,
+    pub partition: Partition,
+    pub scan: RangeScan,
+    pub consistency: Consistency,
+    pub allowance: Allowance,
 }
 
 impl RangeQuery {
@@ -63,20 +63,20 @@ impl RangeQuery {
 
 impl Query {
     /// A query for at most `limit` records, which is at least 1.
-    pub(crate) fn new(range: Range<Bytes>, direction: Direction, limit: u32) -> Self {
+    pub fn new(range: Range<Bytes>, direction: Direction, limit: u32) -> Self {
         let (keys, bytes_max) = (range.clone(), FIRST_PAGE_BYTES);
         let page = RangeScan { keys, direction, count_max: limit, bytes_max };
         Self { range, page, wanted: limit, examined_bytes: 0, is_full: false }
     }
 
     /// The page to read next. `None` once the response is complete.
-    pub(crate) fn next_page(&self) -> Option<&RangeScan> {
+    pub fn next_page(&self) -> Option<&RangeScan> {
         (!self.is_full && !self.page.keys.is_empty()).then_some(&self.page)
     }
 
     /// Passes the records of that page to `take` in order, as far as the response has room. `take`
     /// returns whether a record counts toward the limit.
-    pub(crate) fn on_page(&mut self, page: MergedPage, mut take: impl FnMut(Key, Record) -> bool) {
+    pub fn on_page(&mut self, page: MergedPage, mut take: impl FnMut(Key, Record) -> bool) {
         for (key, record) in page.entries {
             let bytes = key.bytes().len() + record.encoded_len_max();
             let has_room = self.examined_bytes == 0 || self.examined_bytes + bytes <= BYTES_MAX;
@@ -100,7 +100,7 @@ impl Query {
     }
 
     /// The keys that remain for a later response, if there are any.
-    pub(crate) fn rest(&self) -> Option<Range<Bytes>> {
+    pub fn rest(&self) -> Option<Range<Bytes>> {
         Some(intersection(&self.page.keys, &self.range)).filter(|it| !it.is_empty())
     }
 }

@@ -11,7 +11,7 @@ use super::record::Record;
 use crate::types::{Key, RequestId, Wall};
 
 /// The delete for a record, unless readers see no value in it.
-pub(crate) fn delete_of(
+pub fn delete_of(
     key: Key,
     record: &Record,
     now: Wall,
@@ -27,7 +27,7 @@ pub(crate) fn delete_of(
 }
 
 /// The first failure among the outcomes of the deletes. It may have been applied if any delete may.
-pub(crate) fn failure_of<'a>(outcomes: impl IntoIterator<Item = &'a Outcome>) -> Option<Failure> {
+pub fn failure_of<'a>(outcomes: impl IntoIterator<Item = &'a Outcome>) -> Option<Failure> {
     let mut first = None;
     let mut maybe_applied = false;
     for outcome in outcomes {

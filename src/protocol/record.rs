@@ -25,8 +25,8 @@ mod vector;
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-pub(crate) use self::freed::FREED_BYTES_MIN;
-pub(crate) use self::history::{Fingerprint, REPLACES_MAX};
+pub use self::freed::FREED_BYTES_MIN;
+pub use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
@@ -112,7 +112,7 @@ impl Record {
     }
 
     /// Like [`Self::visible`], but a record with one sibling needs no allocation.
-    pub(crate) fn shown(&self, wall: Wall) -> SmallVec<[&Sibling; 1]> {
+    pub fn shown(&self, wall: Wall) -> SmallVec<[&Sibling; 1]> {
         if let [only] = &self.siblings[..] {
             return only.is_live(wall).then_some(only).into_iter().collect();
         }
@@ -226,12 +226,12 @@ impl Record {
     }
 
     /// Whether the sibling with this dot is an expired value whose bytes were dropped.
-    pub(crate) fn is_freed(&self, dot: Dot) -> bool {
+    pub fn is_freed(&self, dot: Dot) -> bool {
         self.lineage().history(dot).freed.is_some()
     }
 
     /// Whether any sibling is.
-    pub(crate) fn has_freed(&self) -> bool {
+    pub fn has_freed(&self) -> bool {
         self.histories.iter().any(|(_, history)| history.freed.is_some())
     }
 
@@ -246,7 +246,7 @@ impl Record {
     }
 
     /// The siblings that no other sibling has replaced, oldest first.
-    pub(crate) fn unreplaced(&self) -> Vec<&Sibling> {
+    pub fn unreplaced(&self) -> Vec<&Sibling> {
         self.lineage().unreplaced().into_vec()
     }
 

@@ -135,7 +135,7 @@ impl Cut {
         CutId(xxhash_rust::xxh3::xxh3_128(&out))
     }
 
-    pub(crate) fn encode(&self, out: &mut impl Write) {
+    pub fn encode(&self, out: &mut impl Write) {
         out.varint(self.entries.len() as u64);
         for (key, hash) in &self.entries {
             out.bytes(key.bytes());

@@ -98,7 +98,7 @@ pub struct RangeScan {
 
 impl Direction {
     /// Compares two keys by the order in which they are read.
-    pub(crate) fn order<K: Ord>(self, a: &K, b: &K) -> Ordering {
+    pub fn order<K: Ord>(self, a: &K, b: &K) -> Ordering {
         match self {
             Self::Forward => a.cmp(b),
             Self::Backward => b.cmp(a),
@@ -108,7 +108,7 @@ impl Direction {
 
 impl RangeScan {
     /// The page, given all entries of the range in ascending order.
-    pub(crate) fn page_of(&self, entries: impl DoubleEndedIterator<Item = (Bytes, Bytes)>) -> Page {
+    pub fn page_of(&self, entries: impl DoubleEndedIterator<Item = (Bytes, Bytes)>) -> Page {
         let entries = entries.map(Ok::<_, Infallible>);
         let (count_max, bytes_max) = (self.count_max as usize, self.bytes_max as usize);
         let Ok(page) = match self.direction {
@@ -151,7 +151,7 @@ pub(crate) fn just_before(prefix: &[u8], margin: usize) -> Bytes {
     position.into()
 }
 
-pub(crate) fn just_after(key: &[u8]) -> Bytes {
+pub fn just_after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 

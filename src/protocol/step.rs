@@ -74,7 +74,7 @@ impl Page {
     }
 
     /// The answer to a seek.
-    pub(crate) fn of_prefixes(prefixes: Vec<Bytes>) -> Self {
+    pub fn of_prefixes(prefixes: Vec<Bytes>) -> Self {
         Self { entries: prefixes.into_iter().map(|it| (it, Bytes::new())).collect(), done: true }
     }
 }

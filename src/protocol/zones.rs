@@ -26,7 +26,7 @@ pub enum ZoneShortage {
 }
 
 impl MinZones {
-    pub(crate) fn count(self) -> u8 {
+    pub fn count(self) -> u8 {
         self as u8
     }
 }

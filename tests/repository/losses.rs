@@ -30,7 +30,7 @@ fn named(page: &str) -> BTreeSet<String> {
 #[test]
 fn every_test_that_the_list_of_losses_names_exists() {
     let page = fs::read_to_string(root().join("docs/internals/losses.md")).unwrap();
-    let sources = ["src", "tests"].map(|folder| files(&root().join(folder), "rs")).concat();
+    let sources = ["sim", "src", "tests"].map(|folder| files(&root().join(folder), "rs")).concat();
     let tests: BTreeSet<String> =
         sources.iter().flat_map(|path| tests_in(&fs::read_to_string(path).unwrap())).collect();
     let named = named(&page);

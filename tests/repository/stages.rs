@@ -26,7 +26,8 @@ fn stages_of_all() -> String {
 fn compiled(root: &Path, files: &[PathBuf]) -> BTreeSet<PathBuf> {
     let is_crate_root = |file: &&PathBuf| {
         let name = file.strip_prefix(root).unwrap().to_str().unwrap();
-        let parts: Vec<_> = name.trim_start_matches("chaos/").split('/').collect();
+        let parts: Vec<_> =
+            name.trim_start_matches("chaos/").trim_start_matches("sim/").split('/').collect();
         matches!(parts[..], ["src", "lib.rs"] | ["tests", _] | ["tests", _, "main.rs"])
     };
     let mut pending: Vec<_> = files.iter().filter(is_crate_root).cloned().collect();

@@ -162,7 +162,7 @@ pub(crate) fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
     key.ok_or_else(|| fields.into_status())
 }
 
-pub(crate) fn ring(name: String, placement: &Placement) -> proto::RingResponse {
+pub fn ring(name: String, placement: &Placement) -> proto::RingResponse {
     let members = placement.members.iter().zip(placement.loads());
     let members = members.map(|(member, load)| proto::RingMember {
         name: member.name.to_string(),

@@ -1,6 +1,6 @@
 //! The services for operators and probes.
 
-pub(crate) mod admin;
+pub mod admin;
 mod changes;
 pub(crate) mod cluster;
 pub(crate) mod diagnostics;

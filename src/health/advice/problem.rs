@@ -4,7 +4,8 @@ use crate::proto::{Advice, Problem, WayOut};
 
 impl Problem {
     /// Whether the cluster works, and commands pass, if it is left alone.
-    pub(crate) fn can_wait(self) -> bool {
+    #[doc(hidden)]
+    pub fn can_wait(self) -> bool {
         matches!(self, Self::FewCopies | Self::Hold | Self::Healed | Self::Exposed)
     }
 }
@@ -24,7 +25,8 @@ impl Advice {
     }
 
     /// The ways out as the end of a sentence.
-    pub(crate) fn in_line(&self) -> String {
+    #[doc(hidden)]
+    pub fn in_line(&self) -> String {
         self.ways_out.iter().map(|it| it.text.as_str()).collect::<Vec<_>>().join("; or ")
     }
 }

@@ -161,7 +161,7 @@ impl Capacity {
 
 /// What an operator should know about disk space and healing, a paragraph each. The advice says what
 /// to do about it.
-pub(crate) fn notes(health: &ClusterHealth) -> Vec<String> {
+pub fn notes(health: &ClusterHealth) -> Vec<String> {
     let mut notes = health.capacity().notes();
     notes.extend(health.returned().flat_map(|(name, it)| returned_notes(name, it)));
     notes

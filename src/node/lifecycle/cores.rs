@@ -82,11 +82,7 @@ fn seed_kind(seeds: &[Seed]) -> SeedKind {
 /// from outside can be tested on real processes, too, and any defect hunted by any number of seeds.
 pub(crate) fn seeded_defect() -> Option<SeededDefect> {
     let name = std::env::var("COTERIE_SEEDED_DEFECT").ok().filter(|_| SeededDefect::ENABLED)?;
-    let found = SeededDefect::ALL
-        .iter()
-        .copied()
-        .find(|defect| format!("{defect:?}").eq_ignore_ascii_case(&name));
-    Some(found.unwrap_or_else(|| panic!("there is no defect `{name}`")))
+    Some(SeededDefect::named(&name).unwrap_or_else(|| panic!("there is no defect `{name}`")))
 }
 
 impl ControlCore for Control {

@@ -9,7 +9,7 @@
 
 mod causal;
 pub(crate) mod frame;
-pub(crate) mod publish;
+pub mod publish;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -17,27 +17,27 @@ const SEQUENCES: u16 = 16_384;
 
 /// What a client or a script publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Content {
-    pub(crate) channel: Bytes,
-    pub(crate) payload: Bytes,
+pub struct Content {
+    pub channel: Bytes,
+    pub payload: Bytes,
     /// Sharded channels have their own names and subscribers.
-    pub(crate) is_sharded: bool,
+    pub is_sharded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Message {
-    pub(crate) content: Content,
+pub struct Message {
+    pub content: Content,
     /// Among the messages of its connection.
-    pub(crate) sent: Position,
+    pub sent: Position,
     /// Among those of its register.
     pub(crate) committed: Position,
 }
 
 /// Where a message stands in a sequence. Several may share a number, and zero means that it has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Position {
-    pub(crate) sequence: u64,
-    pub(crate) number: u64,
+pub struct Position {
+    pub sequence: u64,
+    pub number: u64,
 }
 
 /// Finds messages that a later one has overtaken. That takes a failover, or a node that stalls.

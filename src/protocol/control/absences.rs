@@ -9,7 +9,7 @@ use crate::types::{NodeName, Wall};
 
 /// How a node ID left the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Departure {
+pub enum Departure {
     /// It had delivered everything.
     HandedOff,
     /// The cluster removed it after restoring all copies.

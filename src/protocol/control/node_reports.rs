@@ -16,7 +16,7 @@ const FRESH_MICROS: u64 = 10_000_000;
 const WANTED_MICROS: u64 = 3_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeReport {
+pub struct NodeReport {
     pub disk: Option<DiskUse>,
     /// Whether it is confirmed, serves, rebuilds nothing and can read its disk.
     pub is_in_sync: bool,

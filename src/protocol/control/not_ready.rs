@@ -16,7 +16,7 @@ pub(super) const WAS_REMOVED: &str = "was removed";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotReady {
     pub(crate) cause: Cause,
-    pub(crate) text: String,
+    pub text: String,
 }
 
 /// The causes that decisions depend on.
@@ -37,7 +37,7 @@ pub(crate) enum Cause {
 }
 
 impl NotReady {
-    pub(crate) fn other(text: impl Into<String>) -> Self {
+    pub fn other(text: impl Into<String>) -> Self {
         Cause::Other.with(text)
     }
 

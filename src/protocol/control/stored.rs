@@ -82,13 +82,13 @@ impl StoredCluster {
 
 /// An entry of the membership log with which healing replaces a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HealingStep {
+pub enum HealingStep {
     Out,
     Removed,
 }
 
 /// The number, member and step of the entry that a change stores, for the simulator's checkers.
-pub(crate) fn healing_step(change: &Change) -> Option<(u64, NodeName, HealingStep)> {
+pub fn healing_step(change: &Change) -> Option<(u64, NodeName, HealingStep)> {
     let value = change.value.as_ref().filter(|_| change.key.starts_with(ADMISSION_PREFIX))?;
     let Admission { number, name, note, .. } = whole(value, Admission::decode)?;
     match note? {

@@ -64,7 +64,6 @@ pub(crate) fn level_to_store(changes: &[Change]) -> Option<FeatureLevel> {
 
 /// One node's view of the cluster feature level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FeatureReport {
     /// The level whose formats this node writes.
     pub level: u16,

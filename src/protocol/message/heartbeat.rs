@@ -19,7 +19,7 @@ pub enum Heartbeat {
 pub struct Pong {
     /// When the ping was sent, on the receiver's clock.
     pub(crate) echo: Mono,
-    pub(crate) boot: Boot,
+    pub boot: Boot,
     /// The longest that the sender has waited for its disk in its last interval.
     pub(crate) disk_micros: u64,
     /// The nodes that the sender finds slower than the others.
@@ -31,17 +31,17 @@ pub struct Pong {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
     /// A counter that rises while any member has clients.
-    pub(crate) activity: u64,
+    pub activity: u64,
     /// A counter that rises with each announcement that registers are in use.
     pub(crate) announcements: u64,
-    pub(crate) reports: Vec<Report>,
+    pub reports: Vec<Report>,
 }
 
 /// The nodes that one member finds slower than the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    pub(crate) by: NodeId,
-    pub(crate) version: u64,
+    pub by: NodeId,
+    pub version: u64,
     pub(crate) suspects: Vec<NodeId>,
 }
 

@@ -44,16 +44,17 @@ use std::fmt;
 use bytes::Bytes;
 
 pub(crate) use self::heartbeat::{Gossip, Heartbeat, Pong, Report};
-pub(crate) use self::packet::{Body, Header, Packet};
-pub(crate) use self::peer::{Offer, OfferAnswer, PeerMessage};
-pub(crate) use self::register::{
-    Confirmation, Disk, Forward, Grant, Question, RegisterMessage, Vote,
-};
+pub use self::packet::{Body, Header, Packet};
+pub(crate) use self::peer::Offer;
+pub use self::peer::{OfferAnswer, PeerMessage};
+pub(crate) use self::register::{Confirmation, Disk, Forward, Grant, Vote};
+pub use self::register::{Question, RegisterMessage};
 pub(crate) use self::relay::{GcBatch, GcEntry, GcRequest, GcStep, Hop};
 pub use self::round::{Reached, RoundMessage};
 pub(crate) use self::scan::RangeRequest;
 pub use self::scan::{ProbeAnswer, ProbeRequest};
-pub(crate) use self::search::{Cursor, KeyList, SearchAnswer, SearchAsk};
+pub(crate) use self::search::{Cursor, KeyList};
+pub use self::search::{SearchAnswer, SearchAsk};
 pub(crate) use self::sessions::{Lanes, OpenSessions, Sessions};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;

@@ -14,13 +14,13 @@ const DATA: u8 = 1;
 /// A message, and what every message says of its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
-    pub(crate) header: Header,
-    pub(crate) body: Body,
+    pub header: Header,
+    pub body: Body,
 }
 
 /// The sender's state. Workers' messages with equal headers can share a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
+pub struct Header {
     pub from: NodeId,
     pub placement: PlacementTag,
     /// Its highest synced commit.
@@ -31,7 +31,7 @@ pub(crate) struct Header {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Body {
+pub enum Body {
     /// For the control core, in its own encoding.
     Control(Bytes),
     /// For the worker of a partition.
@@ -40,14 +40,14 @@ pub(crate) enum Body {
 
 impl Packet {
     /// The partition, unless this is a message of the control core.
-    pub(crate) fn partition(&self) -> Option<Partition> {
+    pub fn partition(&self) -> Option<Partition> {
         match self.body {
             Body::Control(_) => None,
             Body::Data(partition, _) => Some(partition),
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut impl Write) {
+    pub fn encode(&self, out: &mut impl Write) {
         self.header.encode(out);
         out.put_u8(if self.partition().is_some() { DATA } else { CONTROL });
         self.encode_body(out);
@@ -66,7 +66,7 @@ impl Packet {
     }
 
     /// Reads exactly one packet. Byte strings in it share the input's memory.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let (packet, rest) = Self::decode_first(bytes)?;
         rest.end().map(|()| packet)
     }

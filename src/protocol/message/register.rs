@@ -74,16 +74,16 @@ pub enum RegisterMessage {
 /// A request for the receiver to run at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forward {
-    pub(crate) call: CallId,
-    pub(crate) session: u64,
-    pub(crate) sequence: u64,
+    pub call: CallId,
+    pub session: u64,
+    pub sequence: u64,
     /// The start deadline, on the receiver's clock.
     pub(crate) start_by: Mono,
     /// For how many microseconds the sender waits.
-    pub(crate) timeout: u64,
+    pub timeout: u64,
     /// Whether the receiver may forward it to the proposer.
     pub(crate) may_relay: bool,
-    pub(crate) request: Request,
+    pub request: Request,
     /// Boxed, because a forward decides the size of every message and input.
     pub(crate) confirmation: Option<Box<Confirmation>>,
 }
@@ -141,13 +141,13 @@ pub enum Vote {
 /// the stamp of the voter's promise. For a Prepare, the stamp and state of the journal, if there is one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
-    pub(crate) stamp: Stamp,
-    pub(crate) state: Option<Sealed>,
-    pub(crate) round: RoundNumber,
+    pub stamp: Stamp,
+    pub state: Option<Sealed>,
+    pub round: RoundNumber,
     /// In a handover, whether the voter could be the proposer itself.
     pub(crate) may_propose: bool,
     /// The voter's cluster time, for a Prepare or an Accept with a TTL.
-    pub(crate) time: Option<TimeRange>,
+    pub time: Option<TimeRange>,
     /// The answer to a List, which has no other field.
     pub(crate) listing: Option<Box<Listing>>,
 }
@@ -307,7 +307,7 @@ impl RegisterMessage {
 
 impl Question {
     /// The register that it is about, if any.
-    pub(crate) fn key(&self) -> Option<&RegisterKey> {
+    pub fn key(&self) -> Option<&RegisterKey> {
         match self {
             Self::Handover { .. }
             | Self::Prepare

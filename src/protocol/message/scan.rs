@@ -30,10 +30,10 @@ pub struct ProbeAnswer {
 /// Asks a replica for a page of a range. It answers like a scan, in the order of the range's direction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeRequest {
-    pub(crate) call: CallId,
-    pub(crate) scan: RangeScan,
+    pub call: CallId,
+    pub scan: RangeScan,
     /// The replica declines a page with a larger record.
-    pub(crate) allowance: Allowance,
+    pub allowance: Allowance,
 }
 
 impl RangeRequest {

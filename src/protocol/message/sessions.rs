@@ -14,9 +14,9 @@ pub struct Lanes(u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenSessions {
     /// The sender's process.
-    pub(crate) boot: Boot,
-    pub(crate) lanes: Lanes,
-    pub(crate) sent: Mono,
+    pub boot: Boot,
+    pub lanes: Lanes,
+    pub sent: Mono,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,16 +24,16 @@ pub struct Sessions {
     /// When the request was sent, on the receiver's clock.
     pub(crate) echo: Mono,
     /// By lane.
-    pub(crate) issued: Vec<(u16, Session)>,
+    pub issued: Vec<(u16, Session)>,
     /// The requested lanes that belong to the sender's other workers.
-    pub(crate) rest: Lanes,
-    pub(crate) time: TimeRange,
+    pub rest: Lanes,
+    pub time: TimeRange,
 }
 
 const _: () = assert!(LANES as u32 <= u64::BITS);
 
 impl Lanes {
-    pub(crate) fn iter(self) -> impl Iterator<Item = u16> {
+    pub fn iter(self) -> impl Iterator<Item = u16> {
         (0..LANES).filter(move |lane| self.0 >> lane & 1 == 1)
     }
 }

@@ -47,7 +47,7 @@ impl SyncAsk {
         Self::Push(RoundNumber::MAX, vec![])
     }
 
-    pub(crate) fn is_loss_notice(&self) -> bool {
+    pub fn is_loss_notice(&self) -> bool {
         matches!(self, Self::Push(_, records) if records.is_empty())
     }
 }

@@ -254,12 +254,12 @@ impl View {
 
     /// The same view at another feature level.
     #[must_use]
-    pub(crate) fn at_feature_level(self, feature_level: FeatureLevel) -> Self {
+    pub fn at_feature_level(self, feature_level: FeatureLevel) -> Self {
         Self { feature_level, ..self }
     }
 
     /// The level whose formats this node may write. It can read every level that it supports.
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
+    pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
     }
 
@@ -270,7 +270,7 @@ impl View {
     }
 
     /// Distinguishes this cluster from others that have the same cluster ID.
-    pub(crate) fn fingerprint(&self) -> Option<u128> {
+    pub fn fingerprint(&self) -> Option<u128> {
         self.fingerprint
     }
 
@@ -444,7 +444,7 @@ impl View {
     }
 
     /// The partitions of both key spaces, in order.
-    pub(crate) fn all_partitions(&self) -> impl Iterator<Item = Partition> {
+    pub fn all_partitions(&self) -> impl Iterator<Item = Partition> {
         let ordinary = (0..self.partitions()).map(Partition);
         ordinary.clone().chain(ordinary.map(Partition::registers))
     }

@@ -12,7 +12,7 @@ use super::{Content, Record, Sibling};
 use crate::types::Wall;
 
 /// A shorter value takes about as much space as its fingerprint would.
-pub(crate) const FREED_BYTES_MIN: usize = 16;
+pub const FREED_BYTES_MIN: usize = 16;
 /// The bytes of values that a full disk accepts beside a freed one. It cannot tell if they are new.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
@@ -51,7 +51,7 @@ impl Record {
     }
 
     /// The fingerprint of a sibling as it was written, even if it has been freed since.
-    pub(crate) fn fingerprint(&self, sibling: &Sibling) -> Fingerprint {
+    pub fn fingerprint(&self, sibling: &Sibling) -> Fingerprint {
         self.lineage()
             .history(sibling.dot)
             .freed

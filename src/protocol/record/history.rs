@@ -19,7 +19,7 @@ use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::types::{Actor, Dot, RequestId, Stamp, Wall};
 
 /// A retry is recognised across this many later writes.
-pub(crate) const REPLACES_MAX: usize = 8;
+pub const REPLACES_MAX: usize = 8;
 /// Requests that a write lists. An attempt that comes too late is written again, and takes the spare
 /// place instead of that of a request which is still in time.
 const LISTED_MAX: usize = REPLACES_MAX + 1;
@@ -33,7 +33,7 @@ pub(super) type Histories = SmallVec<[(Dot, History); 1]>;
 
 /// Identifies a request by its id and its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Fingerprint(pub(super) u64);
+pub struct Fingerprint(pub(super) u64);
 
 /// How a sibling was written. The default describes a sibling of record format 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -47,7 +47,7 @@ impl Sibling {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut impl Write) {
+    pub fn encode(&self, out: &mut impl Write) {
         out.put_u64_le(self.dot.actor.0);
         out.put_u64_le(self.dot.stamp.0);
         let tombstone = if self.value().is_none() { FLAG_TOMBSTONE } else { 0 };

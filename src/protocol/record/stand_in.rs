@@ -13,7 +13,7 @@ use crate::types::RequestId;
 
 impl Record {
     /// What replaces `value` in a sibling that `request` wrote.
-    pub(crate) fn stand_in(request: Option<RequestId>, value: &[u8]) -> Bytes {
+    pub fn stand_in(request: Option<RequestId>, value: &[u8]) -> Bytes {
         let fingerprint = request.map(|request| Fingerprint::new(request, Some(value)));
         fingerprint.map(|it| Bytes::copy_from_slice(&it.to_bytes())).unwrap_or_default()
     }

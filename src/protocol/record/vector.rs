@@ -78,7 +78,7 @@ impl VersionVector {
         varint_len(self.entries.len()) + 16 * self.entries.len()
     }
 
-    pub(crate) fn encode(&self, out: &mut impl Write) {
+    pub fn encode(&self, out: &mut impl Write) {
         out.varint(self.entries.len() as u64);
         for &(actor, stamp) in &self.entries {
             out.put_u64_le(actor.0);

@@ -114,7 +114,7 @@ fn counter(state: &State) -> Result<i64, RegisterError> {
 }
 
 /// Accepts only what an increment writes: no plus sign, spaces or leading zeros.
-pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+pub fn integer(text: &[u8]) -> Option<i64> {
     let (sign, digits) = match text {
         [b'0'] | [b'1'..=b'9', ..] => (1, text),
         [b'-', digits @ ..] if digits.first().is_some_and(|first| *first != b'0') => (-1, digits),

@@ -47,13 +47,13 @@ pub struct Stamps {
 
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(crate) struct Evaluation {
+pub struct Evaluation {
     /// The state after the operations that have a result.
-    pub(crate) state: State,
+    pub state: State,
     /// Takes the place of `state` in a turn.
     pub(crate) workspace: Option<Box<Workspace>>,
-    pub(crate) results: SmallVec<[RegisterResult; 1]>,
-    pub(crate) time: Time,
+    pub results: SmallVec<[RegisterResult; 1]>,
+    pub time: Time,
     /// Whether enough disks accept new values.
     has_room: bool,
     /// Whether the time is too uncertain for a new expiry.
@@ -72,10 +72,10 @@ pub(crate) struct Evaluation {
 #[derive(Clone, Debug)]
 pub struct Job {
     /// `None` for scripts without a key.
-    pub(crate) key: Option<RegisterKey>,
-    pub(crate) evaluation: Evaluation,
+    pub key: Option<RegisterKey>,
+    pub evaluation: Evaluation,
     /// All requests of the batch, including those that have a result.
-    pub(crate) requests: Vec<Queued>,
+    pub requests: Vec<Queued>,
     /// One is reserved for each request.
     pub(crate) stamps: Stamps,
 }
@@ -83,7 +83,7 @@ pub struct Job {
 impl Queued {
     /// Refuses the request if it would work on a stored value that exceeds its allowance. A blind Set
     /// and a fence ignore that value, and a watch moves it only after a change.
-    pub(crate) fn admit(&self, stored_bytes: usize) -> Result<(), RegisterError> {
+    pub fn admit(&self, stored_bytes: usize) -> Result<(), RegisterError> {
         let is_exempt = self.operation.is_blind()
             || matches!(self.operation, Operation::Watch { .. } | Operation::Fence(_));
         if is_exempt { Ok(()) } else { Ok(self.allowance.check(stored_bytes)?) }
@@ -101,7 +101,7 @@ impl Queued {
 }
 
 impl Stamps {
-    pub(crate) fn next(&mut self) -> Stamp {
+    pub fn next(&mut self) -> Stamp {
         self.used = self.used.checked_add(1).expect("a term yields before its stamps run out");
         self.ballot.stamp(self.used)
     }
@@ -132,7 +132,7 @@ impl Evaluation {
     }
 
     /// Adds the result of the next request. Returns false, and changes nothing, if it needs more effort.
-    pub(crate) fn apply(
+    pub fn apply(
         &mut self,
         request: &Queued,
         stamps: &mut Stamps,
@@ -300,7 +300,7 @@ impl Job {
     }
 
     /// Applies at least one more request, unless it returns false because the next one needs more effort.
-    pub(crate) fn run(
+    pub fn run(
         &mut self,
         interpreter: Interpreter,
         effort: Effort,

@@ -19,13 +19,13 @@ use crate::protocol::record::Record;
 use crate::types::{Key, Stamp, Wall};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Journal {
+pub struct Journal {
     /// An entry replaces a state only if its `changed` is higher.
-    pub(crate) entries: Vec<(RegisterKey, State)>,
+    pub entries: Vec<(RegisterKey, State)>,
 }
 
 impl Journal {
-    pub(crate) fn of(record: &Record) -> Result<Self, DecodeError> {
+    pub fn of(record: &Record) -> Result<Self, DecodeError> {
         let mut r = Reader::new(State::of(record).value.map(|it| it.bytes).unwrap_or_default());
         let mut entries = Vec::new();
         while !r.is_at_end() {

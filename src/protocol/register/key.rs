@@ -37,7 +37,7 @@ impl RegisterKey {
     }
 
     /// A register of database 0. `None` if the name is too long. It may be empty.
-    pub(crate) fn new(name: &[u8]) -> Option<Self> {
+    pub fn new(name: &[u8]) -> Option<Self> {
         Self::in_database(0, name)
     }
 
@@ -47,7 +47,7 @@ impl RegisterKey {
     }
 
     /// `None` if this key of a register partition does not name a register.
-    pub(crate) fn from_stored(key: Key) -> Option<Self> {
+    pub fn from_stored(key: Key) -> Option<Self> {
         (key.bytes()[0] < Self::DATABASES).then_some(Self(key))
     }
 
@@ -69,11 +69,11 @@ impl RegisterKey {
     }
 
     /// The key of each register partition's journal. Only the proposer may name it.
-    pub(crate) fn journal() -> Self {
+    pub fn journal() -> Self {
         Self(Key::new(Bytes::from_static(JOURNAL)).expect("one byte is a valid key"))
     }
 
-    pub(crate) fn is_journal(key: &Key) -> bool {
+    pub fn is_journal(key: &Key) -> bool {
         key.bytes() == JOURNAL
     }
 
@@ -84,7 +84,7 @@ impl RegisterKey {
             || partition_of(&key.bytes()[1..], partitions) == partition
     }
 
-    pub(crate) fn stored(&self) -> &Key {
+    pub fn stored(&self) -> &Key {
         &self.0
     }
 
@@ -92,21 +92,21 @@ impl RegisterKey {
         self.0.bytes()[0]
     }
 
-    pub(crate) fn name(&self) -> Bytes {
+    pub fn name(&self) -> Bytes {
         self.0.bytes().slice(1..)
     }
 
     /// Its hash tag, if it has one.
-    pub(crate) fn tag(&self) -> Option<&[u8]> {
+    pub fn tag(&self) -> Option<&[u8]> {
         tag(&self.0.bytes()[1..])
     }
 
-    pub(crate) fn own_slot(&self) -> u32 {
+    pub fn own_slot(&self) -> u32 {
         Self::slot(&self.0.bytes()[1..])
     }
 
     /// Its register partition, on a ring of this many partitions.
-    pub(crate) fn partition(&self, partitions: u16) -> Partition {
+    pub fn partition(&self, partitions: u16) -> Partition {
         partition_of(&self.0.bytes()[1..], partitions)
     }
 }

@@ -12,7 +12,7 @@ use crate::types::Stamp;
 
 /// What a scan has seen of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub enum Mark {
     /// With its stamp, which is zero if there is no journal.
     Empty(Stamp),
     /// It has entries, or could not be read.
@@ -20,20 +20,20 @@ pub(crate) enum Mark {
 }
 
 impl Mark {
-    pub(crate) const ABSENT: Self = Self::Empty(Stamp(0));
+    pub const ABSENT: Self = Self::Empty(Stamp(0));
 
-    pub(crate) fn of(record: &Record) -> Self {
+    pub fn of(record: &Record) -> Self {
         let state = State::of(record);
         if state.size() == 0 { Self::Empty(state.stamp) } else { Self::Busy }
     }
 
     /// Whether a transaction may have been half applied between the two reads.
-    pub(crate) fn had_transactions_since(self, before: Self) -> bool {
+    pub fn had_transactions_since(self, before: Self) -> bool {
         self != before || self == Self::Busy
     }
 }
 
 /// Whether the page needs no snapshot.
-pub(crate) fn is_one_instant(agreement: Agreement, had_transactions: bool) -> bool {
+pub fn is_one_instant(agreement: Agreement, had_transactions: bool) -> bool {
     agreement == Agreement::Unanimous && !had_transactions
 }

@@ -20,13 +20,13 @@ pub(crate) const REPEATED_BYTES_MAX: usize = 1024;
 /// A client's request for one register, or for several of its slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    pub(crate) key: RegisterKey,
-    pub(crate) operation: Operation,
-    pub(crate) allowance: Allowance,
+    pub key: RegisterKey,
+    pub operation: Operation,
+    pub allowance: Allowance,
     /// Set by the first router, for writes only.
-    pub(crate) min_zones: MinZones,
+    pub min_zones: MinZones,
     /// The place that it fills.
-    pub(crate) place: Option<Box<Place>>,
+    pub place: Option<Box<Place>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,18 +49,18 @@ pub enum Operation {
 
 impl Request {
     /// A request with an unlimited allowance.
-    pub(crate) fn new(key: RegisterKey, operation: Operation) -> Self {
+    pub fn new(key: RegisterKey, operation: Operation) -> Self {
         let (allowance, min_zones) = (Allowance::UNLIMITED, MinZones::One);
         Self { key, operation, allowance, min_zones, place: None }
     }
 
-    pub(crate) fn transact(transaction: Transaction) -> Self {
+    pub fn transact(transaction: Transaction) -> Self {
         Self::new(transaction.key().clone(), Operation::Transact(Box::new(transaction)))
     }
 }
 
 impl Operation {
-    pub(crate) fn is_write(&self) -> bool {
+    pub fn is_write(&self) -> bool {
         match self {
             Self::Get | Self::Watch { .. } | Self::Fence(_) | Self::Query(_) => false,
             Self::Write(..) => true,
@@ -79,7 +79,7 @@ impl Operation {
     }
 
     /// Whether it concerns several registers, and so runs in a turn.
-    pub(crate) fn needs_turn(&self) -> bool {
+    pub fn needs_turn(&self) -> bool {
         matches!(self, Self::Transact(_) | Self::Query(_))
     }
 
@@ -96,7 +96,7 @@ impl Operation {
     }
 
     /// For how many microseconds its answer may be held back.
-    pub(crate) fn hold(&self) -> u64 {
+    pub fn hold(&self) -> u64 {
         if let Self::Watch { micros, .. } = self { *micros } else { 0 }
     }
 
@@ -119,7 +119,7 @@ impl Operation {
     }
 
     /// The answer of this operation, which has left `state` at the time `now`.
-    pub(crate) fn answer(&self, status: Status, output: Bytes, state: &State, now: Wall) -> Answer {
+    pub fn answer(&self, status: Status, output: Bytes, state: &State, now: Wall) -> Answer {
         let is_omitted = match self {
             Self::Run(_) | Self::Transact(_) | Self::Query(_) => {
                 return Answer::with_output(status, state.changed.0, output);

@@ -13,15 +13,15 @@ pub struct PlaceId(pub(crate) u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     pub(crate) proposer: NodeId,
-    pub(crate) partition: Partition,
-    pub(crate) id: PlaceId,
+    pub partition: Partition,
+    pub id: PlaceId,
 }
 
 /// Asks for a place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    pub(crate) key: RegisterKey,
-    pub(crate) access: Access,
+    pub key: RegisterKey,
+    pub access: Access,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub enum Reservation {
 }
 
 impl Reservation {
-    pub(crate) fn place(self) -> Option<Place> {
+    pub fn place(self) -> Option<Place> {
         if let Self::Granted(place) = self { Some(place) } else { None }
     }
 }

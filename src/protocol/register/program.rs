@@ -14,37 +14,37 @@ use crate::types::Wall;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Program {
-    pub(crate) code: Bytes,
+    pub code: Bytes,
     /// If false, the program may run more than once, and nothing that it stores is kept.
-    pub(crate) writes: bool,
+    pub writes: bool,
 }
 
 /// Runs a program's code on states that have not expired. Returns `None` if that needs more effort.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Interpreter {
-    pub(crate) on_key: fn(&Bytes, &State, Time, Effort) -> Option<Output>,
+pub struct Interpreter {
+    pub on_key: fn(&Bytes, &State, Time, Effort) -> Option<Output>,
     /// For a transaction. It gets a state for each key, and returns a step for each.
-    pub(crate) on_keys: OnKeys,
+    pub on_keys: OnKeys,
 }
 
-type OnKeys = fn(&Bytes, &[RegisterKey], &[State], Time, Effort) -> Option<Output<Vec<Step>>>;
+pub type OnKeys = fn(&Bytes, &[RegisterKey], &[State], Time, Effort) -> Option<Output<Vec<Step>>>;
 
 /// What a program does to the state, and what it returns.
-pub(crate) struct Output<S = Step> {
-    pub(crate) step: S,
-    pub(crate) bytes: Bytes,
-    pub(crate) extras: Option<Box<Extras>>,
+pub struct Output<S = Step> {
+    pub step: S,
+    pub bytes: Bytes,
+    pub extras: Option<Box<Extras>>,
 }
 
 /// What the core must know of a program's output. Most programs have none of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
     /// Whether it has stopped early. The coordinator then sends the rest.
-    pub(crate) is_partial: bool,
+    pub is_partial: bool,
     /// What must be published in the order of the register's commits.
-    pub(crate) messages: Vec<Content>,
+    pub messages: Vec<Content>,
     /// Where those messages stand among all of their connection.
-    pub(crate) sent: Position,
+    pub sent: Position,
     /// How many subscriptions each has reached, if the proposer has published them and most nodes have
     /// confirmed that. Only this is sent to the coordinator.
     pub(crate) receivers: Vec<usize>,
@@ -52,7 +52,7 @@ pub struct Extras {
 
 /// How much CPU time a program may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effort {
+pub enum Effort {
     /// It runs under the worker's lock, and must not start a script.
     Inline,
     /// Each script gets [`Self::SLICE`].
@@ -67,12 +67,12 @@ pub struct Time {
     /// Values that expire by then have expired.
     pub(crate) earliest: Wall,
     /// A TTL counts from then.
-    pub(crate) latest: Wall,
+    pub latest: Wall,
 }
 
 /// What an operation does to a state.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     Keep,
     ConditionFailed,
     Store(Option<Value>),
@@ -81,7 +81,7 @@ pub(crate) enum Step {
 }
 
 impl<S> Output<S> {
-    pub(crate) fn new(step: S, bytes: Bytes) -> Self {
+    pub fn new(step: S, bytes: Bytes) -> Self {
         Self { step, bytes, extras: None }
     }
 }
@@ -102,7 +102,7 @@ impl Default for Interpreter {
 }
 
 impl Program {
-    pub(crate) fn run(
+    pub fn run(
         &self,
         interpreter: Interpreter,
         state: &State,

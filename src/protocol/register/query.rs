@@ -23,14 +23,14 @@ const INSTANT: u8 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
     /// The first sort key of the range.
-    pub(crate) start: Bytes,
+    pub start: Bytes,
     /// The first sort key after the range, if any.
-    pub(crate) end: Option<Bytes>,
-    pub(crate) direction: Direction,
+    pub end: Option<Bytes>,
+    pub direction: Direction,
     /// The most items of the page. It has at least one, unless it has met only tombstones.
-    pub(crate) limit: u32,
-    pub(crate) keys_only: bool,
-    pub(crate) form: Form,
+    pub limit: u32,
+    pub keys_only: bool,
+    pub form: Form,
 }
 
 /// How much a page holds.
@@ -49,48 +49,48 @@ pub enum Form {
 /// The first names of a range in the query's direction, including those of tombstones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
-    pub(crate) keys: Vec<RegisterKey>,
+    pub keys: Vec<RegisterKey>,
     /// Whether they reach the end of the range.
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
 }
 
 /// What the value of a query's answer holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct QueryPage {
-    pub(crate) items: Vec<QueryItem>,
+pub struct QueryPage {
+    pub items: Vec<QueryItem>,
     /// The last sort key that the page covers, unless it reaches the end of the range.
-    pub(crate) last: Option<Bytes>,
-    pub(crate) instant: Option<PageInstant>,
+    pub last: Option<Bytes>,
+    pub instant: Option<PageInstant>,
 }
 
 /// When a page was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PageInstant {
+pub struct PageInstant {
     /// If two pages have the same one, other than zero, the group was not written between them.
-    pub(crate) group_version: u64,
+    pub group_version: u64,
     /// What the TTLs count from.
-    pub(crate) time: Wall,
+    pub time: Wall,
     /// Whether the page has ended early, because writers were waiting.
     pub(crate) is_hurried: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct QueryItem {
-    pub(crate) sort: Bytes,
-    pub(crate) version: u64,
+pub struct QueryItem {
+    pub sort: Bytes,
+    pub version: u64,
     /// The number of a [`Kind`](super::Kind).
-    pub(crate) kind: u8,
+    pub kind: u8,
     /// Empty if the query wants only keys, and for a collection unless it is [`Form::Stored`].
-    pub(crate) value: Bytes,
-    pub(crate) ttl_ms: Option<u64>,
+    pub value: Bytes,
+    pub ttl_ms: Option<u64>,
 }
 
 /// How far the loaded registers fill a page.
-pub(crate) struct Coverage {
+pub struct Coverage {
     /// The listed records that the page covers.
-    pub(crate) records: usize,
+    pub records: usize,
     /// Of their keys and values.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// Whether it takes no further record.
     pub(crate) is_finished: bool,
 }
@@ -111,7 +111,7 @@ impl Form {
 
 impl Query {
     /// What the replicas list first. `key` is that of the request.
-    pub(crate) fn scan(&self, key: &RegisterKey) -> RangeScan {
+    pub fn scan(&self, key: &RegisterKey) -> RangeScan {
         let range = SortRange { start: self.start.clone(), end: self.end.clone() };
         let count = (self.limit as usize).clamp(BASIC_RECORDS_MAX, self.form.records_max());
         RangeScan {
@@ -148,7 +148,7 @@ impl Query {
     }
 
     /// The page of the covered records at the time `now`. `key` is that of the request.
-    pub(crate) fn page(
+    pub fn page(
         &self,
         key: &RegisterKey,
         listing: &Listing,
@@ -226,7 +226,7 @@ impl Listing {
 }
 
 impl QueryPage {
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.items.iter().map(|it| it.value.len() + 32).sum());
         if let Some(PageInstant { group_version, time, is_hurried }) = self.instant {
             out.put_u8(INSTANT);
@@ -246,7 +246,7 @@ impl QueryPage {
         out.into()
     }
 
-    pub(crate) fn decode(value: Bytes) -> Result<Self, DecodeError> {
+    pub fn decode(value: Bytes) -> Result<Self, DecodeError> {
         let has_instant = value.first() == Some(&INSTANT);
         let mut r = Reader::new(value.slice(usize::from(has_instant)..));
         let mut instant = None;

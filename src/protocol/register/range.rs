@@ -16,22 +16,22 @@ pub(crate) struct Snapshot;
 /// Sort keys, which follow the group's prefix in the names of its items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SortRange {
-    pub(crate) start: Bytes,
+    pub start: Bytes,
     /// The first sort key after the range, if any.
-    pub(crate) end: Option<Bytes>,
+    pub end: Option<Bytes>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ranges {
     /// The prefix of the group. Without steps, it is any key of the transaction's slot.
-    pub(crate) group: RegisterKey,
-    pub(crate) steps: Vec<RangeStep>,
+    pub group: RegisterKey,
+    pub steps: Vec<RangeStep>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeStep {
-    pub(crate) range: SortRange,
-    pub(crate) action: RangeAction,
+    pub range: SortRange,
+    pub action: RangeAction,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Snapshot {
 
 impl SortRange {
     /// The stored keys that it covers after a prefix.
-    pub(crate) fn stored(&self, prefix: &[u8]) -> Range<Bytes> {
+    pub fn stored(&self, prefix: &[u8]) -> Range<Bytes> {
         let stored = |sort: &Bytes| Bytes::from([prefix, sort].concat());
         stored(&self.start)..self.end.as_ref().map_or_else(|| after_all_with(prefix), stored)
     }
@@ -71,7 +71,7 @@ impl Ranges {
     /// Each costs a listing.
     pub(crate) const STEPS_MAX: usize = 16;
 
-    pub(crate) fn keys_of(&self, step: &RangeStep) -> Range<Bytes> {
+    pub fn keys_of(&self, step: &RangeStep) -> Range<Bytes> {
         step.range.stored(self.group.stored().bytes())
     }
 
@@ -111,7 +111,7 @@ impl Ranges {
 }
 
 /// Identifies items by their sort keys and versions, in any order.
-pub(crate) fn digest<'a>(items: impl Iterator<Item = (&'a [u8], u64)>) -> u128 {
+pub fn digest<'a>(items: impl Iterator<Item = (&'a [u8], u64)>) -> u128 {
     items.map(|(sort, version)| xxh3_128_with_seed(sort, version)).fold(0, u128::wrapping_add)
 }
 

@@ -13,14 +13,14 @@ pub type RegisterResult = Result<Answer, RegisterError>;
 /// What an operation did, and the register after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    pub(crate) status: Status,
+    pub status: Status,
     /// Zero if the register does not exist. A program gets the version of a tombstone too.
-    pub(crate) version: u64,
+    pub version: u64,
     /// Empty after a successful Set or Expire, whose caller has no use for it. It may also be
     /// empty after a watch that saw no change. For a program, it is the output.
-    pub(crate) value: Bytes,
-    pub(crate) ttl_ms: Option<u64>,
-    pub(crate) extras: Option<Box<Extras>>,
+    pub value: Bytes,
+    pub ttl_ms: Option<u64>,
+    pub extras: Option<Box<Extras>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

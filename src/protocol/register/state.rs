@@ -27,26 +27,26 @@ const BALLOT_MAX: u32 = (1 << 31) - 1;
 
 /// Numbers one proposer's term in a partition. Zero is below all terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ballot(pub(crate) u32);
+pub struct Ballot(pub u32);
 
 /// A register, as one batch of operations has left it. The default is a key without a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    pub(crate) stamp: Stamp,
+    pub stamp: Stamp,
     /// The stamp of the last change. A new proposer may store the same state under a higher stamp.
-    pub(crate) changed: Stamp,
-    pub(crate) value: Option<Value>,
+    pub changed: Stamp,
+    pub value: Option<Value>,
 }
 
 /// What a register holds while it exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     /// The number of a [`Kind`](super::Kind).
-    pub(crate) kind: u8,
-    pub(crate) bytes: Bytes,
-    pub(crate) expiry: Option<Wall>,
+    pub kind: u8,
+    pub bytes: Bytes,
+    pub expiry: Option<Wall>,
     /// How much of `expiry` later proposers have added for clock skew, in milliseconds.
-    pub(crate) margin_ms: u32,
+    pub margin_ms: u32,
 }
 
 /// Why a record of a register partition is stored. A full disk refuses only some of them.
@@ -67,7 +67,7 @@ impl Ballot {
     ///
     /// It is above `self`, and at least the clock's time in seconds. Versions therefore keep rising
     /// even if all replicas have lost their promises.
-    pub(crate) fn next(self, now: Wall) -> Option<Self> {
+    pub fn next(self, now: Wall) -> Option<Self> {
         let seconds = u32::try_from((now.0 / 1000).saturating_sub(BALLOT_EPOCH)).ok();
         let floor = seconds.filter(|&seconds| seconds <= CLOCK_BALLOT_MAX).unwrap_or(0);
         (self.0 < BALLOT_MAX).then(|| Self(floor.max(self.0 + 1)))
@@ -77,7 +77,7 @@ impl Ballot {
         Self(u32::try_from(stamp.0 >> 32).expect("32 bits are left"))
     }
 
-    pub(crate) fn stamp(self, sequence: u32) -> Stamp {
+    pub fn stamp(self, sequence: u32) -> Stamp {
         Stamp(u64::from(self.0) << 32 | u64::from(sequence))
     }
 
@@ -89,7 +89,7 @@ impl Ballot {
 
 impl Value {
     /// The type of a plain value, which every operation accepts.
-    pub(crate) const PLAIN: u8 = super::Kind::String as u8;
+    pub const PLAIN: u8 = super::Kind::String as u8;
 
     /// Postpones the expiry until it includes at least this margin.
     pub(crate) fn extend_margin(&mut self, margin_ms: u64) {
@@ -106,7 +106,7 @@ impl State {
         self.expiry().is_some()
     }
 
-    pub(crate) fn expiry(&self) -> Option<Wall> {
+    pub fn expiry(&self) -> Option<Wall> {
         self.value.as_ref()?.expiry
     }
 
@@ -121,7 +121,7 @@ impl State {
     }
 
     /// Reads a record of a register partition.
-    pub(crate) fn of(record: &Record) -> Self {
+    pub fn of(record: &Record) -> Self {
         let stamp = record.seen().highest();
         let Some(sibling) = record.siblings().last() else {
             return Self { stamp, ..Self::default() };
@@ -151,7 +151,7 @@ impl State {
     }
 
     /// The version that clients see. It is zero if the register does not exist.
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         if self.value.is_some() { self.changed.0 } else { 0 }
     }
 }

@@ -36,12 +36,12 @@ pub enum TransactionBody {
 /// Without a write, it reads its register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionStep {
-    pub(crate) condition: Option<Condition>,
-    pub(crate) write: Option<Write>,
+    pub condition: Option<Condition>,
+    pub write: Option<Write>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum StepResults {
+pub enum StepResults {
     /// One for each step, and then for each range. If any condition has failed, nothing was changed, and all show the present states.
     Answers(Vec<Answer>),
     /// The step with this index cannot run on its register's value. Nothing was changed.
@@ -53,18 +53,18 @@ const REJECTIONS: [RegisterError; 3] =
     [RegisterError::NotAnInteger, RegisterError::Overflow, RegisterError::WrongType];
 
 impl Transaction {
-    pub(crate) const KEYS_MAX: usize = 256;
+    pub const KEYS_MAX: usize = 256;
     /// The total size of its registers' values, both before and after it. A replay must fit the disk's reserve.
-    pub(crate) const BYTES_MAX: usize = 4 << 20;
+    pub const BYTES_MAX: usize = 4 << 20;
 
     /// `None` unless the keys meet the invariant, and any steps are as many as the keys.
-    pub(crate) fn new(keys: Vec<RegisterKey>, body: TransactionBody) -> Option<Self> {
+    pub fn new(keys: Vec<RegisterKey>, body: TransactionBody) -> Option<Self> {
         let fits = (1..=Self::KEYS_MAX).contains(&keys.len());
         Some(Self { keys, body, ranges: None }).filter(|it| fits && it.is_valid())
     }
 
     /// The same with steps on ranges. It can have as many keys as a snapshot, or none.
-    pub(crate) fn with_ranges(
+    pub fn with_ranges(
         keys: Vec<RegisterKey>,
         steps: Vec<TransactionStep>,
         ranges: Ranges,
@@ -77,11 +77,11 @@ impl Transaction {
     }
 
     /// The key of its request.
-    pub(crate) fn key(&self) -> &RegisterKey {
+    pub fn key(&self) -> &RegisterKey {
         self.ranges.as_ref().map_or_else(|| &self.keys[0], |ranges| &ranges.group)
     }
 
-    pub(crate) fn ranges(&self) -> Option<&Ranges> {
+    pub fn ranges(&self) -> Option<&Ranges> {
         self.ranges.as_deref()
     }
 
@@ -92,15 +92,15 @@ impl Transaction {
         steps.iter_mut().filter_map(|step| step.condition.as_mut())
     }
 
-    pub(crate) fn keys(&self) -> &[RegisterKey] {
+    pub fn keys(&self) -> &[RegisterKey] {
         &self.keys
     }
 
-    pub(crate) fn body(&self) -> &TransactionBody {
+    pub fn body(&self) -> &TransactionBody {
         &self.body
     }
 
-    pub(crate) fn is_write(&self) -> bool {
+    pub fn is_write(&self) -> bool {
         match &self.body {
             TransactionBody::Steps(steps) => {
                 let mut ranges = self.ranges.iter().flat_map(|it| &it.steps);
@@ -180,7 +180,7 @@ impl TransactionStep {
 }
 
 impl StepResults {
-    pub(crate) fn decode(value: Bytes) -> Result<Self, DecodeError> {
+    pub fn decode(value: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(value);
         if r.bool()? {
             let step = usize::try_from(r.varint()?).map_err(|_| DecodeError::Malformed("step"))?;

@@ -20,19 +20,19 @@ const WIDTH_MAX: usize = 256;
 const PAUSE_MAX: u32 = 31;
 
 /// What one command does to one key. A command over several keys has consecutive steps.
-pub(crate) struct Step<'a> {
-    pub(crate) command: usize,
-    pub(crate) key: &'a RegisterKey,
-    pub(crate) access: Access,
+pub struct Step<'a> {
+    pub command: usize,
+    pub key: &'a RegisterKey,
+    pub access: Access,
     /// Such a step keeps its place until the round ends.
-    pub(crate) may_publish: bool,
+    pub may_publish: bool,
     /// It joins the window only among this many keys.
-    pub(crate) keys_max: usize,
+    pub keys_max: usize,
 }
 
 /// One connection's experience of contention.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub struct Window {
     width: usize,
     /// The rounds that are still to run without claims, and how many the last pause had.
     pause: u32,
@@ -41,22 +41,22 @@ pub(crate) struct Window {
 
 /// The commands that may form the next round.
 #[derive(Debug)]
-pub(crate) struct Candidates {
-    pub(crate) claims: Vec<Claim>,
+pub struct Candidates {
+    pub claims: Vec<Claim>,
     /// The command of each step, and the index of its key. The claims have the same indexes.
     steps: Vec<(usize, usize)>,
     may_publish: bool,
 }
 
-pub(crate) struct Assignment {
+pub struct Assignment {
     /// The place of each step of the round, or `None` in the tail. Empty if nothing was gained.
-    pub(crate) places: Vec<Option<Place>>,
-    pub(crate) unused: Vec<Place>,
+    pub places: Vec<Option<Place>>,
+    pub unused: Vec<Place>,
 }
 
 /// What became of a step, as far as it matters to [`repeat_from`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub enum Fate {
     /// It has not run, because its place was dropped.
     Lost,
     MayHaveWritten,
@@ -70,7 +70,7 @@ impl Default for Window {
 
 impl Window {
     /// `None` if the first command should run without places.
-    pub(crate) fn select<'a>(&mut self, all: impl Iterator<Item = Step<'a>>) -> Option<Candidates> {
+    pub fn select<'a>(&mut self, all: impl Iterator<Item = Step<'a>>) -> Option<Candidates> {
         if self.pause > 0 {
             self.pause -= 1;
             return None;
@@ -112,7 +112,7 @@ impl Window {
 
     /// Takes the answers to the claims, in their order. The commands before `plain_end` could form a round
     /// without places.
-    pub(crate) fn assign(
+    pub fn assign(
         &mut self,
         candidates: &Candidates,
         answers: &[Reservation],
@@ -143,7 +143,7 @@ impl Window {
     }
 
     /// The next round runs without places, so that a repeated command cannot be lost again.
-    pub(crate) fn on_repeat(&mut self) {
+    pub fn on_repeat(&mut self) {
         self.pause = self.pause.max(1);
     }
 
@@ -175,7 +175,7 @@ impl Candidates {
 
 /// The first command to run again after places were lost. The results of all later commands must be
 /// discarded. A lost command before it fails, because a later write may have taken effect.
-pub(crate) fn repeat_from(fates: impl DoubleEndedIterator<Item = (usize, Fate)>) -> Option<usize> {
+pub fn repeat_from(fates: impl DoubleEndedIterator<Item = (usize, Fate)>) -> Option<usize> {
     let since_last_write = fates.rev().take_while(|it| it.1 == Fate::Lost);
     since_last_write.last().map(|it| it.0)
 }

@@ -61,10 +61,10 @@ pub struct JobId(pub Partition, pub CallId);
 /// The answer of a committed program, which is held back until these messages are published.
 #[derive(Clone, Debug)]
 pub struct Publication {
-    pub(crate) partition: Partition,
+    pub partition: Partition,
     pub(super) op: OpId,
-    pub(crate) answer: Answer,
-    pub(crate) messages: Vec<Message>,
+    pub answer: Answer,
+    pub messages: Vec<Message>,
 }
 
 /// What a worker is told.

@@ -41,11 +41,12 @@ mod slow_nodes;
 mod tests;
 mod tombstone_gc;
 
-pub(crate) use self::anti_entropy::{ReplicaLag, TREE_PREFIX};
+pub use self::anti_entropy::ReplicaLag;
+pub(crate) use self::anti_entropy::TREE_PREFIX;
 pub use self::dispatch::Worker;
-pub(crate) use self::interface::{JobId, Publication, WorkerEffect, WorkerEvent, WorkerInput};
-pub(crate) use self::registers::RegisterStats;
-pub(crate) use self::services::{
-    GcState, LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender, WorkerOptions,
-};
-pub(crate) use self::tombstone_gc::{CUTS_PREFIX, QUARANTINE_PREFIX};
+pub use self::interface::{JobId, Publication, WorkerEffect, WorkerEvent, WorkerInput};
+pub use self::registers::RegisterStats;
+pub(crate) use self::services::{GcState, LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId};
+pub use self::services::{Sender, WorkerOptions};
+pub(crate) use self::tombstone_gc::CUTS_PREFIX;
+pub use self::tombstone_gc::QUARANTINE_PREFIX;

@@ -125,40 +125,11 @@ async fn shells_complete_commands() {
     session.is("completions");
 }
 
-/// What a seed comes to, which changes with whatever it simulates.
-const WORLDS: &[(&str, &str)] = &[
-    (
-        r"\d+ (ops|writes|overwritten|reads|failed|with an|messages|commits|tombstone|records|node starts|events)",
-        "[n] $1",
-    ),
-    (r"(sequential clients|register calls|TTLs|runs): .*", "$1: [counts]"),
-    (
-        r#""(answered|\w+_reads|histories|not_started|places|settled|transactions_and_queries|undecided)": \d+"#,
-        r#""$1": [n]"#,
-    ),
-    (r#""(keys|writes|unchecked_writes|excused_\w+)": \d+"#, r#""$1": [n]"#),
-    (r#"(?s)"feature_levels": \{(\}|.*?\n  \})"#, r#""feature_levels": [counts]"#),
-    (r"seed 7: .*", "seed 7: [topology]"),
-    (r"\d+ faults took effect: .*", "[faults]"),
-    (r#""(topology|plan)": ".*""#, r#""$1": [$1]"#),
-    (r#"(?s)"faults": \{[^}]*\}"#, r#""faults": [faults]"#),
-    (
-        r#""(virtual_seconds|node_seconds|ops|acknowledged|reads|failed|unknown)": [\d.]+"#,
-        r#""$1": [n]"#,
-    ),
-];
-
 #[tokio::test]
-async fn simulated_worlds_come_to_a_verdict() {
+async fn invalid_values_of_flags_are_usage_errors() {
     let folder = folder();
     let mut session = Session::new(folder.path(), String::new());
     for line in [
-        "coterie sim --seeds 3 --threads 1",
-        "coterie sim --seeds 3 --threads 1 -o json",
-        "coterie sim --seed 7",
-        "coterie sim --seed 7 -o json",
-        "coterie sim --trace",
-        "coterie sim --trace -o json",
         "coterie demo --nodes 1",
         "coterie demo --nodes 1 -o json",
         "coterie bench --duration never",
@@ -166,5 +137,5 @@ async fn simulated_worlds_come_to_a_verdict() {
     ] {
         session.run(line).await;
     }
-    session.filtered_is("sim", WORLDS);
+    session.is("usage");
 }

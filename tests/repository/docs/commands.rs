@@ -40,6 +40,13 @@ impl Program {
         Self { name, binary: binary.into(), helps: BTreeMap::new() }
     }
 
+    /// A program without subcommands, whose help is known.
+    #[allow(dead_code, reason = "not every test program that shares this file needs it")]
+    pub fn with_help(name: &'static str, help: &str) -> Self {
+        let helps = BTreeMap::from([(Vec::new(), Some(Help::parse(help)))]);
+        Self { name, binary: PathBuf::new(), helps }
+    }
+
     /// The unknown commands and flags in the page's invocations of this program.
     pub fn check_invocations(&mut self, page: &Page) -> Vec<String> {
         let invocations = invocations(page, self.name);

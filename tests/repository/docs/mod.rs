@@ -61,6 +61,16 @@ fn documented_commands_and_flags_exist() {
     });
 }
 
+/// The simulator's own tests compare that snapshot with its binary.
+#[test]
+fn documented_flags_of_the_simulator_exist() {
+    let help = fs::read_to_string(root().join("sim/tests/snapshots/help.snap")).unwrap();
+    let mut simulator = Program::with_help("coterie-sim", &help);
+    assert_no_problems(&pages(root()), |page| simulator.check_invocations(page));
+    let page = Page::parse(Path::new("README.md"), "`cargo run -p coterie-sim -- --sedes 5`");
+    assert_eq!(simulator.check_invocations(&page), ["`coterie-sim` has no flag --sedes"]);
+}
+
 #[test]
 fn documented_settings_exist() {
     assert_no_problems(&pages(root()), unknown_settings);

@@ -37,7 +37,7 @@ const LAYERS: &[&[&str]] = &[
     &["protocol"],
     &["metrics", "health"],
     &["security"],
-    &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
+    &["store", "peers", "gossip", "api", "http", "telemetry", "client", "config"],
     &["redis"],
     &["node", "term", "backup"],
     &["harness", "fuzz"],
@@ -60,8 +60,6 @@ const NEIGHBOURS: &[(&str, &str)] = &[
     ("api", "telemetry"),
     // The admin port shows what the services' backend knows.
     ("http", "api"),
-    // The simulator builds the reports of its nodes as a real node does.
-    ("sim", "api"),
     // Gossip and streams share the control core's driver.
     ("gossip", "peers"),
     // A node that returns saves the writes that its cluster refuses as a backup.
@@ -154,8 +152,12 @@ fn an_upward_import_is_found_however_it_is_spelled() {
 #[test]
 fn no_files_import_each_other() {
     let python = root().join("clients/python/src/coterie_client");
-    for imports in [&*LIBRARY, &imports_of_crate("chaos/src"), &Imports::of_python_package(&python)]
-    {
+    for imports in [
+        &*LIBRARY,
+        &imports_of_crate("chaos/src"),
+        &imports_of_crate("sim/src"),
+        &Imports::of_python_package(&python),
+    ] {
         assert!(imports.edges().next().is_some());
         let wrong = imports.on_cycles();
         assert!(wrong.is_empty(), "move what these files share below them:\n{}", wrong.join("\n"));
@@ -273,9 +275,30 @@ fn the_chaos_harness_knows_what_clients_know() {
 }
 
 #[test]
+fn the_simulator_imports_no_driver() {
+    /// It builds the reports of its nodes as a real node does.
+    const REPORTS: &[&str] = &["api", "proto"];
+    let is_allowed = |name: &str| {
+        REPORTS.contains(&name) || layer_of(name).is_some_and(|it| Some(it) < layer_of("store"))
+    };
+    let mut wrong = vec![];
+    for (path, text) in sources("sim/src").iter().filter(|it| !it.0.ends_with("cli.rs")) {
+        for rest in without_comments(text).split("coterie::").skip(1) {
+            let name = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+            if !is_allowed(name) {
+                wrong.push(format!("{} imports {name}", path.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
 fn a_file_is_one_idea() {
     let long = |text: &str| text.lines().count() > LINES_MAX;
-    let files = ["src", "tests", "chaos/src", "chaos/tests"].into_iter().flat_map(sources);
+    let files = ["src", "tests", "chaos/src", "chaos/tests", "sim/src", "sim/tests"]
+        .into_iter()
+        .flat_map(sources);
     let wrong: Vec<_> = files.filter(|(_, text)| long(text)).map(|file| file.0).collect();
     assert!(wrong.is_empty(), "longer than {LINES_MAX} lines: {wrong:?}");
 }
@@ -289,7 +312,7 @@ fn nothing_is_left_for_later() {
         concat!("to", "do!("),
     ];
     let mut wrong = vec![];
-    for (path, text) in ["src", "tests", "chaos"].into_iter().flat_map(sources) {
+    for (path, text) in ["src", "tests", "chaos", "sim"].into_iter().flat_map(sources) {
         for (number, line) in (1..).zip(text.lines()) {
             if marks.iter().any(|mark| line.contains(mark)) {
                 wrong.push(format!("{}:{number}: {}", path.display(), line.trim()));

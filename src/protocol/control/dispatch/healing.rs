@@ -19,37 +19,37 @@ use crate::types::{Mono, NodeId, NodeName, Now, Wall};
 impl Control {
     /// Takes `membership.heal_after`, where zero is off. Call it before the first step. The caller
     /// must then answer [`Self::needs_node_reports`].
-    pub(crate) fn configure_healing(&mut self, after_ms: u64) {
+    pub fn configure_healing(&mut self, after_ms: u64) {
         self.membership.healer.policy.configure(after_ms);
         self.membership.reports.expect_collector();
     }
 
     /// Shortens the pause of tombstone GC after a removal, for a simulation.
-    pub(crate) fn set_gc_pause(&mut self, length_ms: u64) {
+    pub fn set_gc_pause(&mut self, length_ms: u64) {
         self.membership.healer.gc_pause_ms = length_ms;
     }
 
     /// Whether the driver should keep calling [`Self::on_node_reports`].
-    pub(crate) fn needs_node_reports(&self) -> bool {
+    pub fn needs_node_reports(&self) -> bool {
         self.membership.reports.are_wanted(&self.env)
     }
 
     /// Takes the reports of this node and of all peers that have answered since `began`.
-    pub(crate) fn on_node_reports(&mut self, began: Mono, reports: SmallMap<NodeId, NodeReport>) {
+    pub fn on_node_reports(&mut self, began: Mono, reports: SmallMap<NodeId, NodeReport>) {
         self.membership.reports.replace(began, reports);
     }
 
     /// The ring members that this node cannot reach, and for how many milliseconds each has been silent.
-    pub(crate) fn silent_members(&self, now: Now) -> BTreeMap<NodeName, u64> {
+    pub fn silent_members(&self, now: Now) -> BTreeMap<NodeName, u64> {
         silent_members(&self.env, now.mono, &self.peers, &self.topology)
     }
 
-    pub(crate) fn policy(&self) -> Policy {
+    pub fn policy(&self) -> Policy {
         let agreed = self.topology.cluster().and_then(|it| it.absences.policy());
         agreed.or(self.membership.healer.policy.first()).unwrap_or_default()
     }
 
-    pub(crate) fn healing_status(&self, now: Now) -> HealingStatus {
+    pub fn healing_status(&self, now: Now) -> HealingStatus {
         let (policy, time) = (self.policy(), self.clocks.cluster_time(now).unwrap_or(now.wall));
         let absences = self.topology.cluster().map(|cluster| &cluster.absences);
         let pause = absences.map(|it| it.gc_pause(self.membership.healer.gc_pause_ms));
@@ -94,7 +94,7 @@ impl Control {
     }
 
     /// Starts to propose a policy, and returns it. [`Self::policy`] shows when it is in effect.
-    pub(crate) fn request_policy(
+    pub fn request_policy(
         &mut self,
         now: Now,
         change: PolicyChange,
@@ -121,18 +121,18 @@ impl Control {
     }
 
     /// Whether healing has taken a name out, so that it joins again by itself.
-    pub(crate) fn is_invited(&self, name: &NodeName) -> bool {
+    pub fn is_invited(&self, name: &NodeName) -> bool {
         self.topology.cluster().is_some_and(|cluster| cluster.absences.is_invited(name))
     }
 
     /// How a node ID left the cluster, if this node's log shows its removal.
-    pub(crate) fn departure_of(&self, old: NodeId) -> Option<Departure> {
+    pub fn departure_of(&self, old: NodeId) -> Option<Departure> {
         self.topology.cluster()?.fenced.get(&old).filter(|it| it.removes()).map(Departure::of)
     }
 
     /// Whether the disk of the removed node ID `old` may have the last copy of some data, even if all
     /// members are in sync.
-    pub(crate) fn may_need_disk_of(&self, old: NodeId) -> bool {
+    pub fn may_need_disk_of(&self, old: NodeId) -> bool {
         !self.env.defects.has(SeededDefect::DeleteEngineAfterLoss)
             && self.topology.cluster().is_none_or(|cluster| cluster.has_lost_disk_since(old))
     }

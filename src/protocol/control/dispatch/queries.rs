@@ -52,7 +52,7 @@ impl Control {
     }
 
     /// The live placement versions, oldest first. Unlike the view, a waiting replacement has them.
-    pub(crate) fn live_placements(&self) -> Vec<Arc<Placement>> {
+    pub fn live_placements(&self) -> Vec<Arc<Placement>> {
         self.topology.live().to_vec()
     }
 
@@ -69,7 +69,7 @@ impl Control {
     }
 
     /// Like [`Self::not_ready`], with the cause.
-    pub(crate) fn why_not_ready(&self) -> Option<NotReady> {
+    pub fn why_not_ready(&self) -> Option<NotReady> {
         if self.env.conditions().draining {
             return Some(NotReady::other("the node is shutting down"));
         }
@@ -144,12 +144,12 @@ impl Control {
     }
 
     /// The length of the membership log.
-    pub(crate) fn membership_changes(&self) -> usize {
+    pub fn membership_changes(&self) -> usize {
         self.topology.cluster().map_or(0, |cluster| cluster.admissions.len())
     }
 
     /// The node ID that the membership log gives a name.
-    pub(crate) fn admitted_id(&self, name: &NodeName) -> Option<NodeId> {
+    pub fn admitted_id(&self, name: &NodeName) -> Option<NodeId> {
         self.topology.cluster()?.ids.get(name).copied()
     }
 

@@ -16,24 +16,24 @@ use crate::types::NodeId;
 impl Control {
     /// Takes the `[recovery]` settings. Call it before the first step. The caller must then answer
     /// [`Self::needs_rebuild_reports`].
-    pub(crate) fn configure_recovery(&mut self, consent: Consent) {
+    pub fn configure_recovery(&mut self, consent: Consent) {
         self.recovery.consent = consent;
         self.recovery.last_copy.on_reports(BTreeSet::new());
     }
 
     /// Says that the data directory has belonged to a cluster, or has lost writes. Call it before the
     /// first step.
-    pub(crate) fn note_past(&mut self, traces: Traces) {
+    pub fn note_past(&mut self, traces: Traces) {
         self.recovery.past = Past::found(traces);
     }
 
     /// Whether the driver should keep calling [`Self::on_rebuild_reports`].
-    pub(crate) fn needs_rebuild_reports(&self) -> bool {
+    pub fn needs_rebuild_reports(&self) -> bool {
         needs_reports(&self.topology)
     }
 
     /// Takes the peers that serve, and whose rebuild does not wait for this node's name.
-    pub(crate) fn on_rebuild_reports(&mut self, in_sync: BTreeSet<NodeId>) {
+    pub fn on_rebuild_reports(&mut self, in_sync: BTreeSet<NodeId>) {
         self.recovery.last_copy.on_reports(in_sync);
     }
 

@@ -92,12 +92,12 @@ impl Control {
 
     /// Stops this node from agreeing to a level above `limit`. Call it before the first step.
     /// The node still follows a cluster that is already above the limit.
-    pub(crate) fn limit_feature_level(&mut self, limit: FeatureLevel) {
+    pub fn limit_feature_level(&mut self, limit: FeatureLevel) {
         self.upgrade.set_limit(limit);
     }
 
     /// Enables a seeded defect from now on.
-    pub(crate) fn seed_defect(&mut self, defect: crate::protocol::defect::SeededDefect) {
+    pub fn seed_defect(&mut self, defect: crate::protocol::defect::SeededDefect) {
         self.env.defects.insert(defect);
         self.topology.seed_defect(defect);
     }

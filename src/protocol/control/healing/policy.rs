@@ -25,7 +25,7 @@ pub struct PolicyChange {
 impl PolicyChange {
     /// The log entries to propose, in order. A resume is an entry that changes nothing but the hold, so it
     /// follows a new delay, and a delay that the cluster has already gets none.
-    pub(crate) fn entries(self, current: Option<Policy>) -> Vec<Self> {
+    pub fn entries(self, current: Option<Policy>) -> Vec<Self> {
         let after_ms = self.after_ms.filter(|ms| current.is_none_or(|it| it.after_ms != *ms));
         let entries = match self.hold_ms {
             Some(0) => [Self { after_ms, hold_ms: None }, Self { after_ms: None, ..self }],

@@ -6,27 +6,27 @@ use crate::types::NodeName;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HealingStatus {
     /// The delay. Zero if healing is off.
-    pub(crate) after_ms: u64,
+    pub after_ms: u64,
     /// What is left of the hold.
-    pub(crate) hold_ms: u64,
+    pub hold_ms: u64,
     /// Only the membership coordinator has one, while a member is down or out.
-    pub(crate) activity: Option<Activity>,
+    pub activity: Option<Activity>,
     /// Why new nodes do not join yet, a sentence for each. Only the membership coordinator knows.
     pub(crate) waiting_joins: Vec<String>,
     /// The members that healing has removed, until they return or an operator accepts it.
-    pub(crate) removed: Vec<Removal>,
+    pub removed: Vec<Removal>,
     /// How much longer tombstone GC waits for removed members.
-    pub(crate) gc_pause_ms: u64,
+    pub gc_pause_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Removal {
+pub struct Removal {
     pub name: String,
-    pub ago_ms: u64,
+    pub(crate) ago_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Activity {
+pub struct Activity {
     pub state: HealingState,
     /// The name of the guard if it is blocked, and otherwise empty.
     pub guard: String,
@@ -34,7 +34,7 @@ pub(crate) struct Activity {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HealingState {
+pub enum HealingState {
     Off,
     Waiting,
     Blocked,
@@ -44,7 +44,7 @@ pub(crate) enum HealingState {
 }
 
 impl HealingState {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Off => "off",
             Self::Waiting => "waiting",

@@ -16,11 +16,11 @@ const EXPIRES_AFTER_MICROS: u64 = 5_000_000;
 
 /// Neither field turns off rollback detection, so both may stay in a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Consent {
+pub struct Consent {
     /// `recovery.accept_rollback`: a rolled-back disk may stand in for the disk that it is a copy of.
-    pub(crate) rollback: bool,
+    pub rollback: bool,
     /// `recovery.accept_loss`: the disks that are permanently lost.
-    pub(crate) lost: Vec<NodeId>,
+    pub lost: Vec<NodeId>,
 }
 
 /// Limits `recovery.accept_rollback` to one recovery. It expires once this node is a member of a

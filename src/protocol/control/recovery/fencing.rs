@@ -424,7 +424,9 @@ pub(crate) fn concerns_other_predecessor(topology: &Topology, rejection: &Reject
     let Some(Standing::Claimant(present)) = topology.standing() else { return false };
     match rejection.detail {
         Some(Detail::Predecessor(running)) => running != present,
-        Some(Detail::Level { .. } | Detail::NoLevel) | None => rejection.code == RejectionCode::NameLives,
+        Some(Detail::Level { .. } | Detail::NoLevel) | None => {
+            rejection.code == RejectionCode::NameLives
+        }
     }
 }
 

@@ -42,13 +42,13 @@ type Entries = [(Bytes, Bytes)];
 
 /// What a data directory that has belonged to a cluster shows of it, apart from its control entries.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Traces {
+pub struct Traces {
     /// The cluster had other members than the initial ones, or more members than replicas.
     pub was_resized: bool,
     /// The cluster's fingerprint, if a quarantined engine has it.
-    pub fingerprint: Option<u128>,
+    pub(crate) fingerprint: Option<u128>,
     /// Builds from below the oldest feature level can still open the directory.
-    pub has_older_format: bool,
+    pub(crate) has_older_format: bool,
 }
 
 /// What the past of a data directory keeps its node from doing.

@@ -25,7 +25,7 @@ pub(crate) enum Note {
 
 /// When the cluster replaces a dead member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Policy {
+pub struct Policy {
     /// How long the member must have been silent. Zero turns healing off.
     pub after_ms: u64,
     /// The cluster time at which the last hold ends, or zero.

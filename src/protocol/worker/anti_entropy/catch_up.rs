@@ -34,10 +34,10 @@ const REPLAY_GAP_MS: u64 = 250;
 /// A partition of either key space that is not known to be in sync with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaLag {
-    pub(crate) peer: NodeId,
-    pub(crate) partition: Partition,
+    pub peer: NodeId,
+    pub partition: Partition,
     /// Whether the peer has missed a write. Otherwise either copy may be behind, or neither.
-    pub(crate) is_missed: bool,
+    pub is_missed: bool,
 }
 
 /// Holds at most one mark for each partition and other replica.

@@ -57,7 +57,7 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker. It serves once it has been given a view and has read its metadata.
-    pub(crate) fn new(config: WorkerOptions) -> Self {
+    pub fn new(config: WorkerOptions) -> Self {
         let cx = Context::new(config);
         Self {
             coordinator: Coordinator::new(&cx.env),
@@ -79,7 +79,7 @@ impl Worker {
     }
 
     /// Handles one input, and appends its effects to `out` in order.
-    pub(crate) fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
+    pub fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
         self.read_clock(now);
         self.cx.env.swap_effects(out);
         let is_request = matches!(
@@ -131,12 +131,12 @@ impl Worker {
     }
 
     /// Sets what runs the programs of which this worker is the proposer.
-    pub(crate) fn with_interpreter(mut self, interpreter: Interpreter) -> Self {
+    pub fn with_interpreter(mut self, interpreter: Interpreter) -> Self {
         self.registers.set_interpreter(interpreter);
         self
     }
 
-    pub(crate) fn with_min_zones(mut self, min_zones: MinZones) -> Self {
+    pub fn with_min_zones(mut self, min_zones: MinZones) -> Self {
         self.cx.env.min_zones = min_zones;
         self
     }
@@ -148,7 +148,7 @@ impl Worker {
     }
 
     /// The newest placement version, once its replicas have everything that this worker must copy.
-    pub(crate) fn copied_version(&self) -> Option<PlacementTag> {
+    pub fn copied_version(&self) -> Option<PlacementTag> {
         let newest = self.cx.env.view()?.newest().tag();
         self.rebalance.has_copied(newest).then_some(newest)
     }

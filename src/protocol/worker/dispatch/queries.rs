@@ -50,7 +50,7 @@ impl Worker {
     }
 
     /// The number and the bytes of the hints for each target that has any.
-    pub(crate) fn hint_usage(&self) -> Vec<(NodeName, u64, u64)> {
+    pub fn hint_usage(&self) -> Vec<(NodeName, u64, u64)> {
         let held = self.hints.held(&self.cx);
         let usage = held.by_target().filter(|(_, usage)| usage.count > 0);
         usage.map(|(target, usage)| (target.clone(), usage.count, usage.bytes)).collect()
@@ -58,18 +58,18 @@ impl Worker {
 
     /// The partitions in which this worker's copy of some key does not count toward a read quorum,
     /// or would not after a restart.
-    pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
+    pub fn incomplete_partitions(&self) -> Vec<Partition> {
         let all: BTreeSet<_> =
             self.cx.rebuilding().chain(self.rebuild.partitions.unmarking()).insert_all();
         all.into_iter().filter(|&it| self.cx.env.is_replica(it)).collect()
     }
 
     /// How many offers were matched, refused and abandoned.
-    pub(crate) fn offers(&self) -> [u64; 3] {
+    pub fn offers(&self) -> [u64; 3] {
         self.cx.epochs.offers.counts
     }
 
-    pub(crate) fn register_stats(&self) -> RegisterStats {
+    pub fn register_stats(&self) -> RegisterStats {
         self.registers.stats()
     }
 
@@ -79,7 +79,7 @@ impl Worker {
     }
 
     /// The partitions that are not known to be in sync with a peer.
-    pub(crate) fn replica_lag(&self) -> Vec<ReplicaLag> {
+    pub fn replica_lag(&self) -> Vec<ReplicaLag> {
         self.anti_entropy.catch_up.lag(&self.trees, &self.cx.env)
     }
 
@@ -108,7 +108,7 @@ impl Worker {
     }
 
     /// The same in either key space.
-    pub(crate) fn cached(&self, partition: Partition, key: &Key) -> Option<Bytes> {
+    pub fn cached(&self, partition: Partition, key: &Key) -> Option<Bytes> {
         self.cx.store.cache.peek(&RecordId::own(partition, key))
     }
 
@@ -119,7 +119,7 @@ impl Worker {
     }
 
     /// Whether the saved Merkle trees have been loaded.
-    pub(crate) fn has_loaded_trees(&self) -> bool {
+    pub fn has_loaded_trees(&self) -> bool {
         self.trees.is_loaded()
     }
 

@@ -29,7 +29,7 @@ pub const RETRY_MS: u64 = 1_000;
 
 /// The configuration of a worker.
 #[derive(Clone, Debug)]
-pub(crate) struct WorkerOptions {
+pub struct WorkerOptions {
     /// Which of the node's workers it is.
     pub index: usize,
     /// How many there are: a power of two, at most [`crate::types::LANES`].
@@ -72,7 +72,7 @@ pub struct Env {
 
 impl WorkerOptions {
     /// A stamp that is higher in each process on this disk, because every commit carries it or a later one.
-    pub fn generation(&self) -> Stamp {
+    pub(crate) fn generation(&self) -> Stamp {
         self.clock.next().unwrap_or(self.clock)
     }
 }

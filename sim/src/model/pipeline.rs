@@ -1,0 +1,52 @@
+//! A connection that has sent a pipeline, and what became of its commands.
+
+use coterie::protocol::register::window::{Candidates, Window};
+use coterie::protocol::register::{Place, RegisterKey, Reservation};
+
+use super::clock::Time;
+use super::program::Verb;
+
+#[derive(Debug)]
+pub(crate) struct Pipeline {
+    pub(crate) node: usize,
+    pub(crate) begin: Time,
+    pub(crate) commands: Vec<Command>,
+    /// Whether its only command is sent as a transaction.
+    pub(crate) is_transaction: bool,
+    pub(crate) window: Window,
+    pub(crate) state: State,
+}
+
+#[derive(Debug)]
+pub(crate) struct Command {
+    pub(crate) key: RegisterKey,
+    pub(crate) verb: Verb,
+    /// Unique, and never zero.
+    pub(crate) number: u32,
+    pub(crate) place: Option<Place>,
+    pub(crate) outcome: Option<Outcome>,
+    /// When the client got the reply.
+    pub(crate) end: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The register's value after it, and its version after the request, which may have written.
+    Done {
+        value: u32,
+        version: u64,
+        has_written: bool,
+    },
+    PlaceLost,
+    Refused,
+    /// A write that was sent, and that no answer has settled.
+    Unknown,
+}
+
+#[derive(Debug)]
+pub(crate) enum State {
+    Reserving(Candidates, Vec<Option<Reservation>>),
+    /// The call of each request of the round, and its commands.
+    Running(Vec<(usize, Vec<usize>)>),
+    Over,
+}

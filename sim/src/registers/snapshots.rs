@@ -1,0 +1,103 @@
+//! Snapshots, group versions, and transactions with ranges or bounds.
+
+use coterie::protocol::allowance::Allowance;
+use coterie::protocol::defect::SeededDefect;
+use coterie::protocol::register::{
+    Form, Operation, Query, RangeAction, RangeStep, Ranges, Request, SortRange, Transaction, Write,
+};
+use coterie::protocol::scan::Direction;
+use coterie::protocol::step::Tuning;
+
+use super::group::{everything, store};
+use super::script::{A, B, C, Script};
+use crate::Preset;
+use crate::defects::assert_caught;
+
+fn snapshot(limit: u32) -> Query {
+    Query { limit, form: Form::Snapshot, ..everything(Direction::Forward) }
+}
+
+/// A cluster whose group has so many items of this size.
+fn filled(items: usize, bytes: usize) -> Script {
+    let mut s = Script::new(false, Tuning::default(), None);
+    let sorts: Vec<String> = (0..items).map(|number| format!("{number:04}")).collect();
+    for chunk in sorts.chunks(200) {
+        s.call(B, |s| s.each(chunk, Some(store(vec![b'1'; bytes], None)))).unwrap();
+    }
+    s
+}
+
+fn delete_from(s: &Script, start: &'static str) -> Request {
+    let range = SortRange { start: start.into(), end: Some("x".into()) };
+    let ranges =
+        Ranges { group: s.item(""), steps: vec![RangeStep { range, action: RangeAction::Delete }] };
+    Request::transact(Transaction::with_ranges(Vec::new(), Vec::new(), ranges).unwrap())
+}
+
+#[test]
+fn a_large_range_is_deleted_at_once_and_its_tombstones_do_not_end_a_page() {
+    let mut s = filled(1_200, 1);
+    s.call(A, |s| s.on("z", Operation::Write(store("1", None), None))).unwrap();
+    s.call(C, |s| delete_from(s, "0001")).unwrap();
+    let page = s.page(B, &snapshot(2));
+    assert_eq!(page.items.iter().map(|it| &it.sort[..]).collect::<Vec<_>>(), [&b"0000"[..], b"z"]);
+    assert_eq!(page.last, None);
+}
+
+#[test]
+fn a_group_keeps_its_version_until_it_is_written() {
+    let mut s = filled(3, 1);
+    let version = |s: &mut Script| s.page(B, &snapshot(1)).instant.unwrap().group_version;
+    let first = version(&mut s);
+    s.values(A, Script::get_both);
+    assert_eq!(version(&mut s), first);
+    s.call(A, |s| s.on("0002", Operation::Write(Write::Delete, None))).unwrap();
+    let second = version(&mut s);
+    s.values(A, Script::add_to_both);
+    assert!(first < second && second < version(&mut s));
+}
+
+#[test]
+fn a_request_is_refused_before_it_has_loaded_more_than_its_allowance() {
+    let mut s = filled(200, 10_000);
+    let request = Request { allowance: Allowance(50_000), ..s.query(snapshot(u32::MAX)) };
+    let call = s.world.call_register(A, request, s.timeout);
+    let allowance = |s: &Script| s.world.history.registers[call].request.allowance.bytes();
+    while allowance(&s) == 50_000 && s.world.next(s.world.time + s.timeout).is_some() {}
+    assert!((50_001..1_000_000).contains(&allowance(&s)), "it has loaded all 2 MB");
+    assert_eq!(s.page(A, &snapshot(u32::MAX)).items.len(), 200);
+}
+
+#[test]
+fn concurrent_requests_for_one_range_share_their_listings() {
+    let served = |s: &Script| s.world.nodes.iter().map(|it| it.disk.ranges_served).sum::<u64>();
+    let listings = |requests: usize| {
+        let mut s = filled(600, 1);
+        s.page(A, &snapshot(u32::MAX));
+        let (request, before) = (s.query(snapshot(u32::MAX)), served(&s));
+        let mut ask = || s.world.call_register(A, request.clone(), s.timeout);
+        let calls: Vec<_> = std::iter::repeat_with(&mut ask).take(requests).collect();
+        while calls.iter().any(|it| s.world.history.registers[*it].end.is_none()) {
+            s.world.next(s.world.time + s.timeout);
+        }
+        served(&s) - before
+    };
+    // The first request has a turn to itself.
+    assert_eq!(listings(10), 2 * listings(1));
+}
+
+#[test]
+#[ignore = "soak: it searches seeds for seven defects"]
+fn a_defect_of_each_condition_and_of_joined_pages_is_caught() {
+    for (defect, recorded) in [
+        (SeededDefect::GroupVersionStays, 1),
+        (SeededDefect::PageTakenForOneInstant, 0),
+        (SeededDefect::AtLeastIgnored, 0),
+        (SeededDefect::AtMostIgnored, 0),
+        (SeededDefect::EmptyRangeNotListed, 10),
+        (SeededDefect::UnchangedRangeNotListed, 2),
+        (SeededDefect::DeletedRangeNotListed, 1),
+    ] {
+        assert_caught(0..200, recorded, Preset::Registers, defect, "no order explains");
+    }
+}

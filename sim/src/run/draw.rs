@@ -1,0 +1,190 @@
+//! Which world a seed makes, and what it is about.
+
+use coterie::protocol::defect::SeededDefect;
+use coterie::protocol::feature::FeatureLevel;
+use coterie::protocol::step::Tuning;
+use rand::rngs::ChaCha8Rng;
+use rand::{RngExt, SeedableRng};
+
+use crate::faults::lifecycle::Ageing;
+use crate::faults::plan::Kind;
+use crate::faults::upgrades::draw_level_limit;
+use crate::model::clock::{PACE, SECOND, Time};
+use crate::model::trace::TraceMode;
+use crate::report::shrunk::Limits;
+use crate::story::Story;
+use crate::world::state::WorldConfig;
+
+/// From one round of collection to the next; none in half of the worlds.
+const COLLECT: [Time; 6] = [0, 0, 0, 5 * SECOND, 15 * SECOND, 45 * SECOND];
+/// A world with many partitions takes as long as two with few, most of it to find equal what holds nothing.
+const PARTITIONS: [u16; 8] = [16, 16, 32, 32, 64, 64, 128, 256];
+/// One seed in so many is of disks that are new in their places, and of dead records that go meanwhile.
+const NEWCOMERS_EVERY: u64 = 16;
+const NEWCOMERS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Wipe, Kind::Restore, Kind::Ring];
+/// Records that are lost one by one, while others are late: in the smallest world, where each copy counts.
+const DAMAGE: &[Kind] = &[Kind::Pause, Kind::Cut, Kind::Damage];
+/// Hints that arrive late, while dead records go.
+const LATE_HINTS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Network];
+/// Nothing that keeps a dead member from being replaced.
+const DEATHS: &[Kind] = &[Kind::Disk];
+/// From one round of comparisons to the next: a tenth of the usual.
+pub(crate) const ROUND: Time = 60 * SECOND;
+/// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
+pub(crate) const SCRUB: Time = 60 * SECOND;
+pub(crate) const SCRUB_IDLE: Time = 600 * SECOND;
+
+/// Which workloads and faults a run may draw.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Preset {
+    #[default]
+    Mixed,
+    Keys,
+    Registers,
+    /// Overwrites in a small cluster whose nodes are all distant.
+    Offers,
+    Sick,
+    Verdict,
+    /// Clusters with a past, and an operator who follows the advice of `status`.
+    Operator,
+}
+
+/// How to run a seed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RunConfig {
+    pub(crate) preset: Preset,
+    /// Whether lines are wanted.
+    pub(crate) trace: TraceMode,
+    /// What is left out of what the seed says.
+    pub(crate) limits: Limits,
+    /// What is told rather than drawn.
+    pub(crate) story: Option<Story>,
+    /// The mistake that the cores are to make.
+    pub(crate) defect: Option<SeededDefect>,
+}
+
+impl RunConfig {
+    #[cfg(test)]
+    pub(crate) fn of(preset: Preset, defect: Option<SeededDefect>) -> Self {
+        Self { preset, defect, ..Self::default() }
+    }
+
+    /// Whether the run is short and has few partitions. It has as many faults, at a fraction of the cost.
+    pub(crate) fn is_small(&self, seed: u64) -> bool {
+        self.preset == Preset::Offers || self.preset == Preset::Mixed && !seed.is_multiple_of(13)
+    }
+
+    /// The feature level at which the run is held. Seeded defects and the operator's advice are about the
+    /// newest level.
+    pub(crate) fn level_limit(&self, seed: u64) -> Option<FeatureLevel> {
+        draw_level_limit(seed).filter(|_| self.defect.is_none() && self.preset != Preset::Operator)
+    }
+
+    /// Slews widen the tolerance for TTLs, which could hide a seeded defect.
+    pub(crate) fn may_slew(&self) -> bool {
+        self.defect.is_none_or(|defect| defect == SeededDefect::SlewIgnored)
+    }
+
+    /// Whether nobody joins or leaves: a mistake that has nothing to do with that is met sooner without.
+    pub(crate) fn is_still(&self) -> bool {
+        self.defect.is_some_and(|mistake| !mistake.is_of_the_ring())
+    }
+
+    /// Whether it is about dead records that go: much is deleted, and collected often.
+    pub(crate) fn collects(&self, seed: u64) -> bool {
+        [Some(NEWCOMERS), Some(LATE_HINTS), Some(DEATHS)].contains(&self.theme(seed))
+    }
+
+    /// The slow events of a run, if it has control cores.
+    pub(crate) fn ageing(&self, seed: u64) -> Ageing {
+        let is_drawn =
+            self.story.is_none() && !matches!(self.preset, Preset::Sick | Preset::Verdict);
+        if is_drawn { Ageing::draw(seed, self.defect) } else { Ageing::default() }
+    }
+
+    /// Just these kinds of faults, where few seeds have them together by chance: those that bring a mistake out, or
+    /// those of newcomers.
+    pub(crate) fn theme(&self, seed: u64) -> Option<&'static [Kind]> {
+        match self.defect {
+            Some(SeededDefect::CountRebuilding | SeededDefect::KeepActorAfterLoss) => Some(DAMAGE),
+            Some(SeededDefect::TakeUntold) => Some(NEWCOMERS),
+            Some(SeededDefect::ConfirmWithoutBarrier) => Some(LATE_HINTS),
+            Some(mistake) if mistake.is_of_healing() => Some(DEATHS),
+            Some(mistake) if mistake.is_of_the_ring() => Some(&[Kind::Kill, Kind::Cut, Kind::Ring]),
+            Some(_) => None,
+            None => {
+                let is_drawn = self.story.is_none();
+                (is_drawn && seed % NEWCOMERS_EVERY == NEWCOMERS_EVERY - 1).then_some(NEWCOMERS)
+            }
+        }
+    }
+}
+
+/// The world that a seed makes.
+pub(crate) fn draw_world(seed: u64, options: &RunConfig) -> WorldConfig {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5eed);
+    let founders: usize = rng.random_range(3..=7);
+    let replicas = if founders >= 5 && rng.random_ratio(1, 4) { 5 } else { 3 };
+    let (founders, replicas) = match options.preset {
+        Preset::Offers => (founders.min(if seed % 7 < 4 { 3 } else { 5 }), 3),
+        _ => (founders, replicas),
+    };
+    let nodes = options.limits.nodes(founders, replicas);
+    let recent_bytes_max = *[0, 250, 1 << 20].get(rng.random_range(0..3)).unwrap_or(&0);
+    let control = rng.random_ratio(1, 2);
+    let still = options.is_still();
+    let joiners = if still { 0 } else { rng.random_range(0..=2) };
+    let mut drawn = WorldConfig {
+        seed,
+        nodes: nodes + joiners,
+        founders: nodes,
+        auto_join: !still && rng.random_ratio(1, 2),
+        replicas,
+        zones: None,
+        partitions: *PARTITIONS.get(rng.random_range(0..8)).unwrap_or(&16),
+        workers: rng.random_range(1..=2),
+        pace: if rng.random_ratio(1, 100) { 1 } else { PACE },
+        control,
+        level_limit: options.level_limit(seed),
+        tuning: Tuning {
+            recent_bytes_max,
+            sync_interval: ROUND,
+            scrub_interval: SCRUB_IDLE,
+            collect_interval: *COLLECT.get(rng.random_range(0..6)).unwrap_or(&0),
+            collect_rest: rng.random_range(100..=20_000),
+            bygone_max: if seed % 3 == 1 { 16 } else { 2 },
+            ..Tuning::default()
+        },
+        trace: options.trace,
+        defect: options.defect,
+    };
+    if options.collects(seed) {
+        drawn.tuning.collect_interval = 5 * SECOND;
+    }
+    if options.is_small(seed) {
+        drawn.partitions = 16;
+    }
+    let ageing = options.ageing(seed);
+    drawn.control |= options.defect.is_some() && ageing != Ageing::default();
+    let mut config = match options.theme(seed) {
+        Some(NEWCOMERS) => WorldConfig { nodes: nodes + 2, control: true, ..drawn },
+        Some(DAMAGE) => WorldConfig { nodes: 3, founders: 3, replicas: 3, control: false, ..drawn },
+        _ => options.story.map_or(drawn.clone(), |story| story.stage(drawn)),
+    };
+    if config.control {
+        config.nodes += ageing.spares();
+    }
+    config
+}
+
+/// How long clients and faults are at work, in the world's time: mostly short, for what goes wrong
+/// goes wrong soon; sometimes long.
+pub(crate) fn draw_length(pace: u64, rng: &mut impl RngExt) -> Time {
+    let tenths = match rng.random_range(0..6) {
+        _ if pace == 1 => rng.random_range(50..=100),
+        0..3 => rng.random_range(5..=20),
+        3..5 => rng.random_range(20..=60),
+        _ => rng.random_range(60..=160),
+    };
+    tenths * SECOND / 10
+}

@@ -1,0 +1,217 @@
+//! Changes of the ring, as operators order them and nodes bring them about.
+//!
+//! Where control cores run, the world only does what people do: it starts nodes that are no members,
+//! gives orders to whichever member it meets, now and then two to two members at once, and starts again
+//! who has left. What is live follows from the views that the cores give their workers.
+
+use coterie::protocol::control::{ControlInput, Order, OrderId, Refusal};
+use coterie::protocol::placement::Change;
+use coterie::protocol::progress::{Progress, Waiting};
+use coterie::protocol::step::Space;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::state::World;
+use crate::model::node::{SimNode, held_at};
+use crate::model::place::Place;
+use crate::model::ring::Move;
+use crate::observer::violation::Check;
+
+impl World {
+    /// Somebody orders a change from some node that runs.
+    pub(crate) fn order(&mut self, what: Move) {
+        self.order_from(what, |_| true);
+    }
+
+    fn order_from(&mut self, what: Move, is_asked: impl Fn(&SimNode) -> bool) {
+        if let Move::Join(at) = what {
+            // A node that is no member comes by itself; where that is not enough, it is ordered, too.
+            self.start(at);
+            if self.config.auto_join {
+                return;
+            }
+        }
+        let takes = |node: &usize| Some(*node) != what.node() && self.nodes[*node].is_live();
+        let takers = (0..self.config.nodes).filter(takes);
+        let takers: Vec<usize> = takers.filter(|&at| is_asked(&self.nodes[at])).collect();
+        if takers.is_empty() {
+            return;
+        }
+        let taker = takers[self.rng.random_range(0..takers.len())];
+        let Some(order) = self.to_order(taker, what) else { return };
+        if let Move::Remove(at) = what {
+            // From here on its disk may count no more.
+            self.observer.disk_lost(at);
+        }
+        self.give(taker, Some(what), order);
+    }
+
+    /// Orders any change from a random member that stays.
+    pub(crate) fn order_change(&mut self, change: Change) {
+        let newest = self.observer.placement();
+        let takes = |at: &usize| {
+            let node = &self.nodes[*at];
+            node.is_live()
+                && newest.member(&node.name).is_some()
+                && !change.leaves.contains(&node.name)
+        };
+        let (expected, takers) =
+            (newest.tag, (0..self.config.nodes).filter(takes).collect::<Vec<_>>());
+        if let Some(&taker) = takers.choose(&mut self.rng) {
+            self.give(taker, None, Order::Apply { expected, change });
+        }
+    }
+
+    pub(crate) fn give(&mut self, taker: usize, what: Option<Move>, order: Order) {
+        if self.lifecycle.is_some() {
+            self.collect_reports(taker);
+        }
+        self.orders.given.push(what);
+        self.orders.is_pending = true;
+        let id = OrderId(self.orders.given.len() as u64 - 1);
+        self.trace.say(self.time, Some(taker), || format!("receives the admin command {order:?}"));
+        self.control(taker, ControlInput::Order(id, order));
+        self.settle(taker);
+    }
+
+    fn to_order(&self, taker: usize, what: Move) -> Option<Order> {
+        let process = self.nodes[taker].process.as_ref()?;
+        let view = process.view.as_ref()?;
+        let name = |at: usize| self.nodes[at].name.clone();
+        Some(match what {
+            Move::Leave(at) => Order::Decommission(name(at)),
+            Move::Remove(at) => {
+                let accept_loss = process.brain.mind()?.control.is_in_the_way(&name(at));
+                Order::Remove { name: name(at), force: true, accept_loss }
+            }
+            Move::Join(_) | Move::Reweigh(..) | Move::Rezone(..) | Move::Resize(_) => {
+                let change = what.change(what.node().map(name));
+                Order::Apply { expected: view.newest().tag(), change }
+            }
+        })
+    }
+
+    /// A removal for which nodes say that they wait, an operator orders; if its node lives, he stops it
+    /// for that, and starts it again afterwards, or if they do not wait for it any more.
+    pub(crate) fn operate(&mut self) {
+        let cores = self.nodes.iter().filter(|node| node.is_live());
+        let mut cores = cores.filter_map(|node| node.process.as_ref()?.brain.mind());
+        let wanted = cores.find_map(|mind| mind.control.removal_to_order().cloned());
+        let given_up = wanted.and_then(|name| self.names.get(&name).copied());
+        let is_over = |&at: &usize| given_up != Some(at) || self.is_given_up(at);
+        if let Some(stopped) = self.orders.stopped.filter(is_over) {
+            self.orders.stopped = None;
+            self.start(stopped);
+        }
+        if let Some(given_up) = given_up {
+            self.orders.lives = None;
+            // He has only a few tries before the world ends, and spends none on nodes that wait to join.
+            self.order_from(Move::Remove(given_up), |node| {
+                let view = node.process.as_ref().and_then(|process| process.view.as_ref());
+                view.is_some_and(|view| view.is_member())
+            });
+            if self.orders.lives == Some(given_up) {
+                self.kill(given_up);
+                self.orders.stopped = Some(given_up);
+            }
+        }
+    }
+
+    /// Whether a member was removed, as anybody knows.
+    fn is_given_up(&self, at: usize) -> bool {
+        let name = &self.nodes[at].name;
+        let mut views = self.nodes.iter().filter_map(|node| node.process.as_ref()?.view.as_ref());
+        self.observer.placement().member(name).is_none() || views.any(|view| view.is_removed(name))
+    }
+
+    /// A member has answered an order.
+    pub(crate) fn order_answered(&mut self, order: OrderId, refused: Option<&Refusal>) {
+        let given = usize::try_from(order.0).ok().and_then(|at| *self.orders.given.get(at)?);
+        (self.orders.is_pending, self.orders.refusal) = (false, refused.cloned());
+        if let Some(Refusal::Lives(_)) = refused {
+            self.orders.lives = given.and_then(Move::node);
+        }
+        let Some(what) = given.filter(|_| refused.is_none()) else { return };
+        self.count(what.kind());
+    }
+
+    /// A node has handed over all that it held, and ends.
+    pub(crate) fn decommissioned(&mut self, at: usize, why: String) {
+        let hints = self.nodes[at].disk.entries(Space::Hints);
+        let hints = hints.filter_map(|(key, _)| Place::of(Space::Hints, key));
+        let hints = hints.filter(|hint| self.is_undelivered(at, hint)).count();
+        // A snapshot from before it had left brings back what was delivered since.
+        if hints > 0 && !self.observer.is_lost(at) {
+            let what = format!(
+                "node-{at} left with {hints} hints that were not delivered to every replica"
+            );
+            self.observer.violate(Check::M, self.time, what);
+        }
+        self.trace.say(self.time, Some(at), || why);
+        self.remove_process(at);
+    }
+
+    /// Whether some home lacks what a node holds as a hint. What all have, a node may leave behind: a disk that
+    /// could not be read just then may have kept it from being deleted.
+    fn is_undelivered(&self, at: usize, hint: &Place) -> bool {
+        let Some(held) = held_at(&self.nodes[at], hint) else { return false };
+        let own = Place { hint_for: None, ..hint.clone() };
+        let homes = self.observer.homes(hint.partition);
+        let homes = homes.iter().filter_map(|name| self.names.get(name));
+        let mut homes = homes.filter(|&&home| !self.observer.is_lost(home));
+        homes.any(|&home| {
+            let record = held_at(&self.nodes[home], &own).unwrap_or_default();
+            record.merge(&held) != record
+        })
+    }
+
+    /// Whether no change is under way, as all members see it, and none will come by itself.
+    pub(crate) fn is_ring_still(&self) -> bool {
+        if !self.config.control {
+            return self.ring.is_still();
+        }
+        let newest = self.observer.placement();
+        let is_still = |node: &SimNode| {
+            let view = node.process.as_ref().and_then(|process| process.view.as_ref());
+            view.is_some_and(|view| !view.is_changing() && view.newest().tag() == newest.tag)
+        };
+        let mut nodes = self.nodes[..self.config.nodes].iter();
+        let is_invited =
+            |name| self.nodes.iter().any(|it| it.control().is_some_and(|it| it.is_invited(name)));
+        self.observer.live().len() == 1
+            && !(0..self.config.nodes).any(|at| self.is_delivering(at))
+            && nodes.all(|node| {
+                let is_member = newest.member(&node.name).is_some();
+                let will_join =
+                    (self.config.auto_join || is_invited(&node.name)) && node.process.is_some();
+                if is_member { is_still(node) } else { !will_join }
+            })
+    }
+
+    /// What a change of the ring that does not end waits for, as those who hold it up see it.
+    pub(crate) fn ring_waits(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        for (at, node) in self.nodes[..self.config.nodes].iter().enumerate() {
+            let Some(process) = node.process.as_ref().filter(|_| !self.is_ring_still()) else {
+                continue;
+            };
+            let own = process.progress.last();
+            let newest = self.observer.placement().tag;
+            let done = |worker: &Progress| {
+                worker.waiting == Waiting::default()
+                    && [worker.acked, worker.synced].iter().all(|tag| *tag == newest)
+            };
+            let why = process.brain.mind().and_then(|mind| mind.control.not_ready());
+            if own.iter().flatten().all(done) && why.is_none() {
+                continue;
+            }
+            let waits = process.brain.mind().map(|mind| {
+                let report = mind.control.change_report(node.clock.now(self.time));
+                let acked = process.view.as_ref().and_then(|view| view.all_acked);
+                format!("{:?} {} {acked:?} {:?}", report.live, report.all_acked, report.waits)
+            });
+            found.push(format!("node-{at} waits: {waits:?}, {why:?}; its own: {own:?}"));
+        }
+        found
+    }
+}
