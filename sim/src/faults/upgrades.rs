@@ -15,10 +15,10 @@ use crate::model::event::{Event, News};
 use crate::world::state::World;
 
 /// The level at which a seed holds its cluster, or `None` for the newest. One run in five upgrades from
-/// the previous release, if that has a lower level.
+/// the previous release.
 pub(crate) fn draw_level_limit(seed: u64) -> Option<FeatureLevel> {
     let is_upgrade = ChaCha8Rng::seed_from_u64(seed ^ 0x1e7e1).random_range(0..5) == 4;
-    Some(FeatureLevel::OLDEST).filter(|level| is_upgrade && *level < FeatureLevel::NEWEST)
+    is_upgrade.then_some(FeatureLevel::OLDEST)
 }
 
 impl Plan {
@@ -54,7 +54,7 @@ impl World {
         let Some(process) = &mut self.nodes[node].process else { return };
         let boot = process.number;
         match process.brain.mind_mut() {
-            Some(mind) => mind.control.limit_feature_level(FeatureLevel::NEWEST),
+            Some(mind) => mind.control.limit_feature_level(self.config.supported_level()),
             None => self.schedule(0, Event::News { node, boot, news: News::View }),
         }
     }
@@ -67,5 +67,25 @@ impl World {
     pub(crate) fn feature_level(&self) -> Option<FeatureLevel> {
         let views = self.nodes.iter().flat_map(|it| &it.process).flat_map(|it| &it.view);
         views.map(|it| it.feature_level()).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Preset;
+    use crate::batch::assert_hold;
+
+    #[test]
+    fn one_run_in_five_starts_at_the_previous_level() {
+        let held = (0..2_000).filter_map(draw_level_limit).count();
+        assert!((350..450).contains(&held), "{held}");
+    }
+
+    #[test]
+    fn held_runs_raise_their_level_during_the_faults() {
+        let held = (0..).filter(|seed| draw_level_limit(*seed).is_some()).take(4);
+        let rose = held.map(|seed| assert_hold(seed..seed + 1, Preset::Keys).levels);
+        assert!(rose.flatten().map(|(_, runs)| runs.rose).sum::<u64>() > 0);
     }
 }

@@ -76,7 +76,7 @@ impl World {
             skew_ms_max: self.config.tuning.skew_ms_max,
             auto_join: self.config.auto_join,
             settle_ms: 2_000,
-            supported_level: coterie::protocol::feature::FeatureLevel::NEWEST,
+            supported_level: self.config.supported_level(),
         };
         let boot = node.process.as_ref().map_or(Boot(0), |process| process.boot);
         let identity = Identity {

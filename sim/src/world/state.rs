@@ -118,6 +118,13 @@ impl WorldConfig {
             defect: None,
         }
     }
+
+    /// The highest feature level of the simulated build. If this build adds no level, a held run gets
+    /// an empty one above it, so that its upgrade still has something to negotiate.
+    pub(crate) fn supported_level(&self) -> FeatureLevel {
+        let next = self.level_limit.map(|limit| FeatureLevel(limit.0 + 1));
+        next.map_or(FeatureLevel::NEWEST, |next| next.max(FeatureLevel::NEWEST))
+    }
 }
 
 /// Counts of what happened.
