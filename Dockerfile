@@ -16,10 +16,11 @@ RUN command -v g++ || { apt-get update \
 WORKDIR /source
 # This layer builds the dependencies with empty sources, so it stays cached until a manifest changes.
 COPY Cargo.toml Cargo.lock ./
+COPY bench/Cargo.toml bench/
 COPY chaos/Cargo.toml chaos/
 COPY sim/Cargo.toml sim/
-RUN mkdir src chaos/src sim/src \
-    && touch src/lib.rs chaos/src/lib.rs sim/src/lib.rs \
+RUN mkdir src bench/src chaos/src sim/src \
+    && touch src/lib.rs bench/src/lib.rs chaos/src/lib.rs sim/src/lib.rs \
     && echo 'fn main() {}' | tee build.rs >src/main.rs \
     && cargo build --release --locked --package coterie
 COPY . .

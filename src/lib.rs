@@ -98,7 +98,8 @@ pub mod peers;
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod protocol;
 #[cfg(feature = "server")]
-mod redis;
+#[doc(hidden)]
+pub mod redis;
 #[cfg(feature = "server")]
 #[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod store;

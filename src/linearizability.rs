@@ -7,7 +7,7 @@
 //! Beyond the sequential behavior, it checks that versions rise, that no value expires early, and that
 //! a write with an unknown outcome never takes effect after it is settled.
 //!
-//! The chaos harness compiles this file too, so it imports nothing from the store.
+//! The simulator and the chaos harness judge the store with it, so it imports nothing from the store.
 
 use std::collections::{BTreeMap, VecDeque};
 

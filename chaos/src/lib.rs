@@ -39,8 +39,6 @@ mod compare;
 mod credentials;
 mod fault;
 mod history;
-#[path = "../../src/linearizability.rs"]
-mod linearizability;
 mod nemesis;
 mod partition;
 mod ranges;

@@ -17,12 +17,12 @@
 //! (`| head`) ends a command quietly.
 
 mod address_book;
-mod args;
+pub mod args;
 mod backup;
 mod backup_flaws;
 mod backup_summary;
 mod balance;
-mod bench;
+pub mod bench;
 mod can_restart;
 mod completions;
 mod confirm;
@@ -55,14 +55,14 @@ mod repair;
 mod restore;
 mod restore_target;
 mod ring;
-mod runtime;
+pub mod runtime;
 mod salvage;
 mod scan;
 mod security;
 mod series;
 mod serve;
 mod settings;
-mod shutdown;
+pub mod shutdown;
 mod status;
 mod suggestion;
 mod top;
@@ -151,8 +151,6 @@ enum Command {
     Config(settings::ConfigArgs),
     Bench(bench::BenchArgs),
     Completions(completions::CompletionsArgs),
-    #[command(hide = true)]
-    BenchEchoServe(bench::EchoServeArgs),
 }
 
 /// Parses the flags of this process, runs the command and reports how it ended.
@@ -185,7 +183,9 @@ pub fn main() -> ExitCode {
 
 fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
     let mut command = args::ignoring_case(Cli::command());
-    let matches = command.try_get_matches_from_mut(words).map_err(suggest_command)?;
+    let is_bench = words.get(1).is_some_and(|word| word == "bench");
+    let suggest = if is_bench { bench::suggest_tool } else { suggest_command };
+    let matches = command.try_get_matches_from_mut(words).map_err(suggest)?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
@@ -264,9 +264,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Repair(args) => on_one_thread(repair::repair(args)),
         Command::Security(args) => security::security(&args),
         Command::Config(args) => settings::config(&args),
-        Command::Bench(args) => bench::bench(args),
+        Command::Bench(args) => bench::bench(&args),
         Command::Completions(args) => completions::completions(&args, Cli::command()),
-        Command::BenchEchoServe(args) => bench::echo_serve(&args),
     };
     exit.map(ExitCode::from)
 }
@@ -292,12 +291,11 @@ mod tests {
             ("export --format TSV", "export --format tsv"),
             ("config show -oJSON", "config show -ojson"),
             ("completions Bash", "completions bash"),
-            ("bench --workload GET,Set --compare ECHO", "bench --workload get,set --compare echo"),
+            ("bench --workload GET,Set", "bench --workload get,set"),
             (
                 "bench --value-bytes 4KiB --key-bytes 1k",
                 "bench --value-bytes 4096 --key-bytes 1000",
             ),
-            ("bench --compare Value-Bytes=1Ki", "bench --compare value-bytes=1024"),
         ] {
             assert_eq!(parsed(&format!("coterie {typed}")), parsed(&format!("coterie {plain}")));
         }

@@ -16,7 +16,10 @@ pub(super) fn on_one_thread<T>(
 }
 
 /// For a command that is told how many threads it may take: with one, only the caller's.
-pub(super) fn on_threads(
+///
+/// # Errors
+/// That of the command, or if the runtime does not start.
+pub fn on_threads(
     threads: u16,
     command: impl Future<Output = anyhow::Result<Exit>>,
 ) -> anyhow::Result<Exit> {

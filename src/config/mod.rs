@@ -23,7 +23,7 @@ mod redis;
 mod sections;
 mod settings;
 mod slips;
-pub(crate) mod units;
+pub mod units;
 mod values;
 mod write;
 

@@ -27,7 +27,7 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
 }
 
 /// A number of bytes such as `4096`, `512M` (powers of 1000) or `1.5GiB` (powers of 1024).
-pub(crate) fn size(text: &str) -> Option<u64> {
+pub fn size(text: &str) -> Option<u64> {
     let text: String = text.split_whitespace().collect();
     let text = text.strip_prefix('+').unwrap_or(&text);
     let digits = text.chars().filter(char::is_ascii_digit).skip_while(|digit| *digit == '0');

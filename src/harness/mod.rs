@@ -1,10 +1,9 @@
-//! Tooling that runs real nodes: the local cluster launcher, the load generator, the chart writer,
-//! and the benchmark and demo built on them.
+//! Tooling that runs real nodes: the local cluster launcher, the load generator, and the benchmark and
+//! demo built on them.
 //!
-//! This module is public only for this package's benches and tests. It is not a stable API.
+//! This module is public only for this workspace's benchmarks and tests. It is not a stable API.
 
-pub(crate) mod bench;
-pub(crate) mod chart;
+pub mod bench;
 pub mod cluster;
 pub(crate) mod demo;
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub fn process(page: &mut Page) {
 
 /// The user and system time that these processes have used, or `None` if there are no processes or
 /// one cannot be read.
-pub(crate) fn cpu_time(processes: &[u32]) -> Option<Duration> {
+pub fn cpu_time(processes: &[u32]) -> Option<Duration> {
     let seconds = processes.iter().map(|id| Some(read(&id.to_string())?.cpu_seconds()));
     seconds.reduce(|sum, next| Some(sum? + next?))?.map(Duration::from_secs_f64)
 }

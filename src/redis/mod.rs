@@ -11,7 +11,7 @@
 //! looking inside. docs/redis.md describes what clients see.
 
 mod channels;
-pub(crate) mod client;
+pub mod client;
 mod commands;
 mod error;
 mod error_wire;

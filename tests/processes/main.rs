@@ -9,7 +9,7 @@
 //! ```
 //!
 //! - Every wait has a limit. It only catches hangs: claims about speed are goals of
-//!   `coterie bench`.
+//!   `coterie-bench`.
 //! - Nothing but children of these tests is ever signalled, by process id. A child ends with its
 //!   test, however that ends: its standard input is a pipe from here.
 //! - [`turn`] limits the clusters that run at a time.

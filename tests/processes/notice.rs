@@ -1,4 +1,4 @@
-//! How a killed node is detected. The `failover` row of `coterie bench` measures how soon.
+//! How a killed node is detected.
 
 use std::time::Instant;
 

@@ -3,6 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// The directories of the workspace's other packages.
+pub const MEMBERS: [&str; 3] = ["bench", "chaos", "sim"];
+
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }

@@ -5,4 +5,5 @@ mod files;
 mod layers;
 mod losses;
 mod modules;
+mod packages;
 mod stages;

@@ -70,15 +70,8 @@ impl Modules {
                         (None, None) => {
                             read_any([inner.with_extension("rs"), inner.join("mod.rs")])
                         }
-                        (None, Some(file)) if is_for_tests(&item) => {
-                            read_any([directory.with_file_name(&file), directory.join(&file)])
-                        }
                         (None, Some(file)) => {
-                            assert!(
-                                file.starts_with("../../src/"),
-                                "{file} is not in another crate"
-                            );
-                            vec![]
+                            read_any([directory.with_file_name(&file), directory.join(&file)])
                         }
                     };
                     self.add(&[path, &[it.ident.to_string()]].concat(), content, &inner, tests);

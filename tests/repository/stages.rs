@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::files::{all_files, is_test_attribute, root};
+use crate::files::{MEMBERS, all_files, is_test_attribute, root};
 
 const SCRIPT: &str = include_str!("../../.ci/run");
 
@@ -26,9 +26,9 @@ fn stages_of_all() -> String {
 fn compiled(root: &Path, files: &[PathBuf]) -> BTreeSet<PathBuf> {
     let is_crate_root = |file: &&PathBuf| {
         let name = file.strip_prefix(root).unwrap().to_str().unwrap();
-        let parts: Vec<_> =
-            name.trim_start_matches("chaos/").trim_start_matches("sim/").split('/').collect();
-        matches!(parts[..], ["src", "lib.rs"] | ["tests", _] | ["tests", _, "main.rs"])
+        let parts: Vec<_> = name.split('/').collect();
+        let parts = &parts[usize::from(MEMBERS.contains(&parts[0]))..];
+        matches!(parts, ["src", "lib.rs"] | ["tests", _] | ["tests", _, "main.rs"])
     };
     let mut pending: Vec<_> = files.iter().filter(is_crate_root).cloned().collect();
     let mut found = BTreeSet::new();

@@ -1,9 +1,9 @@
-//! The conditions of a measurement that the flags describe, without `--data`.
+//! The conditions of a measurement.
 
 use serde::Serialize;
 
+use super::clients::Shape;
 use super::request::Workload;
-use super::target::Shape;
 use crate::proto::{Consistency, StatusResponse};
 
 /// The conditions that rows must share to be compared.
@@ -15,9 +15,6 @@ pub struct Conditions {
     pub served_by: &'static str,
     /// How many nodes or echo servers.
     pub nodes: usize,
-    /// Threads of each echo server, where that was said; else one for each processor.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub echo_threads: Option<u16>,
     /// N; 0 for echo servers.
     pub n: u32,
     /// Replicas that a read asks; 0 if there are no reads.
@@ -51,6 +48,7 @@ impl Conditions {
     #[must_use]
     pub fn of_cluster(
         status: &StatusResponse,
+        uses_tls: bool,
         workload: Workload,
         consistency: Consistency,
         shape: &Shape,
@@ -61,31 +59,28 @@ impl Conditions {
             Consistency::All => n,
             Consistency::Quorum | Consistency::Unspecified => n / 2 + 1,
         };
+        let served_by = if uses_tls { "secured cluster" } else { "cluster" };
         Self {
-            served_by: "cluster",
-            echo_threads: None,
-            nodes: status.members.len(),
             n,
             r: if workload == Workload::Set { 0 } else { asked },
             w: if workload == Workload::Get { 0 } else { asked },
             durability: status.durability.clone(),
-            ..Self::of_echo(0, None, workload, shape)
+            ..Self::without_replicas(served_by, status.members.len(), workload, shape)
         }
     }
 
-    /// Of echo servers, of so many threads each, or one for each processor.
+    /// Of servers that store nothing.
     #[must_use]
-    pub fn of_echo(
-        servers: usize,
-        threads: Option<u16>,
+    pub fn without_replicas(
+        served_by: &'static str,
+        nodes: usize,
         workload: Workload,
         shape: &Shape,
     ) -> Self {
         Self {
             workload: workload.name(),
-            served_by: "echo",
-            nodes: servers,
-            echo_threads: threads,
+            served_by,
+            nodes,
             n: 0,
             r: 0,
             w: 0,
@@ -114,12 +109,7 @@ impl Conditions {
     /// Who served, for a table.
     #[must_use]
     pub fn servers(&self) -> String {
-        let Self { nodes, served_by, .. } = self;
-        match self.echo_threads {
-            None => format!("{nodes} × {served_by}"),
-            Some(1) => format!("{nodes} × {served_by}, 1 thread"),
-            Some(threads) => format!("{nodes} × {served_by}, {threads} threads"),
-        }
+        format!("{} × {}", self.nodes, self.served_by)
     }
 
     /// The load, for a table.
@@ -135,9 +125,6 @@ impl Conditions {
     fn quorum(&self) -> String {
         let part =
             |name: &str, of: u32| if of == 0 { String::new() } else { format!(" {name}={of}") };
-        if self.n == 0 {
-            return "-".to_owned();
-        }
         format!("N={}{}{}", self.n, part("R", self.r), part("W", self.w))
     }
 }
@@ -145,7 +132,7 @@ impl Conditions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::harness::bench::target::tests::shape;
+    use crate::harness::bench::clients::tests::shape;
 
     #[test]
     fn a_row_prints_what_an_ok_means() {
@@ -156,13 +143,13 @@ mod tests {
             ..StatusResponse::default()
         };
         let of = |workload, consistency| {
-            Conditions::of_cluster(&status, workload, consistency, &shape).quorum()
+            Conditions::of_cluster(&status, false, workload, consistency, &shape).quorum()
         };
         assert_eq!(of(Workload::Get, Consistency::One), "N=3 R=1");
         assert_eq!(of(Workload::Set, Consistency::Quorum), "N=3 W=2");
         assert_eq!(of(Workload::Mixed, Consistency::All), "N=3 R=3 W=3");
         let conditions =
-            Conditions::of_cluster(&status, Workload::Set, Consistency::Quorum, &shape);
+            Conditions::of_cluster(&status, false, Workload::Set, Consistency::Quorum, &shape);
         assert_eq!(conditions.promise(), "N=3 W=2 fsync");
     }
 }

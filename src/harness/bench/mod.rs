@@ -1,30 +1,11 @@
-//! `coterie bench`: measures throughput and latency of a cluster, or of gRPC echo servers.
+//! The benchmark's load. `coterie bench` sends it to nodes, and `coterie-bench` also to other stores.
 //!
-//! All modes share one driver. [`system`] starts servers, [`target`] loads them through a [`link`],
-//! [`series`] interleaves the runs, [`summary`] computes ratios, and [`outcome`] holds the figures.
-//!
-//! [`sizes`] has the rows of `--data`. [`suite`] and [`compare`] are presets: lists of [`side`]s,
-//! which [`servers`] hands to the driver.
+//! [`clients`] send the [`request`]s through a [`link`], and with `--verify` note their writes in a
+//! [`book`]. A [`row`] holds the figures of one workload, with their [`conditions`].
 
 pub mod book;
-pub mod compare;
+pub mod clients;
 pub mod conditions;
-pub mod echo;
-pub mod etcd;
-pub mod kvrocks;
 pub mod link;
-pub mod outcome;
 pub mod request;
-pub mod resp;
-pub mod series;
-pub mod servers;
-pub mod side;
-pub mod size;
-pub mod sizes;
-pub mod suite;
-pub mod summary;
-pub mod system;
-pub mod table;
-pub mod target;
-pub mod usage;
-pub mod valkey;
+pub mod row;

@@ -5,26 +5,22 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use futures_util::future::BoxFuture;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use tonic::{Code, Status};
 
 use super::book::{self, Book};
 use super::link::Link;
-use super::size::LARGE_ONE_IN;
 use crate::harness::load::draw::Choice;
 use crate::harness::load::{Done, Operation};
 use crate::proto::Consistency;
 
 /// What every key begins with.
 const PREFIX: &str = "bench-";
-/// The one key of [`Workload::Incr`].
-const COUNTER: &[u8] = b"bench-counter";
 /// Values are slices of this much random data, which is far more than a compressor looks back.
 const NOISE_BYTES: usize = 4 << 20;
-/// Keys that differ only in their last digit.
-const KEYS_PER_PREFIX: usize = 10;
+/// In a mixed data set, one value in this many is large.
+pub const LARGE_ONE_IN: usize = 1_000;
 
 /// Which requests are made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -37,9 +33,6 @@ pub enum Workload {
     Mixed,
     /// 95 % reads, 5 % writes.
     ReadMostly,
-    /// Increments of one key, through a Redis port.
-    #[value(skip)]
-    Incr,
 }
 
 impl Workload {
@@ -51,14 +44,13 @@ impl Workload {
             Self::Set => "set",
             Self::Mixed => "50/50",
             Self::ReadMostly => "95/5",
-            Self::Incr => "incr",
         }
     }
 
     fn reads_percent(self) -> u64 {
         match self {
             Self::Get => 100,
-            Self::Set | Self::Incr => 0,
+            Self::Set => 0,
             Self::Mixed => 50,
             Self::ReadMostly => 95,
         }
@@ -83,9 +75,9 @@ pub struct Data {
 }
 
 /// One client of a benchmark.
-pub struct Requests {
+pub struct Requests<L> {
     /// Its connection.
-    pub link: Link,
+    pub link: L,
     /// Chooses keys and operations.
     pub random: SmallRng,
     /// What they are about.
@@ -96,29 +88,6 @@ pub struct Requests {
     pub consistency: Consistency,
     /// Keys that one request is about; 1: a call of its own for each.
     pub batch: usize,
-}
-
-/// A client that makes any request, for the rows that [`Workload`] does not describe.
-#[derive(Clone)]
-pub struct Call(Arc<dyn Fn() -> BoxFuture<'static, anyhow::Result<Done>> + Send + Sync>);
-
-impl Call {
-    /// Each request gets a copy of `state`.
-    pub fn new<T, F>(state: T, request: impl Fn(T) -> F + Send + Sync + 'static) -> Self
-    where
-        T: Clone + Send + Sync + 'static,
-        F: Future<Output = anyhow::Result<Done>> + Send + 'static,
-    {
-        Self(Arc::new(move || Box::pin(request(state.clone()))))
-    }
-}
-
-impl Operation for Call {
-    type Output = Done;
-
-    async fn request(&mut self) -> Result<Done, String> {
-        self.0().await.map_err(|error| format!("{error:#}"))
-    }
 }
 
 impl Data {
@@ -148,7 +117,7 @@ impl Data {
 
     /// How many keys there are.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub fn key_count(&self) -> usize {
         self.keys
     }
 
@@ -209,7 +178,12 @@ impl Data {
     ///
     /// # Errors
     /// That of the call; for a claimed key its outcome counts as unknown.
-    pub async fn set(&self, link: &mut Link, at: usize, level: Consistency) -> Result<(), Status> {
+    pub async fn set(
+        &self,
+        link: &mut impl Link,
+        at: usize,
+        level: Consistency,
+    ) -> Result<(), Status> {
         self.set_by(at, move |key, value| link.set(key, value, level)).await
     }
 
@@ -232,7 +206,7 @@ impl Data {
         Ok(())
     }
 
-    async fn get(&self, link: &mut Link, at: usize, level: Consistency) -> Result<(), Status> {
+    async fn get(&self, link: &mut impl Link, at: usize, level: Consistency) -> Result<(), Status> {
         let Some(value) = link.get(self.key(at), level).await? else {
             return Err(Status::not_found("a key that was written was not found"));
         };
@@ -248,7 +222,7 @@ impl Data {
     /// That of the call, or of its first entry that failed.
     pub async fn set_many(
         &self,
-        link: &mut Link,
+        link: &mut impl Link,
         mut keys: Vec<usize>,
         level: Consistency,
     ) -> Result<u64, Status> {
@@ -260,30 +234,13 @@ impl Data {
         self.writes.fetch_add(keys.len() as u64, Relaxed);
         Ok(keys.len() as u64)
     }
-
-    /// Reads the ten records of a random prefix.
-    ///
-    /// # Errors
-    /// If the call fails or returns another number of records.
-    pub async fn scan(&self, link: &mut Link) -> Result<(), Status> {
-        let prefixes = (self.keys / KEYS_PER_PREFIX).max(1);
-        let key = self.key(rand::random_range(0..prefixes) * KEYS_PER_PREFIX);
-        match link.scan(key.slice(..key.len() - 1)).await? {
-            KEYS_PER_PREFIX => Ok(()),
-            found => Err(Status::data_loss(format!("found {found} of {KEYS_PER_PREFIX} keys"))),
-        }
-    }
 }
 
-impl Operation for Requests {
+impl<L: Link> Operation for Requests<L> {
     type Output = Done;
 
     async fn request(&mut self) -> Result<Done, String> {
         let Self { link, random, data, workload, consistency, batch } = self;
-        if *workload == Workload::Incr {
-            let done = link.increment(COUNTER).await;
-            return done.map(|()| Done::Wrote(1)).map_err(|status| described(&status));
-        }
         let reads = random.random_range(0..100) < workload.reads_percent();
         let mut key = || data.choice.draw(random);
         let done = match (*batch, reads) {

@@ -13,8 +13,7 @@ mod secure;
 
 pub use nodes::{Cluster, POLL_INTERVAL};
 pub use place::Place;
-pub use plan::{Durability, Plan, temporary_dir};
-pub(crate) use plan::{this_program, threads_of};
+pub use plan::{Durability, Plan, temporary_dir, this_program, threads_of};
 pub use process::{Process, Signal};
 pub(crate) use redis::RedisPorts;
 pub(crate) use secure::SecurityFiles;

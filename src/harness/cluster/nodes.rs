@@ -13,6 +13,8 @@ use crate::text::some_of;
 
 /// How often a condition is polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A new cluster reaches its feature level within this, unless a setting holds it back.
+const LEVEL_WITHIN: Duration = Duration::from_secs(20);
 /// Polling many nodes must leave them the CPUs, so each adds this to the pause.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 /// How long nodes may take to stop before they are killed, and what each adds to that.
@@ -132,6 +134,25 @@ impl Cluster {
             (held != Some(0)).then(|| format!("stores {} hints", held.unwrap_or_default()))
         };
         self.wait("hinted handoff did not finish", limit, pending).await
+    }
+
+    /// Waits until every node uses the newest feature level that it supports, or warns that one does not.
+    pub async fn wait_for_newest_level(&self) {
+        let began = Instant::now();
+        for address in &self.addresses() {
+            while let Ok(level) = self.client.feature_level(address).await
+                && level.feature_level < level.supported_level
+            {
+                if began.elapsed() > LEVEL_WITHIN {
+                    let level = level.feature_level;
+                    crate::term::note(format_args!(
+                        "warning: {address} stays at feature level {level}"
+                    ));
+                    break;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
     }
 
     /// Polls until `pending` returns no reason to wait.

@@ -94,6 +94,11 @@ impl Plan {
         Ok(Self { nodes, dir, first, program, durability, secure: false, extras })
     }
 
+    /// Gives each node a Redis port, three above its client port.
+    pub fn open_redis_ports(&mut self) {
+        self.extras.redis = RedisPorts::From((self.first.ip(), self.first.port() + 3).into());
+    }
+
     /// All nodes, in order.
     #[must_use]
     pub fn places(&self) -> Vec<Place> {
@@ -200,13 +205,13 @@ impl Plan {
     }
 
     /// The Redis address of a node, if it has one.
-    pub(crate) fn redis_address(&self, node: u16) -> Option<SocketAddr> {
+    pub fn redis_address(&self, node: u16) -> Option<SocketAddr> {
         self.extras.redis.address(self.first, node)
     }
 }
 
 /// How many threads each of `nodes` nodes gets of this machine's processors.
-pub(crate) fn threads_of(nodes: u16) -> usize {
+pub fn threads_of(nodes: u16) -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     (processors / usize::from(nodes)).max(1)
 }
@@ -215,7 +220,7 @@ pub(crate) fn threads_of(nodes: u16) -> usize {
 ///
 /// # Errors
 /// If the system does not tell.
-pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
+pub fn this_program() -> anyhow::Result<PathBuf> {
     let running = Path::new("/proc/self/exe");
     let path = std::env::current_exe().context("cannot find the path of this executable")?;
     Ok(if path.exists() || !running.exists() { path } else { running.to_owned() })

@@ -31,7 +31,7 @@ impl Process {
     }
 
     /// Starts a program that does not watch its standard input, with its output in `log`.
-    pub(crate) fn spawn_foreign(program: &Path, flags: &[String], log: &Path) -> io::Result<Self> {
+    pub fn spawn_foreign(program: &Path, flags: &[String], log: &Path) -> io::Result<Self> {
         let (mut shell, log) = (Command::new("/bin/sh"), File::create(log)?);
         shell.args(["-c", STOP_WITH_PARENT, "sh"]).arg(program).args(flags);
         Self::spawn(shell.stdout(log.try_clone()?).stderr(log))

@@ -69,6 +69,20 @@ pub struct Measured {
 }
 
 impl Measured {
+    /// The runs as one.
+    pub fn total(runs: &[Self]) -> Self {
+        let mut total = Self { cpu: runs.iter().map(|run| run.cpu).sum(), ..Self::default() };
+        for run in runs {
+            total.reads.add(&run.reads);
+            total.writes.add(&run.writes);
+            total.keys += run.keys;
+            total.span += run.span;
+            total.errors += run.errors;
+            total.first_error = total.first_error.or_else(|| run.first_error.clone());
+        }
+        total
+    }
+
     /// Of all successful requests.
     pub fn latencies(&self) -> Latencies {
         let mut all = self.reads.clone();
@@ -89,14 +103,6 @@ impl Measured {
     /// A latency quantile (0 to 1), in microseconds.
     pub fn micros(&self, part: f64) -> f64 {
         self.latencies().quantile(part).as_secs_f64() * 1e6
-    }
-
-    /// One second in which this many keys were read.
-    #[cfg(test)]
-    pub fn example(keys: u64, latencies_ms: &[u64]) -> Self {
-        let mut measured = Self { keys, span: Duration::from_secs(1), ..Self::default() };
-        latencies_ms.iter().for_each(|ms| measured.reads.record(Duration::from_millis(*ms)));
-        measured
     }
 }
 

@@ -237,6 +237,21 @@ async fn a_cluster_is_measured() {
     cluster.assert_running();
 }
 
+#[tokio::test]
+async fn a_local_cluster_is_measured_and_verified() {
+    let (_turn, folder) = (crate::turn::shared().await, crate::cluster::folder());
+    let line = format!(
+        "coterie bench --local 1 --secure --workload set --verify --keys 10 --clients 2 \
+         --warm-up 0s --duration 1s --port {} -o json",
+        super::session::free_port()
+    );
+    let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(0);
+    let report: serde_json::Value = serde_json::from_str(&said.out).unwrap();
+    assert_eq!(report["rows"][0]["served_by"], "secured cluster", "{report}");
+    assert!(report["rows"][0]["cpu_us"].is_f64(), "{report}");
+    assert_eq!(report["verified"]["keys"], 10, "{report}");
+}
+
 /// Ports that were free.
 const PORTS: &[(&str, &str)] = &[
     (r"127\.0\.0\.1:\d+", "[host]:[port]"),

@@ -1,4 +1,4 @@
-//! The Redis ports that `local`, `serve --dev` and `bench` open.
+//! The Redis ports that `local` and `serve --dev` open.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -174,45 +174,4 @@ async fn a_dev_node_opens_its_port_unless_it_is_taken_or_set() {
     let line = format!("coterie serve --dev --check {flags} --set listen.redis={address}");
     let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(2);
     assert!(said.err.contains("listen.redis"), "{}", said.err);
-}
-
-#[tokio::test]
-async fn the_redis_row_of_bench_measures_four_workloads_without_errors() {
-    let (_turn, folder) = (turn::shared().await, folder());
-    let line = format!(
-        "COTERIE__TIMEOUTS__REPLICA=5s coterie bench --data bench --rows redis --sizes 200 \
-         --peers none --pairs 1 --warm-up 0s --duration 1s --port {} -o json",
-        free_port()
-    );
-    let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(0);
-    let report: serde_json::Value = serde_json::from_str(&said.out).unwrap();
-    let outcomes = report["outcomes"].as_array().unwrap();
-    let workloads: Vec<_> = outcomes.iter().map(|it| it["workload"].as_str().unwrap()).collect();
-    let set_many = "redis SET, 500 connections";
-    assert_eq!(workloads, ["import", "redis GET", "redis INCR of one key", "redis SET", set_many]);
-    for outcome in outcomes {
-        assert_eq!(outcome["system"], "coterie-redis", "{outcome}");
-        assert!(outcome["cpu_us"].is_f64() && outcome["memory_budget_bytes"].is_u64(), "{outcome}");
-    }
-    let unfit = outcomes.iter().filter(|it| it["steady"] == false);
-    let unfit: Vec<_> = unfit.map(|it| it["workload"].as_str().unwrap()).collect();
-    assert_eq!(unfit, ["redis SET", set_many], "runs of a second include no compaction");
-}
-
-#[tokio::test]
-#[ignore = "long soak: runs four benchmarks"]
-async fn the_batching_row_of_bench_reports_a_ratio_for_gets_and_for_sets() {
-    let (_turn, folder) = (turn::shared().await, folder());
-    let line = format!(
-        "COTERIE__TIMEOUTS__REPLICA=5s coterie bench --data bench --rows batching --sizes 200 \
-         --pairs 1 --warm-up 0s --duration 500ms --port {} -o json",
-        free_port()
-    );
-    let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(0);
-    let report: serde_json::Value = serde_json::from_str(&said.out).unwrap();
-    let outcomes = report["outcomes"].as_array().unwrap();
-    assert_eq!(outcomes.len(), 5, "no peer takes part, so only Coterie is loaded: {report}");
-    let compared = outcomes.iter().filter(|it| it["ratio_of"] == "batched");
-    let workloads: Vec<_> = compared.map(|it| it["workload"].as_str().unwrap()).collect();
-    assert_eq!(workloads, ["Rust client get", "Rust client set"]);
 }

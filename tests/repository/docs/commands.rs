@@ -40,11 +40,8 @@ impl Program {
         Self { name, binary: binary.into(), helps: BTreeMap::new() }
     }
 
-    /// A program without subcommands, whose help is known.
-    #[allow(dead_code, reason = "not every test program that shares this file needs it")]
-    pub fn with_help(name: &'static str, help: &str) -> Self {
-        let helps = BTreeMap::from([(Vec::new(), Some(Help::parse(help)))]);
-        Self { name, binary: PathBuf::new(), helps }
+    pub fn is_named_on(&self, page: &Page) -> bool {
+        page.code().any(|code| code.contains(self.name))
     }
 
     /// The unknown commands and flags in the page's invocations of this program.

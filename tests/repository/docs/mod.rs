@@ -1,7 +1,4 @@
 //! Checks that the links, commands, flags, settings and metrics in the Markdown files exist.
-//!
-//! `chaos/tests/chaos/docs.rs` checks the `coterie-chaos` commands, because only that package's tests can
-//! locate its binary.
 
 mod commands;
 mod markdown;
@@ -9,6 +6,7 @@ mod markdown;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use commands::Program;
 use markdown::{Page, assert_no_problems, pages};
@@ -38,10 +36,21 @@ const SPAN_ATTRIBUTES: [&str; 12] = [
 ];
 /// Its name begins like that of a metric.
 const PYTHON_PACKAGE: &str = "coterie_client";
+const TOOLS: [&str; 3] = ["coterie-bench", "coterie-chaos", "coterie-sim"];
 const METRIC_PREFIXES: [&str; 3] = ["coterie_", "process_", "rpc_server_"];
 
 fn coterie() -> Program {
     Program::new("coterie", env!("CARGO_BIN_EXE_coterie"))
+}
+
+/// The binary of a workspace member, which `cargo test --workspace` has built beside `coterie`.
+fn tool(name: &'static str) -> Program {
+    let binary = Path::new(env!("CARGO_BIN_EXE_coterie")).with_file_name(name);
+    if !binary.is_file() {
+        let built = Command::new(env!("CARGO")).args(["build", "--package", name]).status();
+        assert!(built.unwrap().success(), "cannot build {name}");
+    }
+    Program::new(name, binary)
 }
 
 #[test]
@@ -51,13 +60,16 @@ fn relative_links_and_anchors_resolve() {
 
 #[test]
 fn documented_commands_and_flags_exist() {
-    let mut coterie = coterie();
+    let (mut coterie, mut tools) = (coterie(), TOOLS.map(tool));
     assert_no_problems(&pages(root()), |page| {
         let mut problems = coterie.check_invocations(page);
-        if !page.path.starts_with("chaos") {
-            problems.extend(coterie.check_lone_flags(page));
+        let mut unknown_flags = coterie.check_lone_flags(page);
+        for tool in tools.iter_mut().filter(|tool| tool.is_named_on(page)) {
+            problems.extend(tool.check_invocations(page));
+            let unknown_to_tool = tool.check_lone_flags(page);
+            unknown_flags.retain(|flag| unknown_to_tool.contains(flag));
         }
-        problems
+        [problems, unknown_flags].concat()
     });
 }
 
@@ -69,6 +81,14 @@ fn documented_flags_of_the_simulator_exist() {
     assert_no_problems(&pages(root()), |page| simulator.check_invocations(page));
     let page = Page::parse(Path::new("README.md"), "`cargo run -p coterie-sim -- --sedes 5`");
     assert_eq!(simulator.check_invocations(&page), ["`coterie-sim` has no flag --sedes"]);
+}
+
+#[test]
+fn a_misspelled_flag_of_a_tool_is_reported() {
+    let text = "Run `target/release/coterie-chaos run kill.toml --seed 7 --reprot out.html`.";
+    let (page, mut chaos) = (Page::parse(Path::new("README.md"), text), tool("coterie-chaos"));
+    assert!(chaos.is_named_on(&page));
+    assert_eq!(chaos.check_invocations(&page), ["`coterie-chaos run` has no flag --reprot"]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use proptest::test_runner::{Config, RngSeed};
 
 use self::imports::Imports;
-use crate::files::{files, root};
+use crate::files::{MEMBERS, files, root};
 use crate::modules::Modules;
 
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
@@ -152,12 +152,8 @@ fn an_upward_import_is_found_however_it_is_spelled() {
 #[test]
 fn no_files_import_each_other() {
     let python = root().join("clients/python/src/coterie_client");
-    for imports in [
-        &*LIBRARY,
-        &imports_of_crate("chaos/src"),
-        &imports_of_crate("sim/src"),
-        &Imports::of_python_package(&python),
-    ] {
+    let members = MEMBERS.map(|member| imports_of_crate(&format!("{member}/src")));
+    for imports in [&*LIBRARY, &Imports::of_python_package(&python)].into_iter().chain(&members) {
         assert!(imports.edges().next().is_some());
         let wrong = imports.on_cycles();
         assert!(wrong.is_empty(), "move what these files share below them:\n{}", wrong.join("\n"));
@@ -266,7 +262,8 @@ fn the_chaos_harness_knows_what_clients_know() {
         for (at, _) in code.match_indices("coterie::") {
             let rest = &code[at + "coterie::".len()..];
             let name: String = rest.chars().take_while(|c| c.is_alphanumeric()).collect();
-            if judges || !CLIENTS_KNOW.contains(&name.as_str()) {
+            // The linearizability search imports nothing from the store.
+            if name != "linearizability" && (judges || !CLIENTS_KNOW.contains(&name.as_str())) {
                 wrong.push(format!("{} imports {name}", path.display()));
             }
         }
@@ -296,9 +293,7 @@ fn the_simulator_imports_no_driver() {
 #[test]
 fn a_file_is_one_idea() {
     let long = |text: &str| text.lines().count() > LINES_MAX;
-    let files = ["src", "tests", "chaos/src", "chaos/tests", "sim/src", "sim/tests"]
-        .into_iter()
-        .flat_map(sources);
+    let files = ["src", "tests"].into_iter().chain(MEMBERS).flat_map(sources);
     let wrong: Vec<_> = files.filter(|(_, text)| long(text)).map(|file| file.0).collect();
     assert!(wrong.is_empty(), "longer than {LINES_MAX} lines: {wrong:?}");
 }
@@ -312,7 +307,7 @@ fn nothing_is_left_for_later() {
         concat!("to", "do!("),
     ];
     let mut wrong = vec![];
-    for (path, text) in ["src", "tests", "chaos", "sim"].into_iter().flat_map(sources) {
+    for (path, text) in ["src", "tests"].into_iter().chain(MEMBERS).flat_map(sources) {
         for (number, line) in (1..).zip(text.lines()) {
             if marks.iter().any(|mark| line.contains(mark)) {
                 wrong.push(format!("{}:{number}: {}", path.display(), line.trim()));
