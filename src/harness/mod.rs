@@ -9,3 +9,4 @@ pub(crate) mod demo;
 #[cfg(test)]
 pub(crate) mod fake;
 pub mod load;
+pub(crate) mod verdict;

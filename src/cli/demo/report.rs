@@ -265,7 +265,7 @@ fn describe(report: &Report, key: &[u8], nodes: &[usize]) -> String {
 mod tests {
     use super::*;
     use crate::harness::cluster::Durability;
-    use crate::harness::demo::verdict::Verdict;
+    use crate::harness::verdict::Verdict;
 
     fn plan() -> Plan {
         Plan::new(5, "dir".into(), 7400, Durability::Fsync).unwrap()

@@ -1,53 +1,26 @@
-//! `--verify`: values that say where they belong, and the proof that none was lost.
-//!
-//! ```text
-//!   value = key ‖ sequence (8 bytes) ‖ a filling that follows from both
-//!
-//!   write: claim a key ─▶ next sequence ─▶ acknowledged? note it, release the key
-//!                                          anything else: never write this key again
-//!   read:  the value is this key's, whole, and was written at some time
-//!   end:   of each key, something at least as late as its last acknowledged write is there
-//! ```
+//! `--verify`: the history of every key, which [`History::judge`] compares with what is read.
 //!
 //! A key has one writer at a time. Otherwise two writes could be concurrent, and then the store
-//! may rightly show the one with the lower number. For the same reason a key is left alone after
-//! a write whose outcome is unknown: that write may still take place, later than its successor.
+//! may rightly show the earlier one. For the same reason a key is left alone after a write whose
+//! outcome is unknown: that write may still take place, later than its successor.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Mutex;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::harness::verdict::{Attempt, Fate, Finding, History};
+use crate::sync::lock;
 
 /// Bytes of a sequence within a value.
 pub const SEQUENCE_BYTES: usize = 8;
 
-/// What has been written.
+/// What has been written to each key.
 #[derive(Debug)]
-pub struct Book {
-    entries: Box<[Entry]>,
-}
-
-#[derive(Debug, Default)]
-struct Entry {
-    /// A write is under way, or ended in a way that nobody knows.
-    taken: AtomicBool,
-    issued: AtomicU64,
-    acknowledged: AtomicU64,
-}
-
-/// A key that nobody else writes. Dropped without having been acknowledged, it is never written
-/// again.
-#[derive(Debug)]
-pub struct Claim<'a> {
-    entry: &'a Entry,
-    /// Which key.
-    pub at: usize,
-    /// The number of this write.
-    pub sequence: u64,
-}
+pub struct Book(Box<[Mutex<History>]>);
 
 /// What became of everything that was written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -68,77 +41,56 @@ pub struct Verified {
 
 impl Book {
     /// Of so many keys, none written.
-    #[must_use]
-    pub fn new(keys: usize) -> Self {
-        Self { entries: (0..keys).map(|_| Entry::default()).collect() }
+    pub(super) fn new(keys: usize) -> Self {
+        Self((0..keys).map(|_| Mutex::default()).collect())
     }
 
-    /// Claims the first free key from `at` on; none if there is none.
-    pub fn claim(&self, at: usize) -> Option<Claim<'_>> {
-        let all = self.entries.len();
-        let free = |at: &usize| !self.entries[*at].taken.swap(true, Ordering::Acquire);
-        let at = (at..all).chain(0..at).find(free)?;
-        let entry = &self.entries[at];
-        Some(Claim { entry, at, sequence: entry.issued.fetch_add(1, Ordering::Relaxed) + 1 })
+    /// Begins a write of the first free key from `at` on, and returns its index and its new value.
+    /// Unless [`Book::acknowledge`] follows, that key is never written again.
+    pub(super) fn claim(
+        &self,
+        at: usize,
+        key: impl Fn(usize) -> Bytes,
+        value_bytes: usize,
+    ) -> Option<(usize, Bytes)> {
+        (at..self.0.len()).chain(0..at).find_map(|at| {
+            let mut history = lock(&self.0[at]);
+            if history.attempts().last().is_some_and(|it| it.fate == Fate::Unknown) {
+                return None;
+            }
+            let value = value(&key(at), history.attempts().len() as u64, value_bytes);
+            let (fate, dot) = (Fate::Unknown, String::new());
+            history.push(Attempt { value: xxh3_64(&value), fate, dot, at_ms: 0 });
+            Some((at, value))
+        })
     }
 
-    /// Whether a value that was read can be what it is.
-    ///
-    /// # Errors
-    /// What is wrong with it.
-    pub fn check(&self, at: usize, key: &[u8], value: &[u8]) -> Result<u64, &'static str> {
-        let rest = value.strip_prefix(key).ok_or("a read returned another key's value")?;
-        let sequence = rest.first_chunk().copied().map(u64::from_be_bytes);
-        let sequence = sequence.ok_or("a read returned a truncated value")?;
-        if !(1..=self.entries[at].issued.load(Ordering::Relaxed)).contains(&sequence) {
-            return Err("a read returned a value that was never written");
-        }
-        if value != self::value(key, sequence, value.len()) {
-            return Err("a read returned a corrupt value");
-        }
-        Ok(sequence)
+    /// Notes that the write of a claimed key has succeeded, and frees the key.
+    pub(super) fn acknowledge(&self, at: usize) {
+        lock(&self.0[at]).acknowledge();
+    }
+
+    /// What it means that a key shows these values.
+    pub(super) fn judge(&self, at: usize, shown: &[Bytes]) -> Finding {
+        let hashes: Vec<u64> = shown.iter().map(|value| xxh3_64(value)).collect();
+        lock(&self.0[at]).judge(&hashes)
     }
 
     /// Keys with an acknowledged write.
-    pub fn written(&self) -> impl Iterator<Item = usize> {
-        let known = |at: &usize| self.entries[*at].acknowledged.load(Ordering::Relaxed) > 0;
-        (0..self.entries.len()).filter(known)
-    }
-
-    /// Adds what all the values that one key shows mean.
-    pub fn judge(&self, at: usize, key: &[u8], shown: &[Bytes], verified: &mut Verified) {
-        let last = self.entries[at].acknowledged.load(Ordering::Relaxed);
-        verified.keys += 1;
-        let checked: Result<Vec<u64>, _> =
-            shown.iter().map(|value| self.check(at, key, value)).collect();
-        match checked {
-            Err(_) => verified.wrong += 1,
-            Ok(sequences) if sequences.iter().all(|sequence| *sequence < last) => {
-                verified.lost += 1;
-            }
-            Ok(_) => {}
-        }
+    pub(super) fn written(&self) -> impl Iterator<Item = usize> {
+        (0..self.0.len()).filter(|at| lock(&self.0[*at]).last_acknowledged().is_some())
     }
 
     /// What is known before anything is read back. To be called once no write is under way.
-    #[must_use]
-    pub fn totals(&self) -> Verified {
+    pub(super) fn totals(&self) -> Verified {
         let mut verified = Verified::default();
-        for entry in &self.entries {
-            let unknown = entry.taken.load(Ordering::Relaxed);
-            verified.unknown += u64::from(unknown);
-            // Of a key with an unknown write, all others were acknowledged.
-            verified.acknowledged += entry.issued.load(Ordering::Relaxed) - u64::from(unknown);
+        for history in &self.0 {
+            for attempt in lock(history).attempts() {
+                verified.acknowledged += u64::from(attempt.fate == Fate::Acknowledged);
+                verified.unknown += u64::from(attempt.fate == Fate::Unknown);
+            }
         }
         verified
-    }
-}
-
-impl Claim<'_> {
-    /// The write was acknowledged.
-    pub fn acknowledged(self) {
-        self.entry.acknowledged.fetch_max(self.sequence, Ordering::Relaxed);
-        self.entry.taken.store(false, Ordering::Release);
     }
 }
 
@@ -151,8 +103,7 @@ impl Verified {
 }
 
 /// The value of a key's write: of so many bytes, at least those of key and sequence.
-#[must_use]
-pub fn value(key: &[u8], sequence: u64, bytes: usize) -> Bytes {
+fn value(key: &[u8], sequence: u64, bytes: usize) -> Bytes {
     let mut value = BytesMut::with_capacity(bytes.max(key.len() + SEQUENCE_BYTES));
     value.put_slice(key);
     value.put_u64(sequence);
@@ -167,52 +118,38 @@ pub fn value(key: &[u8], sequence: u64, bytes: usize) -> Bytes {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_value_is_only_right_for_its_key_and_if_it_was_written() {
-        let book = Book::new(2);
-        let claim = book.claim(1).unwrap();
-        let sound = value(b"key-1", claim.sequence, 64);
-        assert_eq!((claim.at, claim.sequence, sound.len()), (1, 1, 64));
-        assert_eq!(book.check(1, b"key-1", &sound), Ok(1));
-        assert!(book.check(0, b"key-0", &sound).is_err());
-        assert!(book.check(1, b"key-1", &value(b"key-1", 2, 64)).is_err());
-        assert!(book.check(1, b"key-1", &sound[..8]).is_err());
-        let mut damaged = sound.to_vec();
-        damaged[40] ^= 1;
-        assert!(book.check(1, b"key-1", &damaged).is_err());
+    fn claim(book: &Book, at: usize) -> Option<(usize, Bytes)> {
+        book.claim(at, |at| format!("key-{at}").into(), 64)
     }
 
     #[test]
     fn a_key_has_one_writer_and_none_after_an_unknown_outcome() {
         let book = Book::new(2);
-        let first = book.claim(0).unwrap();
-        // Its outcome is never known.
-        let second = book.claim(0).unwrap();
-        assert_eq!((first.at, second.at), (0, 1));
-        assert!(book.claim(0).is_none());
-        first.acknowledged();
-        let again = book.claim(1).unwrap();
-        assert_eq!((again.at, again.sequence), (0, 2));
-        again.acknowledged();
+        let claimed = |at| claim(&book, at).map(|it| it.0);
+        assert_eq!([0, 0, 0].map(claimed), [Some(0), Some(1), None]);
+        book.acknowledge(0);
+        assert_eq!(claimed(1), Some(0));
+        book.acknowledge(0);
         let totals = book.totals();
         assert_eq!((totals.acknowledged, totals.unknown), (2, 1));
         assert_eq!(book.written().collect::<Vec<_>>(), [0]);
     }
 
     #[test]
-    fn a_lost_write_and_one_that_was_never_made_are_found() {
-        let book = Book::new(1);
-        book.claim(0).unwrap().acknowledged();
-        book.claim(0).unwrap().acknowledged();
-        let judge = |shown: &[Bytes]| {
-            let mut verified = book.totals();
-            book.judge(0, b"key", shown, &mut verified);
-            (verified.lost, verified.wrong)
-        };
-        let [first, second, third] = [1, 2, 3].map(|sequence| value(b"key", sequence, 32));
-        assert_eq!(judge(&[]), (1, 0));
-        assert_eq!(judge(std::slice::from_ref(&first)), (1, 0));
-        assert_eq!(judge(&[first, second]), (0, 0));
-        assert_eq!(judge(&[third]), (0, 1));
+    fn only_the_last_whole_value_of_the_key_itself_is_right() {
+        let book = Book::new(2);
+        let [first, second, of_another_key] = [0, 0, 1].map(|at| {
+            let (_, value) = claim(&book, at).unwrap();
+            book.acknowledge(at);
+            value
+        });
+        assert_eq!(book.judge(0, &[first.clone(), second.clone()]), Finding::Held);
+        assert_eq!(book.judge(0, &[first]), Finding::Lost);
+        assert_eq!(book.judge(0, &[]), Finding::Lost);
+        let mut damaged = second.to_vec();
+        damaged[40] ^= 1;
+        for wrong in [of_another_key, second.slice(..32), damaged.into(), value(b"key-0", 2, 64)] {
+            assert_eq!(book.judge(0, &[wrong]), Finding::Phantom);
+        }
     }
 }

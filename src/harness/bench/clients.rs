@@ -16,6 +16,7 @@ use super::request::{Data, Requests, Workload};
 use crate::client::{Overload as _, Throttle};
 use crate::harness::load::draw::{Choice, Distribution};
 use crate::harness::load::{Done, Load, Measured, Operation, Phases, concurrently};
+use crate::harness::verdict::Finding;
 use crate::proto;
 
 /// Requests that are still not answered so long after the measurement count as failed.
@@ -197,22 +198,23 @@ impl<L: Link> Clients<L> {
         let reads = book.written().map(|at| self.values(at, &throttle));
         let mut reads = concurrently(PRELOAD_CLIENTS, reads);
         while let Some(read) = reads.next().await {
-            if let Some((at, key, shown)) = read {
-                book.judge(at, &key, &shown, &mut verified);
-            } else {
-                verified.keys += 1;
-                verified.unread += 1;
+            verified.keys += 1;
+            match read.map(|(at, shown)| book.judge(at, &shown)) {
+                Some(Finding::Held | Finding::Free) => {}
+                Some(Finding::Lost) => verified.lost += 1,
+                Some(Finding::Phantom) => verified.wrong += 1,
+                None => verified.unread += 1,
             }
         }
         Some(verified)
     }
 
-    /// A key's index, name and values, or `None` if it cannot be read.
-    async fn values(&self, at: usize, throttle: &Throttle) -> Option<(usize, Bytes, Vec<Bytes>)> {
+    /// A key's index and values, or `None` if it cannot be read.
+    async fn values(&self, at: usize, throttle: &Throttle) -> Option<(usize, Vec<Bytes>)> {
         let read = || async move { self.link(at).siblings(self.data.key(at)).await };
         for attempt in 1..=READ_BACK_TRIES {
             match throttle.one(read).await {
-                Ok(shown) => return Some((at, self.data.key(at), shown)),
+                Ok(shown) => return Some((at, shown)),
                 Err(status) if status.is_overload() || attempt == READ_BACK_TRIES => break,
                 Err(_) => tokio::time::sleep(READ_BACK_PAUSE).await,
             }
@@ -367,6 +369,6 @@ pub mod tests {
         assert_eq!((after.lost, after.wrong), (0, 1), "{after:?}");
         let measured = drive(&target, &fake, &shape, Workload::Get).await.unwrap();
         assert!(measured.errors > 0);
-        assert!(measured.first_error.unwrap().contains("another key"));
+        assert!(measured.first_error.unwrap().contains("never had"));
     }
 }

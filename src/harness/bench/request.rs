@@ -9,10 +9,11 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use tonic::{Code, Status};
 
-use super::book::{self, Book};
+use super::book::Book;
 use super::link::Link;
 use crate::harness::load::draw::Choice;
 use crate::harness::load::{Done, Operation};
+use crate::harness::verdict::Finding;
 use crate::proto::Consistency;
 
 /// What every key begins with.
@@ -198,11 +199,10 @@ impl Data {
     ) -> Result<(), Status> {
         let Some(book) = &self.book else { return send(self.key(at), self.value_for(at)).await };
         let none_left = || Status::aborted("every key has a write with an unknown outcome");
-        let claim = book.claim(at).ok_or_else(none_left)?;
-        let key = self.key(claim.at);
-        let value = book::value(&key, claim.sequence, self.value_bytes);
-        send(key, value).await?;
-        claim.acknowledged();
+        let (at, value) =
+            book.claim(at, |at| self.key(at), self.value_bytes).ok_or_else(none_left)?;
+        send(self.key(at), value).await?;
+        book.acknowledge(at);
         Ok(())
     }
 
@@ -210,10 +210,11 @@ impl Data {
         let Some(value) = link.get(self.key(at), level).await? else {
             return Err(Status::not_found("a key that was written was not found"));
         };
-        match self.book.as_ref().map(|book| book.check(at, &self.key(at), &value)) {
-            Some(Err(why)) => Err(Status::data_loss(why)),
-            Some(Ok(_)) | None => Ok(()),
+        // A read may overlap a write, so only the final reads can show a loss.
+        if self.book.as_ref().is_some_and(|book| book.judge(at, &[value]) == Finding::Phantom) {
+            return Err(Status::data_loss("a read returned a value that its key never had"));
         }
+        Ok(())
     }
 
     /// Writes several keys in one call, and returns the number of distinct ones.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each key has one writer, which waits for one answer before it makes the next attempt: that is
-//! what [`super::verdict`] builds on. All choices come from the seed and the writer's number, none
+//! what [`crate::harness::verdict`] builds on. All choices come from the seed and the writer's number, none
 //! from the answers, so that a seed repeats them.
 
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 
 use super::text;
-use super::verdict::{Attempt, Fate, Histories};
 use crate::client::{Client, ErrorKind, ReadOptions, WriteOptions};
 use crate::collections::InsertAll as _;
 use crate::harness::load::{Done, Operation};
+use crate::harness::verdict::{Attempt, Fate, Histories};
 
 /// Writers, and so requests under way at a time: enough for overlap, few enough for two cores.
 pub const WRITERS: usize = 32;

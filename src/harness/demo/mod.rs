@@ -17,6 +17,5 @@ pub mod report;
 pub mod run;
 mod story;
 mod text;
-pub mod verdict;
 pub mod verify;
 mod watch;

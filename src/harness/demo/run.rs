@@ -11,12 +11,12 @@ use super::mixed::{self, WRITERS, Writer};
 use super::pace::Calibration;
 use super::report::{Outage, Report};
 use super::story::Story;
-use super::verdict::{Fate, Histories, History};
 use super::watch::{Sight, counters, seen, sum};
 use super::{plain, text, verify};
 use crate::client::{Client, Options};
 use crate::harness::cluster::{Cluster, Signal};
 use crate::harness::load::{Done, Load, Phases};
+use crate::harness::verdict::{Fate, Histories, History};
 use crate::term::{self, Output, Progress};
 
 /// Founding takes a second or two; a loaded machine may need longer.

@@ -6,9 +6,9 @@ use futures_util::StreamExt as _;
 
 use super::mixed::WRITERS;
 use super::story::Story;
-use super::verdict::{Checker, Histories, Verdict};
 use crate::client::{Client, Consistency, Options, ReadOptions};
 use crate::harness::load::concurrently;
+use crate::harness::verdict::{Checker, Histories, Verdict};
 
 /// A read of one key from one node may take this long, retries included.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -91,7 +91,7 @@ async fn is_held(client: &Client, key: &[u8], histories: &Histories) -> bool {
             tokio::time::sleep(LOCAL_PAUSE).await;
         }
         if let (Ok(values), Some(history)) = (read(client, key).await, histories.get(key))
-            && history.judge(&values) == super::verdict::Finding::Held
+            && history.judge(&values) == crate::harness::verdict::Finding::Held
         {
             return true;
         }
@@ -119,7 +119,8 @@ pub async fn testimony(key: &[u8], histories: &Histories, addresses: &[String]) 
 }
 
 fn name_of(histories: &Histories, key: &[u8], value: u64) -> String {
-    let attempts = histories.get(key).map(super::verdict::History::attempts).unwrap_or_default();
+    let attempts =
+        histories.get(key).map(crate::harness::verdict::History::attempts).unwrap_or_default();
     match attempts.iter().position(|attempt| attempt.value == value) {
         Some(at) => format!("write #{at} ({:?})", attempts[at].fate).to_lowercase(),
         None => "a value that was never written".to_owned(),
@@ -142,8 +143,8 @@ fn bound_to(address: &str, consistency: Consistency) -> anyhow::Result<Client> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::harness::demo::verdict::{Attempt, Fate, History};
     use crate::harness::fake::FakeCluster;
+    use crate::harness::verdict::{Attempt, Fate, History};
 
     #[tokio::test]
     async fn a_store_that_loses_a_key_is_caught_and_each_node_is_heard() {

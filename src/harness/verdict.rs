@@ -1,4 +1,4 @@
-//! What became of every write: the demo's checker, a pure function of two histories.
+//! What became of every write: the checker of the demo and of `bench --verify`, a pure function of two histories.
 //!
 //! ```text
 //!   writers:  key ─▶ attempts in order, each acknowledged | unknown | refused
@@ -8,8 +8,8 @@
 //!              held · absent · lost · phantom
 //! ```
 //!
-//! A key has one writer, which makes one attempt after the other and gives back, with each, the
-//! context of the one before. Hence the rule: *a node must show the last acknowledged value, or
+//! A key has one writer at a time, and each attempt supersedes the one before.
+//! Hence the rule: *a node must show the last acknowledged value, or
 //! one that was attempted later*. A later attempt can only be one whose outcome is unknown: it may
 //! have taken place. Earlier values may stand beside as siblings (an attempt that was given up may
 //! have taken place after all); a value that nobody wrote must not be there.
@@ -88,6 +88,13 @@ impl History {
     /// Adds the next attempt.
     pub fn push(&mut self, attempt: Attempt) {
         self.attempts.push(attempt);
+    }
+
+    /// Notes that the last attempt was acknowledged.
+    pub fn acknowledge(&mut self) {
+        if let Some(attempt) = self.attempts.last_mut() {
+            attempt.fate = Fate::Acknowledged;
+        }
     }
 
     /// All attempts, in order.
