@@ -124,7 +124,7 @@ fn order(cases: usize, pairs: u32) -> impl Iterator<Item = usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{run_of, shape};
+    use crate::testing::shape;
 
     #[test]
     fn cases_run_forth_and_back() {
@@ -140,7 +140,7 @@ mod tests {
         let cases = [("a", &target), ("b", &target), ("c", &target)];
         let run = async |at: usize| match at {
             1 => Err(anyhow::anyhow!("down")),
-            _ => Ok(run_of(1000)),
+            _ => Ok(Measured::example(1000, &[1])),
         };
         for (is_strict, expected) in
             [(false, [Some(2), None, Some(2)]), (true, [Some(1), None, Some(0)])]

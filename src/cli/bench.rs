@@ -88,9 +88,8 @@ pub struct BenchArgs {
     pub target: Target,
 }
 
-// The flags that the rows of `coterie-bench` have too.
+/// The flags that the rows of `coterie-bench` have too.
 #[derive(Args, Clone, Debug)]
-#[allow(missing_docs, reason = "clap would show a doc comment as the command's description")]
 pub struct LoadArgs {
     /// Concurrent requests; a list gives one row per number
     #[arg(

@@ -73,14 +73,17 @@ fn promise([a, b]: [&Conditions; 2]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{run_of, shape};
+    use crate::testing::shape;
     use coterie::harness::bench::request::Workload;
 
     #[test]
     fn a_comparison_says_what_it_does_not_prove() {
         let a = Conditions::without_replicas("echo", 3, Workload::Get, &shape());
         let b = Conditions { durability: "fsync".to_owned(), n: 3, r: 2, ..a.clone() };
-        let runs = [[run_of(100), run_of(100)], [run_of(40), run_of(60)]];
+        let runs = [
+            [Measured::example(100, &[1]), Measured::example(100, &[1])],
+            [Measured::example(40, &[1]), Measured::example(60, &[1])],
+        ];
         let comparison = Comparison::of([&a, &b], [&runs[0], &runs[1]], vec!["echo".to_owned()]);
         let ratio = comparison.per_second.unwrap();
         assert!((ratio.median - 0.5).abs() < 1e-9);

@@ -23,11 +23,9 @@ use crate::series::{self, Series};
 use crate::stores::program;
 use crate::stores::system::{Kind, System};
 
-const ABOUT: &str =
-    "Compare a configuration with one that differs in a setting, a build or its servers";
-
+/// Compare a configuration with one that differs in a setting, a build or its servers
 #[derive(Args, Debug)]
-#[command(about = ABOUT, long_about = None, after_help = "\
+#[command(after_help = "\
 The flags are those of `coterie bench`, and describe A. Give one --workload and one --clients value.
 The table shows the totals of all runs, first of A and then of B.
 

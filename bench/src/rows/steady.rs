@@ -300,7 +300,6 @@ fn charged(run: Measured, work: Duration) -> Measured {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::run_of;
 
     #[test]
     fn a_cycle_ends_when_all_servers_have_replaced_their_large_files() {
@@ -316,7 +315,7 @@ mod tests {
 
     #[test]
     fn a_compaction_in_a_pause_lowers_the_rate_of_the_row() {
-        let run = Measured { cpu: Some(Duration::from_secs(1)), ..run_of(600) };
+        let run = Measured { cpu: Some(Duration::from_secs(1)), ..Measured::example(600, &[1]) };
         let row =
             Measured::total(&[run.clone(), run.clone(), charged(run, Duration::from_secs(3))]);
         assert_eq!(format!("{} {:?}", row.rate(), row.cpu), "300 Some(6s)");

@@ -21,8 +21,7 @@ use crate::series::{Case, Runs, Series};
 use crate::size::Size;
 use crate::stores::echo::{self, EchoServers};
 use crate::stores::system::{Running, SERVERS, System};
-use crate::stores::target::Call;
-use crate::stores::target::Target;
+use crate::stores::target::{Call, Target};
 use crate::usage;
 
 const QUORUM: Consistency = Consistency::Quorum;

@@ -104,6 +104,13 @@ impl Measured {
     pub fn micros(&self, part: f64) -> f64 {
         self.latencies().quantile(part).as_secs_f64() * 1e6
     }
+
+    /// One second in which this many keys were read, for the tests of reports.
+    pub fn example(keys: u64, latencies_ms: &[u64]) -> Self {
+        let mut measured = Self { keys, span: Duration::from_secs(1), ..Self::default() };
+        latencies_ms.iter().for_each(|ms| measured.reads.record(Duration::from_millis(*ms)));
+        measured
+    }
 }
 
 /// Totals for consecutive phases of a load. A request counts in the phase in which it completes.

@@ -27,7 +27,7 @@ impl RegisterKey {
     pub(crate) const SLOTS: u32 = 16_384;
 
     /// If the name has text between its first `{` and the next `}`, only that text is hashed.
-    pub(crate) fn slot(name: &[u8]) -> u32 {
+    pub fn slot(name: &[u8]) -> u32 {
         u32::from(SLOT_HASH.checksum(tag(name).unwrap_or(name))) % Self::SLOTS
     }
 

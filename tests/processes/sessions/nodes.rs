@@ -239,11 +239,11 @@ async fn a_cluster_is_measured() {
 
 #[tokio::test]
 async fn a_local_cluster_is_measured_and_verified() {
-    let (_turn, folder) = (crate::turn::shared().await, crate::cluster::folder());
+    let (_turn, folder) = (crate::turn::shared().await, folder());
     let line = format!(
         "coterie bench --local 1 --secure --workload set --verify --keys 10 --clients 2 \
          --warm-up 0s --duration 1s --port {} -o json",
-        super::session::free_port()
+        free_port()
     );
     let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(0);
     let report: serde_json::Value = serde_json::from_str(&said.out).unwrap();

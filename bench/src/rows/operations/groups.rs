@@ -15,8 +15,7 @@ use crate::report::outcome::Bound::{self, AtLeast, AtMost};
 use crate::report::summary::Figure;
 use crate::stores::link::StoreLink;
 use crate::stores::system::{Kind, Running, System};
-use crate::stores::target::Call;
-use crate::stores::target::Target;
+use crate::stores::target::{Call, Target};
 use crate::usage;
 
 /// The items of a small group, and of a batch.

@@ -19,8 +19,7 @@ use tokio::time::sleep;
 use super::lab::{self, Lab, MIB, PATIENCE, SMALLEST_BUDGET, Samples};
 use crate::report::outcome::Bound::{AtLeast, AtMost};
 use crate::stores::system::{Running, System};
-use crate::stores::target::Call;
-use crate::stores::target::Target;
+use crate::stores::target::{Call, Target};
 use crate::usage;
 
 const SENT: &str = "coterie_stream_messages_total{direction=\"out\"}";

@@ -11,7 +11,6 @@ use coterie::client::Client;
 use coterie::client::registers::{Condition, Group, Query, Registers, Step};
 use coterie::harness::bench::clients::Shape;
 use coterie::harness::load::{Done, Measured, concurrently};
-use coterie::protocol::register::{Snapshot, Transaction};
 use futures_util::TryStreamExt as _;
 use futures_util::future::try_join_all;
 
@@ -19,10 +18,12 @@ use super::lab::{self, Lab, SMALLEST_BUDGET};
 use crate::report::outcome::Bound::AtMost;
 use crate::report::summary::Figure;
 use crate::stores::system::{Running, System};
-use crate::stores::target::Call;
-use crate::stores::target::Target;
+use crate::stores::target::{Call, Target};
 use crate::usage;
 
+/// The limits of a transaction: its items, and those that its ranges may hold.
+const STEPS_MAX: usize = 256;
+const RANGE_ITEMS_MAX: usize = 10_000;
 const ORDERS: usize = 300;
 const BUYERS: usize = 20;
 /// The rate of the transactions beside a backup, if `--rate` is not given.
@@ -30,10 +31,10 @@ const RATE: f64 = 200.0;
 /// The items of the group whose writers are timed, and their size.
 const LARGE_GROUP: (usize, usize) = (300, 10_000);
 /// The values of a transaction with the most steps nearly reach its limit.
-const LARGEST_GROUP: (usize, usize) = (Transaction::KEYS_MAX, 16_000);
+const LARGEST_GROUP: (usize, usize) = (STEPS_MAX, 16_000);
 /// A transaction on all its items is refused.
 const OVERSIZED_GROUP: (usize, usize) = (16, 1_000_000);
-const LONGEST_GROUP: (usize, usize) = (Snapshot::RECORDS_MAX, 300);
+const LONGEST_GROUP: (usize, usize) = (RANGE_ITEMS_MAX, 300);
 /// How many groups of each of those kinds there are.
 const GROUPS_OF_A_KIND: usize = 8;
 
@@ -190,7 +191,7 @@ async fn fill(
     (items, bytes): (usize, usize),
     target: &Target,
 ) -> anyhow::Result<()> {
-    let at_once = ((1 << 20) / bytes).min(Transaction::KEYS_MAX);
+    let at_once = ((1 << 20) / bytes).min(STEPS_MAX);
     for first in (0..items).step_by(at_once) {
         let steps = (first..items).take(at_once);
         group.transact(steps.map(|at| Step::set(sort_key(at), value(target, bytes)))).await?;

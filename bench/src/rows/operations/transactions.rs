@@ -17,8 +17,7 @@ use crate::report::outcome::Bound::{AtLeast, AtMost};
 use crate::report::summary::Figure;
 use crate::stores::link::StoreLink;
 use crate::stores::resp::Pool;
-use crate::stores::target::Call;
-use crate::stores::target::Target;
+use crate::stores::target::{Call, Target};
 
 /// The groups and registers among which the open loops choose, so that each is idle.
 const IDLE: usize = 48;
