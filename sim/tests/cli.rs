@@ -50,7 +50,6 @@ fn assert_snapshot(name: &str, text: &str) {
     });
 }
 
-/// `tests/repository` in the root package checks the manual's commands against this snapshot.
 #[test]
 fn the_help_lists_every_flag() {
     assert_snapshot("help", &transcript("--help"));

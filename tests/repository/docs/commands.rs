@@ -30,23 +30,23 @@ impl Help {
 
 /// A binary, and the help of each command that was looked up.
 pub struct Program {
-    name: &'static str,
+    name: String,
     binary: PathBuf,
     helps: BTreeMap<Vec<String>, Option<Help>>,
 }
 
 impl Program {
-    pub fn new(name: &'static str, binary: impl Into<PathBuf>) -> Self {
-        Self { name, binary: binary.into(), helps: BTreeMap::new() }
+    pub fn new(name: &str, binary: impl Into<PathBuf>) -> Self {
+        Self { name: name.to_owned(), binary: binary.into(), helps: BTreeMap::new() }
     }
 
     pub fn is_named_on(&self, page: &Page) -> bool {
-        page.code().any(|code| code.contains(self.name))
+        page.code().any(|code| code.contains(&self.name))
     }
 
     /// The unknown commands and flags in the page's invocations of this program.
     pub fn check_invocations(&mut self, page: &Page) -> Vec<String> {
-        let invocations = invocations(page, self.name);
+        let invocations = invocations(page, &self.name);
         invocations.iter().filter_map(|arguments| self.check(arguments).err()).collect()
     }
 
@@ -63,7 +63,7 @@ impl Program {
     }
 
     fn check(&mut self, arguments: &[String]) -> Result<(), String> {
-        let name = self.name;
+        let name = self.name.clone();
         let mut command = Vec::new();
         for word in arguments {
             let shown = format!("{name} {}", command.join(" "));

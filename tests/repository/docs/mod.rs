@@ -11,7 +11,7 @@ use std::process::Command;
 use commands::Program;
 use markdown::{Page, assert_no_problems, pages};
 
-use crate::files::{files, root};
+use crate::files::{MEMBERS, files, root};
 
 /// Endings that make a dotted word a file name, a domain, a protobuf package or a Python function
 /// instead of a setting.
@@ -36,7 +36,6 @@ const SPAN_ATTRIBUTES: [&str; 12] = [
 ];
 /// Its name begins like that of a metric.
 const PYTHON_PACKAGE: &str = "coterie_client";
-const TOOLS: [&str; 3] = ["coterie-bench", "coterie-chaos", "coterie-sim"];
 const METRIC_PREFIXES: [&str; 3] = ["coterie_", "process_", "rpc_server_"];
 
 fn coterie() -> Program {
@@ -44,7 +43,8 @@ fn coterie() -> Program {
 }
 
 /// The binary of a workspace member, which `cargo test --workspace` has built beside `coterie`.
-fn tool(name: &'static str) -> Program {
+fn tool(member: &str) -> Program {
+    let name = &format!("coterie-{member}");
     let binary = Path::new(env!("CARGO_BIN_EXE_coterie")).with_file_name(name);
     if !binary.is_file() {
         let built = Command::new(env!("CARGO")).args(["build", "--package", name]).status();
@@ -60,7 +60,7 @@ fn relative_links_and_anchors_resolve() {
 
 #[test]
 fn documented_commands_and_flags_exist() {
-    let (mut coterie, mut tools) = (coterie(), TOOLS.map(tool));
+    let (mut coterie, mut tools) = (coterie(), MEMBERS.map(tool));
     assert_no_problems(&pages(root()), |page| {
         let mut problems = coterie.check_invocations(page);
         let mut unknown_flags = coterie.check_lone_flags(page);
@@ -73,22 +73,14 @@ fn documented_commands_and_flags_exist() {
     });
 }
 
-/// The simulator's own tests compare that snapshot with its binary.
-#[test]
-fn documented_flags_of_the_simulator_exist() {
-    let help = fs::read_to_string(root().join("sim/tests/snapshots/help.snap")).unwrap();
-    let mut simulator = Program::with_help("coterie-sim", &help);
-    assert_no_problems(&pages(root()), |page| simulator.check_invocations(page));
-    let page = Page::parse(Path::new("README.md"), "`cargo run -p coterie-sim -- --sedes 5`");
-    assert_eq!(simulator.check_invocations(&page), ["`coterie-sim` has no flag --sedes"]);
-}
-
 #[test]
 fn a_misspelled_flag_of_a_tool_is_reported() {
     let text = "Run `target/release/coterie-chaos run kill.toml --seed 7 --reprot out.html`.";
-    let (page, mut chaos) = (Page::parse(Path::new("README.md"), text), tool("coterie-chaos"));
+    let (page, mut chaos) = (Page::parse(Path::new("README.md"), text), tool("chaos"));
     assert!(chaos.is_named_on(&page));
     assert_eq!(chaos.check_invocations(&page), ["`coterie-chaos run` has no flag --reprot"]);
+    let page = Page::parse(Path::new("README.md"), "`cargo run -p coterie-sim -- --sedes 5`");
+    assert_eq!(tool("sim").check_invocations(&page), ["`coterie-sim` has no flag --sedes"]);
 }
 
 #[test]
