@@ -254,16 +254,3 @@ fn calls_that_follow_each_other_name_one_cause_on_100_nodes() {
         (0..100).for_each(|to| net.drain(from, to));
     }
 }
-
-#[test]
-fn a_call_below_the_feature_level_names_no_cause_but_can_be_one() {
-    let mut net = Net::new(3);
-    net.publish(0, 0);
-    net.drain(0, 1);
-    net.step(1, Input::Call((), Verb::Publish, vec![vec![7; 8].into()]));
-    assert!(net.streams[&(1, 2)][0].ends_with(&[7; 8]));
-    net.drain(1, 2);
-    net.publish(2, 0);
-    net.drain(2, 1);
-    assert_eq!(net.nodes[1].delivered, [0, 1]);
-}

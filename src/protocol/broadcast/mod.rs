@@ -35,7 +35,7 @@ const DIRECT_PROBES_MAX: usize = 6;
 const BOOTS_MAX: usize = 4;
 
 pub(crate) enum Input<T> {
-    /// Calls the other nodes.
+    /// Calls the other nodes, with any verb but `Publish`.
     Call(T, Verb, Vec<Bytes>),
     /// Publishes on all nodes, this one included, in causal order.
     Publish {
@@ -87,8 +87,8 @@ pub(crate) struct Broadcast<T> {
     probe_at: Option<Mono>,
     probes_left: u32,
     frontier: Frontier,
-    /// Messages and gaps. `None` stands for a message that this node's caller has delivered itself.
-    held: HoldQueue<Option<Effect<T>>>,
+    /// Messages and gaps.
+    held: HoldQueue<Effect<T>>,
     effects: Vec<Effect<T>>,
 }
 
@@ -141,13 +141,7 @@ impl<T> Broadcast<T> {
 
     pub(crate) fn step(&mut self, now: Mono, input: Input<T>) -> Vec<Effect<T>> {
         match input {
-            Input::Call(ticket, verb, args) => {
-                self.call(now, ticket, verb, args, Vec::new());
-                // A peer that learns of a new feature level first may name this call as a cause.
-                if verb == Verb::Publish {
-                    self.held.push(now, call_id(self.last), &[], 0, None);
-                }
-            }
+            Input::Call(ticket, verb, args) => self.call(now, ticket, verb, args, Vec::new()),
             Input::Publish { others, own, args } => {
                 let causes = self.frontier.take(now);
                 self.call(now, others, Verb::Publish, args.clone(), causes.clone());
@@ -181,7 +175,7 @@ impl<T> Broadcast<T> {
             }
         }
         while let Some(effect) = self.held.pop(now) {
-            self.effects.extend(effect);
+            self.effects.push(effect);
         }
         std::mem::take(&mut self.effects)
     }
@@ -252,7 +246,7 @@ impl<T> Broadcast<T> {
         let carried = u64::from(matches!(body, Body::Call(Verb::Publish, ..)));
         if header.published.saturating_sub(published) > carried {
             let lost = CallId { boot: header.boot, published: header.published - carried };
-            self.held.push(now, lost, &[], 0, Some(Effect::Gap(header.caller)));
+            self.held.push(now, lost, &[], 0, Effect::Gap(header.caller));
         }
         let asker = Asker::Peer { hop, header };
         match body {
@@ -277,12 +271,12 @@ impl<T> Broadcast<T> {
     ) {
         let bytes = weight(Verb::Publish, &args);
         let serve = Effect::Serve(Verb::Publish, args, Some(asker));
-        self.held.push(now, call, causes, bytes, Some(serve));
+        self.held.push(now, call, causes, bytes, serve);
     }
 
     fn confirm_overdue(&mut self, now: Mono) {
         for effect in self.held.tick(now) {
-            if let Some(Effect::Serve(_, _, asker)) = effect {
+            if let Effect::Serve(_, _, asker) = effect {
                 self.effects.extend(asker.take().map(Effect::Confirm));
             }
         }

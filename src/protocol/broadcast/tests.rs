@@ -54,6 +54,7 @@ impl Net {
                     *heard = (number, false);
                     self.frames.push((node, hop.0, frame::encode(header, &Body::Answer(vec![]))));
                 }
+                Effect::Serve(_, _, Some(Asker::Own(()))) => {}
                 Effect::Serve(..) | Effect::Confirm(_) => panic!("a call without causes was held"),
             }
         }
@@ -62,7 +63,7 @@ impl Net {
     fn publish(&mut self, bytes: usize) {
         self.published += 1;
         let message = self.published.to_le_bytes().repeat(bytes / 8);
-        self.step(0, Input::Call((), Verb::Publish, vec![message.into()]));
+        self.step(0, Input::Publish { others: (), own: (), args: vec![message.into()] });
     }
 
     fn deliver(&mut self, at: usize) {
