@@ -53,7 +53,7 @@ pub struct CatchUp {
 }
 
 /// Which partitions a worker verifies. An empty copy leaves the comparison to the peers that hold data, so
-/// a new cluster sends nothing. It cannot if they may run a build that would not start the comparison.
+/// a new cluster sends nothing. After a fault or a restart, an empty copy of ordinary keys leads too.
 #[derive(Debug, Default)]
 struct Scope {
     /// Whether this process has lost a peer or a write.

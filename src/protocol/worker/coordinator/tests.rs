@@ -153,7 +153,10 @@ fn a_forwarded_write_counts_toward_the_in_flight_limit() {
     node.cx.env.config.tuning.in_flight_max = 1;
     node.cx.env.conditions.clock_suspect = true;
     node.request(Consistency::One, put());
-    assert!(matches!(node.output().0[..], [(_, PeerMessage::OpenSession(_))]));
+    assert!(matches!(
+        node.output().0[..],
+        [(_, PeerMessage::OpenSession(_)), (_, PeerMessage::OpenSessions(_))]
+    ));
     node.request(Consistency::One, Action::Get);
     assert!(
         matches!(node.output().1, Some(Outcome::Failed(it)) if it.reason == Reason::Overloaded)

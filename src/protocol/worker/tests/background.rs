@@ -308,8 +308,10 @@ fn a_full_disk_indexes_old_records_only_once_they_are_due_and_does_not_read_them
     let mut cluster = Cluster::new(1, 1);
     cluster.write_expiring(&small(0), Some("value"), Some(60_000));
     cluster.downgrade_disk(0);
+    cluster.nodes[0].late_scans = Some(vec![]);
     cluster.crash(0);
     cluster.input(0, WorkerInput::DiskFull(true));
+    cluster.answer_scans(0);
     cluster.pass(ROUND);
     cluster.take_bytes_read();
     cluster.pass(10 * ROUND);

@@ -283,6 +283,8 @@ fn write_past_slow_homes(micros: u64) -> (Cluster, Ticket, Vec<usize>) {
 #[test]
 fn hints_do_not_count_when_many_late_answers_at_once_make_a_home_silent() {
     let (mut cluster, key, homes) = slow_homes();
+    // The comparisons after a start would show that the replicas answer.
+    cluster.pass(SECOND);
     for value in ["1", "2", "3", "4"] {
         cluster.start(homes[0], put(&key, value, None, None));
     }

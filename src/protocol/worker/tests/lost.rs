@@ -203,6 +203,7 @@ fn a_partition_is_known_to_be_whole_once_it_was_scrubbed_and_all_homes_agree() {
     let began = cluster.now.wall;
     for partition in (0..64).map(Partition) {
         cluster.scrub(0, partition);
+        cluster.scrub(0, partition.registers());
     }
     cluster.pass(2 * ROUND);
     let report = cluster.workers[0].repair_report();
@@ -275,6 +276,8 @@ fn a_damaged_record_goes_in_the_same_commit_that_marks_it_as_lost() {
 /// How many records have travelled, and how many pages were asked for.
 fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, usize) {
     let mut cluster = Cluster::new(3, 3);
+    // The comparisons after a start would spread the records before the loss.
+    cluster.pass(SECOND);
     let partition = Partition(7);
     let keys = (0..).map(name_of).filter(|key| key.partition(64) == partition);
     let keys: Vec<Key> = keys.take(100).collect();

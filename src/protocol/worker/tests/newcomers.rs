@@ -38,16 +38,19 @@ impl Cluster {
 
     /// A node is told which rounds of a partition others have opened and closed.
     pub(super) fn tell(&mut self, node: usize, partition: Partition, opened: u64, closed: u64) {
-        let (number, closed) = (RoundNumber(opened), RoundNumber(closed));
-        let behind = RoundMessage::Behind(Reached { number, closed, id: CutId(9) });
-        self.hears(node, partition, PeerMessage::Round(behind));
+        self.hears(node, partition, behind(opened, closed));
     }
 
     fn hears(&mut self, node: usize, partition: Partition, message: PeerMessage) {
+        self.receives(node, partition, message);
+        self.pass(SECOND);
+    }
+
+    fn receives(&mut self, node: usize, partition: Partition, message: PeerMessage) {
         let known = self.workers[node].cx.env.view().expect("it has a view");
         let (from, placement) = (id((node + 1) % 4), known.newest().tag());
         self.says(node, from, placement, partition, message);
-        self.pass(SECOND);
+        self.deliver();
     }
 
     /// These nodes took part in [`ROUND`], and were restarted since.
@@ -91,6 +94,11 @@ impl Cluster {
             Outcome::Read(_) => panic!("a write is answered as a read"),
         }
     }
+}
+
+fn behind(opened: u64, closed: u64) -> PeerMessage {
+    let (number, closed) = (RoundNumber(opened), RoundNumber(closed));
+    PeerMessage::Round(RoundMessage::Behind(Reached { number, closed, id: CutId(9) }))
 }
 
 /// What [`Cluster::bring`] brings.
@@ -176,45 +184,67 @@ fn a_home_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_s
     }
 }
 
+/// Nodes 3 to 5 became the replicas of a partition while [`ROUND`] was open, and were down when it closed. Returns a key
+/// that they have acknowledged, and one that the round has collected, of which node 3 still holds a value.
+fn replaced_in_a_round(former_homes_know: bool, join_twice: bool) -> (Cluster, Key, Key) {
+    let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
+    let mut old = cluster.placement.clone();
+    if join_twice {
+        cluster.live(&[&old, &next(&old, 0..6)], 0, 0);
+        old = next(&old, 0..3);
+        cluster.live(&[&old], 0, 0);
+    }
+    let new = next(&old, 0..6);
+    let moves_wholly = |key: &Key| new.homes(key.partition(64)).iter().all(|home| *home >= 3);
+    let kept = moved(&new, 500).into_iter().find(moves_wholly).expect("one in twenty does");
+    let (partition, deleted) = (kept.partition(64), beside(&kept, &new));
+    cluster.took_part(&[0, 1, 2], partition, false);
+    cluster.live(&[&old, &new], 0, 0);
+    cluster.pass(5 * SECOND);
+    cluster.live(&[&new], 0, 0);
+    cluster.set(3, &kept, "acknowledged");
+    cluster.bring(&deleted, 3);
+    cluster.kill_all(3..6);
+    if former_homes_know {
+        cluster.collected(&[0, 1, 2], &deleted, partition);
+    } else {
+        cluster.took_part(&[0, 1, 2], partition, true);
+    }
+    cluster.restart_all(3..6);
+    // They have forgotten that the number is taken, and open a round of their own under it.
+    let open = RoundMessage::Open { number: ROUND, closed: RoundNumber(0), cut: Cut::default() };
+    (3..6).for_each(|node| cluster.receives(node, partition, PeerMessage::Round(open.clone())));
+    (cluster, kept, deleted)
+}
+
 /// They were told of a round while it was open, and no home has taken part in it. After a restart each had missed it, none
 /// knew what it had cut, and all set the partition aside: it was empty, though no disk had failed.
 #[test]
 fn a_partition_whose_homes_have_all_joined_in_a_round_outlives_their_restart() {
     for (former_homes_know, join_twice) in [(true, false), (false, false), (false, true)] {
-        let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
-        let mut old = cluster.placement.clone();
-        if join_twice {
-            cluster.live(&[&old, &next(&old, 0..6)], 0, 0);
-            old = next(&old, 0..3);
-            cluster.live(&[&old], 0, 0);
-        }
-        let new = next(&old, 0..6);
-        let moves_wholly = |key: &Key| new.homes(key.partition(64)).iter().all(|home| *home >= 3);
-        let kept = moved(&new, 500).into_iter().find(moves_wholly).expect("one in twenty does");
-        let (partition, deleted) = (kept.partition(64), beside(&kept, &new));
-        cluster.took_part(&[0, 1, 2], partition, false);
-        cluster.live(&[&old, &new], 0, 0);
-        cluster.pass(5 * SECOND);
-        cluster.live(&[&new], 0, 0);
-        cluster.set(3, &kept, "acknowledged");
-        cluster.bring(&deleted, 3);
-        cluster.kill_all(3..6);
-        if former_homes_know {
-            cluster.collected(&[0, 1, 2], &deleted, partition);
-        } else {
-            cluster.took_part(&[0, 1, 2], partition, true);
-        }
-        cluster.restart_all(3..6);
-        // They have forgotten that the number is taken, and open a round of their own under it.
-        let open =
-            RoundMessage::Open { number: ROUND, closed: RoundNumber(0), cut: Cut::default() };
-        (3..6).for_each(|node| cluster.hears(node, partition, PeerMessage::Round(open.clone())));
-        (3..6).for_each(|node| cluster.tell(node, partition, 4, 4));
+        let (mut cluster, kept, deleted) = replaced_in_a_round(former_homes_know, join_twice);
+        let partition = kept.partition(64);
+        (3..6).for_each(|node| cluster.receives(node, partition, behind(4, 4)));
         cluster.pass(10 * SECOND);
         assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
         assert!((3..6).all(|node| !cluster.was_set_aside(node, partition)));
         assert_eq!(cluster.stored(3, &deleted).is_none(), former_homes_know);
     }
+}
+
+#[test]
+fn a_replica_that_has_caught_up_takes_no_ghost_from_one_that_has_opened_a_rival_round() {
+    let (mut cluster, _, deleted) = replaced_in_a_round(true, false);
+    let holders = |it: &Cluster| [3, 4, 5].map(|node| it.stored(node, &deleted).is_some());
+    // The comparisons after their start spread the value.
+    cluster.pass(3 * SECOND);
+    let mut steps = vec![holders(&cluster)];
+    for node in 3..6 {
+        cluster.tell(node, deleted.partition(64), 4, 4);
+        steps.push(holders(&cluster));
+    }
+    cluster.pass(10 * SECOND);
+    assert_eq!(holders(&cluster), [false; 3], "{steps:?} {:?}", cluster.events);
 }
 
 /// Whoever drives the round says that it is closed to one home, and is late itself after that.

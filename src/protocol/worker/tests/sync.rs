@@ -87,10 +87,10 @@ fn equal_homes_pay_two_small_messages_a_lane_however_much_they_hold() {
     cluster.pass(2 * ROUND);
     cluster.sent.clear();
     cluster.pass(ROUND);
-    // Every lane is compared: this is what a pair pays for any number of records and partitions.
+    // Every lane of both key spaces is compared: this is what a pair pays for any number of records and partitions.
     let (messages, bytes) = cluster.exchanged();
-    assert_eq!(messages, 2 * 64, "{:?}", cluster.sent);
-    assert!(bytes <= 8 << 10, "{bytes} bytes");
+    assert_eq!(messages, 2 * 2 * 64, "{:?}", cluster.sent);
+    assert!(bytes <= 2 * (8 << 10), "{bytes} bytes");
     assert_eq!(cluster.records_exchanged(), 0);
 }
 

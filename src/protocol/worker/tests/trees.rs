@@ -5,8 +5,9 @@ use proptest::prelude::*;
 use super::ring::joining;
 use super::sync::{ROUND, name_of};
 use super::*;
+use crate::protocol::meta::partition_key;
 use crate::protocol::tree::Tree;
-use crate::protocol::worker::anti_entropy::RescanReason;
+use crate::protocol::worker::anti_entropy::{DIRTY_PREFIX, RescanReason};
 
 impl Cluster {
     pub(super) fn scrub(&mut self, node: usize, partition: Partition) {
@@ -107,25 +108,21 @@ proptest! {
 }
 
 #[test]
-fn a_partition_is_marked_by_its_first_write_and_until_its_tree_is_saved() {
+fn a_partition_is_marked_only_by_an_unlogged_change_and_until_its_tree_is_saved() {
     let mut cluster = Cluster::new(1, 1).comparing();
     cluster.pass(ROUND);
-    assert_eq!(cluster.markers(0), 0);
-    // The commit that carries the marker is refused: the next one carries it again.
-    cluster.nodes[0].refuses = true;
-    cluster.start(0, put(&key("k"), "refused", None, None));
-    cluster.nodes[0].refuses = false;
     cluster.set(0, &key("k"), "value");
-    assert_eq!(cluster.markers(0), 1);
+    assert_eq!(cluster.markers(0), 0);
+    // The removal of a damaged record cannot be logged, because its hash is unknown.
+    cluster.damage(0, &key("k"));
     cluster.set(0, &key("k"), "again");
+    assert_eq!(cluster.markers(0), 1);
     cluster.pass(ROUND);
     assert_eq!(cluster.markers(0), 0);
-    cluster.set(0, &key("k"), "after the tree was saved");
-    assert_eq!(cluster.markers(0), 1);
 }
 
 #[test]
-fn after_a_start_only_partitions_that_were_written_since_are_read() {
+fn after_a_start_only_marked_partitions_are_read() {
     let mut cluster = Cluster::new(1, 1).comparing();
     for number in 0..300 {
         cluster.set(0, &name_of(number), "value");
@@ -133,6 +130,8 @@ fn after_a_start_only_partitions_that_were_written_since_are_read() {
     cluster.pass(2 * ROUND);
     cluster.set(0, &name_of(1), "after the trees were saved");
     cluster.kill(0);
+    let marker = partition_key(DIRTY_PREFIX, name_of(2).partition(64));
+    cluster.nodes[0].disk.insert((Space::Meta, marker), Bytes::from_static(&[1]));
     cluster.nodes[0].late_scans = Some(vec![]);
     cluster.nodes[0].down = false;
     let mut cluster = cluster.comparing();
